@@ -15,6 +15,7 @@ use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
 use narun_core::plan::Ended;
 use narun_core::platform::Platform;
 use narun_core::ports::GivenPort;
+use narun_core::proxy::ProxyFacts;
 use narun_core::time::Wall;
 
 use crate::admission::{Signatures, Signed};
@@ -66,6 +67,16 @@ impl Subject {
     /// A node's [`Volumes`].
     pub fn volumes() -> Self {
         Self("volumes".into())
+    }
+
+    /// An ingress node's [`ReadyOrders`](crate::certificate::ReadyOrders).
+    pub fn ready_orders() -> Self {
+        Self("orders".into())
+    }
+
+    /// An ingress node's [`OwnCertificates`](crate::certificate::OwnCertificates).
+    pub fn own_certificates() -> Self {
+        Self("certificates".into())
     }
 
     /// A node's recent audit entries.
@@ -186,6 +197,9 @@ pub struct Facts {
     /// The IP address of the HTTPS API, if it is not reached at the advertised host. `None` from older versions.
     #[n(15)]
     pub http_ip: Option<IpAddr>,
+    /// `None` from older versions, which have no proxy.
+    #[n(16)]
+    pub proxy: Option<ProxyFacts>,
 }
 
 /// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is
@@ -447,7 +461,7 @@ pub struct InstanceReport {
     #[n(21)]
     #[cbor(default)]
     pub is_unstable: bool,
-    /// With `start-first`, the other run of this index if it was asked to stop and has not exited.
+    /// With `start-first`, the other run of this index if it is draining or was asked to stop, and has not exited.
     #[n(22)]
     pub retiring: Option<RunId>,
 }

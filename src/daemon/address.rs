@@ -4,7 +4,7 @@
 //! therefore polls the host's interfaces every few seconds, advertises its addresses again when they change, and starts
 //! listening as soon as its address exists.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use nix::unistd::{Uid, User};
@@ -113,6 +113,11 @@ impl Place {
     /// The currently advertised addresses.
     pub(crate) fn told(&self) -> Vec<String> {
         self.told.all()
+    }
+
+    /// The address on which the node listens, or will. The wildcard stands for a name that does not resolve yet.
+    pub(crate) fn listen_ip(&self) -> IpAddr {
+        self.bound.or_else(|| self.listen.parse().ok()).map_or(Ipv6Addr::UNSPECIFIED.into(), |address| address.ip())
     }
 
     /// Where other hosts reach the HTTPS listener that is bound to `bound`, if they can.

@@ -13,6 +13,7 @@
 mod adapters;
 mod address;
 mod blob_backend;
+mod certificates;
 mod dns;
 mod duplicate_key;
 mod error;
@@ -25,6 +26,7 @@ mod modes;
 mod open;
 mod options;
 mod prepare;
+mod proxy_options;
 mod run;
 mod serve;
 pub mod service_manager;

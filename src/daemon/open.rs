@@ -15,6 +15,7 @@ use narun_blobs::exchange::Exchange;
 use narun_blobs::shell::BlobShell;
 use narun_blobs::store::BlobStore;
 use narun_core::platform::Platform;
+use narun_core::secret_value::SecretValue;
 use narun_crdt::admission::Welcome;
 use narun_crdt::trust::Gone;
 use narun_engine::input::Input;
@@ -34,6 +35,7 @@ use narun_node::host_files::HostFiles;
 use narun_node::host_watch::HostWatch;
 use narun_node::ledger_shell::Questions;
 use narun_node::own_log::OwnLog;
+use narun_node::proxy_shell::{ProxyLinks, ProxyShell};
 use narun_node::runtime::{self, Channels, World};
 use narun_node::shells::{Clock, DiskError};
 use narun_node::store::Store;
@@ -83,8 +85,11 @@ pub(crate) fn engine_config(
     place: &Place,
     vault: &Vault,
     listeners: &Listeners,
+    proxy_seed: &SecretValue,
 ) -> EngineConfig {
-    let (capacity, https) = (host::capacity(), listeners.https.as_ref());
+    let capacity = host::capacity();
+    let proxy_key = Identity::from_seed(proxy_seed).expect("a derived seed has the right length").key();
+    let api = listeners.https.as_ref().and_then(|https| https.listener.local_addr().ok());
     EngineConfig {
         signatures: identity.signatures.clone(),
         founding: identity.founding.clone(),
@@ -100,7 +105,8 @@ pub(crate) fn engine_config(
         user: address::own_user(),
         slots: cx.kept.slots(capacity.cores),
         store_max: cx.kept.limits.store_max(),
-        http: https.and_then(|https| https.listener.local_addr().ok()).and_then(|bound| place.http_for_others(bound)),
+        http: api.and_then(|bound| place.http_for_others(bound)),
+        proxy: cx.kept.proxy.settings(proxy_key.0, place.listen_ip(), api),
         members_max: MEMBERS_MAX,
     }
 }
@@ -193,6 +199,7 @@ pub(crate) struct Started {
     pub(crate) shell: BlobShell,
     pub(crate) exchange: Arc<Exchange>,
     pub(crate) host: HostWatch,
+    pub(crate) proxy: ProxyShell,
     pub(crate) running: Running,
 }
 
@@ -203,6 +210,7 @@ pub(crate) struct Core {
     pub(crate) store: Store,
     pub(crate) blobs: BlobStore,
     pub(crate) streams: Arc<Streams>,
+    pub(crate) proxy_seed: SecretValue,
 }
 
 /// Starts the engine's loop with its shells, and waits for the first view.
@@ -213,7 +221,7 @@ pub(crate) async fn start_engine(
     vault: &Arc<Vault>,
     log: OwnLog,
 ) -> Result<Started, RunError> {
-    let Core { engine, inputs, store, blobs, streams } = core;
+    let Core { engine, inputs, store, blobs, streams, proxy_seed } = core;
     let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
     let (show, view) = watch::channel(Arc::new(View::default()));
     let node = NodeHandle::new(commands, view);
@@ -224,6 +232,7 @@ pub(crate) async fn start_engine(
     let mut tasks = JoinSet::new();
     // Serve blobs before the engine accepts members, or they would mistake this node for an older version.
     tasks.spawn(exchange.clone().serve());
+    let proxy = ProxyShell::default();
     let world = World {
         network: adapters::Links {
             sender: cx.transport.network(),
@@ -234,6 +243,11 @@ pub(crate) async fn start_engine(
         },
         disk: writer,
         processes: parts.keeper.clone(),
+        certificates: Box::new(crate::certificates::CertificateTasks {
+            vault: vault.clone(),
+            inputs: cx.inputs.clone(),
+        }),
+        proxies: ProxyLinks::new(proxy.clone(), vault.clone(), proxy_seed, cx.inputs.clone()),
         blobs: shell.clone(),
         files: HostFiles::new(cx.layout.clone(), cx.inputs.clone(), vault.clone()),
         ledger: Questions::new(parts.ledger.clone(), cx.inputs.clone()),
@@ -244,5 +258,5 @@ pub(crate) async fn start_engine(
     shell.report_holding().await?;
     // Wait for the first view. An earlier request would see no nodes and no services.
     node.shows().await;
-    Ok(Started { shell, exchange, host, running: Running { engine_loop, tasks, writer_thread, node } })
+    Ok(Started { shell, exchange, host, proxy, running: Running { engine_loop, tasks, writer_thread, node } })
 }

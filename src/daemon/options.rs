@@ -9,6 +9,8 @@ use narun_engine::Stored;
 use narun_engine::effect::{Change, Table};
 use narun_node::config::{Dns, HTTP_DEFAULT, Http, LISTEN_DEFAULT, StartOptions};
 
+use crate::proxy_options::KeptProxy;
+
 /// The database row of the options.
 const ROW: &[u8] = b"options";
 
@@ -38,6 +40,9 @@ pub(crate) struct Options {
     #[n(6)]
     #[cbor(default)]
     pub(crate) limits: Limits,
+    #[n(7)]
+    #[cbor(default)]
+    pub(crate) proxy: KeptProxy,
 }
 
 /// See [`Http`].
@@ -114,9 +119,10 @@ impl Options {
                 slots: None,
                 http: KeptHttp::default(),
                 limits: Limits::default(),
+                proxy: KeptProxy::default(),
             }
         };
-        let Self { listen, advertise, labels, dns, slots, http, limits } = before.unwrap_or_else(new);
+        let Self { listen, advertise, labels, dns, slots, http, limits, proxy } = before.unwrap_or_else(new);
         Ok(Self {
             listen: said.listen.clone().unwrap_or(listen),
             advertise: if said.advertise.is_empty() { advertise } else { said.advertise.clone() },
@@ -129,6 +135,7 @@ impl Options {
             slots: said.slots.or(slots),
             http: http.with(&said.http),
             limits: said.limits.or(limits),
+            proxy: proxy.with(&said.proxy),
         })
     }
 
@@ -147,6 +154,11 @@ impl Options {
         if let Some((host, _)) = self.listen.rsplit_once(':') {
             self.listen = format!("{host}:{port}");
         }
+    }
+
+    /// The port for other nodes.
+    pub(crate) fn listen_port(&self) -> u16 {
+        self.listen.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
     }
 
     /// Encodes the database row.

@@ -16,10 +16,11 @@ use narun_node::config::StartOptions;
 use narun_node::lock::DataDirLock;
 use narun_node::runtime::INPUTS_MAX;
 use narun_node::store::Store;
+use narun_sys::inet;
 
 use crate::address::{self, Place};
 use crate::options::Options;
-use crate::{RunError, former, modes, now_wall};
+use crate::{RunError, former, modes, now_wall, random};
 
 /// The resources that a node acquires before it belongs to a cluster.
 pub(crate) struct Prepared {
@@ -54,6 +55,7 @@ impl Prepared {
         let mut kept = Options::merge(&stored, options).map_err(|row| store.damaged(row))?;
         let inputs = mpsc::channel(INPUTS_MAX);
         let (transport, place) = address::open(&mut kept, &identity, &stored, &inputs.0).await?;
+        kept.proxy.choose_ports(kept.listen_port(), u16::from_le_bytes(random()?), |port| !inet::is_in_use(port));
         Ok(Self { layout, lock, identity, store, stored, transport, place, kept, inputs })
     }
 

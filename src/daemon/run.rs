@@ -79,28 +79,30 @@ pub(crate) async fn run(
     let listeners = Listeners::bind(cx).await?;
     let ledger_store = open::ledger_store(cx, &identity, &store, &stored).await?;
     let vault = Arc::new(Vault::load_or_create(&layout.secrets_key())?);
+    let proxy_seed = identity.proxy_seed();
     let identity = Arc::new(OwnIdentity { signatures: Arc::new(identity), founding });
-    let config = open::engine_config(cx, &identity, welcome, &place, &vault, &listeners);
+    let config = open::engine_config(cx, &identity, welcome, &place, &vault, &listeners, &proxy_seed);
+    let proxy_facts = config.proxy.facts;
     let engine = open::restore_engine(&store, stored, config)?;
     let _held = open::hold_key(cx, engine.is_alone()).await?;
     let api_socket = options.api_socket.unwrap_or_else(|| layout.api_socket());
     let Opened { mut parts, streams, blobs, backup, socket } =
         open::parts(cx, &store, ledger_store, founds, &vault, &api_socket).await?;
-    let core = Core { engine, inputs: inputs.1, store, blobs, streams };
-    let Started { mut running, host, exchange, shell } =
+    let core = Core { engine, inputs: inputs.1, store, blobs, streams, proxy_seed };
+    let Started { mut running, host, exchange, shell, proxy } =
         open::start_engine(cx, &parts, core, &vault, options.log).await?;
 
     let http = listeners.https.as_ref().and_then(|https| https.listener.local_addr().ok());
     let host = host.with_certificate(listeners.https.as_ref().map(|https| https.tls.problems()));
     let (stop, stop_asked) = StopSender::new();
-    let served = Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host };
+    let served = Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host, proxy };
     let api = serve::serve(cx, &parts, &mut running, served);
     let origin = match beginning {
         Beginning::Founded => Origin::Founded(first_ticket(&running.node).await?),
         Beginning::Joined => Origin::Joined,
         Beginning::Resumed => Origin::Resumed,
     };
-    let ready = Ready { name, listen: kept.listen.clone(), api_socket, http, origin };
+    let ready = Ready { name, listen: kept.listen.clone(), api_socket, http, proxy: proxy_facts, origin };
     let signals = Signals::listen(stop_asked);
     (options.announce)(&ready);
     let [store_limit, upload_limit, repair_limit] =

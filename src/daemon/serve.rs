@@ -24,6 +24,7 @@ use narun_node::host_watch::HostWatch;
 use narun_node::ledger_shell::watch as watch_ledger;
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::gather::Gather;
+use narun_node::proxy_shell::ProxyShell;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Clock;
 use narun_node::stores::Stores;
@@ -50,6 +51,7 @@ pub(crate) struct Served {
     pub(crate) shell: BlobShell,
     pub(crate) place: Place,
     pub(crate) host: HostWatch,
+    pub(crate) proxy: ProxyShell,
 }
 
 /// The running API.
@@ -61,13 +63,13 @@ pub(crate) struct Api {
 
 /// Starts the API, and adds all other servers and tasks to `running`.
 pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, served: Served) -> Api {
-    let Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host } = served;
+    let Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host, proxy } = served;
     let Context { me, name, cluster, layout, kept, transport, inputs } = cx;
     let Parts { keeper, ledger, .. } = parts;
     let Running { node, tasks, .. } = running;
     let logs = Arc::new(DiskLogs::new(layout.clone()));
     let gather = Gather::new(node.clone(), logs.clone(), Arc::new(adapters::LogStreams(transport.clone())));
-    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default() };
+    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), proxy };
     let growth = Growth::start();
     let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
     let metrics = Arc::<narun_api::Metrics>::default();

@@ -22,8 +22,9 @@ pub(crate) const WIND_DOWN: Duration = Duration::from_secs(5);
 /// already present.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The longest time that stopping everything takes: the longest grace period, and a margin for all other steps.
-const EVERYTHING_STOPS_WITHIN: Duration = SHUTDOWN_GRACE_MAX.saturating_add(Duration::from_secs(60));
+/// The longest time that stopping everything takes: the longest drain (an hour), the longest grace period, and a margin
+/// for all other steps.
+const EVERYTHING_STOPS_WITHIN: Duration = SHUTDOWN_GRACE_MAX.saturating_add(Duration::from_secs(3600 + 60));
 
 /// Why a node stops.
 pub(crate) enum Stop {
@@ -108,7 +109,7 @@ pub(crate) async fn wind_down(
             // Instances that have not been taken over by then are briefly unavailable.
             let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::DrainForShutdown)).await;
         }
-        // This fails if the engine has already stopped.
+        // This waits for open requests, and fails if the engine has already stopped.
         let _ = node.request(Request::End).await;
         keeper.shutdown(SHUTDOWN_GRACE_MAX).await;
     }

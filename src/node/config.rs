@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use narun_blobs::limits::Limits;
 use narun_core::ids::NodeName;
+use narun_core::proxy::ProxyFacts;
 use narun_crdt::ticket::Ticket;
 
 use crate::own_log::OwnLog;
@@ -37,6 +38,8 @@ pub struct StartOptions {
     pub limits: Limits,
     /// HTTP settings of the API. Unset fields keep their previous values.
     pub http: Http,
+    /// Settings of the proxy. Unset fields keep their previous values.
+    pub proxy: ProxyOptions,
     /// The API socket. Defaults to `narun.sock` in the data directory.
     pub api_socket: Option<PathBuf>,
     /// Called once, when the node is ready.
@@ -63,7 +66,23 @@ pub struct Http {
     pub proxies: Vec<String>,
 }
 
-/// Whether a node serves DNS, and where.
+/// The proxy's settings, as far as the user specified them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProxyOptions {
+    /// `true` opens the default address of each protocol that is not configured, and `false` closes both.
+    pub ingress: Option<bool>,
+    /// The address for plain HTTP from clients. With port 0, the node chooses a port and keeps it.
+    pub http: Option<Dns>,
+    /// The address for TLS from clients, likewise.
+    pub https: Option<Dns>,
+    /// The networks of trusted proxies, as address and prefix length.
+    pub trusted: Option<Vec<(IpAddr, u8)>>,
+    pub connections_max: Option<u32>,
+    /// The port for the proxies of other nodes. With 0, the node chooses a port and keeps it.
+    pub tunnel_port: Option<u16>,
+}
+
+/// Whether a listener is open, and where.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dns {
     At(SocketAddr),
@@ -88,6 +107,7 @@ pub struct Ready {
     pub api_socket: PathBuf,
     /// The API's HTTP address, if enabled.
     pub http: Option<SocketAddr>,
+    pub proxy: ProxyFacts,
     pub origin: Origin,
 }
 

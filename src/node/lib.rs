@@ -5,6 +5,7 @@
 //!
 //! - Storage: `store` (the database), `lock`, `backup` and `copy_detection`.
 //! - Host: `clock`, `host` (capacity), `host_watch` (problems) and `host_files` (host programs and leftover data).
+//! - Traffic: `proxy_shell` (the control sockets of the proxy) and `certificate_keys` (decrypts its certificates).
 //! - Logging: `own_log` (standard error) and `alerts` (cluster problems in that log).
 //! - Ledger: `ledger_shell`, `recovery` (a new Raft group from a stopped node) and `recovery_guard` (checks that no
 //!   other ledger is alive).
@@ -20,6 +21,7 @@ pub mod shells;
 pub mod alerts;
 pub mod audit;
 pub mod backup;
+pub mod certificate_keys;
 pub mod clock;
 pub mod copy_detection;
 pub mod dns;
@@ -32,6 +34,7 @@ pub mod ledger_shell;
 pub mod lock;
 pub mod logs;
 pub mod own_log;
+pub mod proxy_shell;
 pub mod recovery;
 pub mod recovery_guard;
 pub mod sessions;

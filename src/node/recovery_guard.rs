@@ -112,6 +112,7 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
         slots: 0,
         store_max: None,
         http: None,
+        proxy: Default::default(),
         members_max: usize::MAX,
     };
     Some(Engine::restore(stored, config, 0, SystemClock.now()).ok()?.others())

@@ -18,7 +18,7 @@ use narun_engine::input::Input;
 use narun_engine::view::View;
 
 use crate::handle::Command;
-use crate::shells::{Agreement, Blobs, Clock, Disk, DiskError, Files, Network, Processes};
+use crate::shells::{Agreement, Blobs, Certificates, Clock, Disk, DiskError, Files, Network, Processes, Proxies};
 
 /// The maximum number of inputs in a batch, and separately of requests: large enough that a burst costs one settle, and
 /// small enough that a turn stays short.
@@ -29,13 +29,17 @@ pub const BATCH_MAX: usize = 256;
 pub const INPUTS_MAX: usize = 4096;
 
 /// The shells of one node.
-pub struct World<N, D, P, B, F, L, C> {
+pub struct World<N, D, P, X, B, F, L, C> {
     /// Carries messages.
     pub network: N,
     /// Makes changes durable.
     pub disk: D,
     /// Owns processes.
     pub processes: P,
+    /// Talks to the proxy.
+    pub proxies: X,
+    /// Talks to CAs.
+    pub certificates: Box<dyn Certificates + Send>,
     /// Holds blobs.
     pub blobs: B,
     /// Inspects and removes the host's other files.
@@ -57,15 +61,16 @@ pub struct Channels {
 
 /// Runs `engine` until all command senders are dropped, the node's removal is durable (then returns the reason), or the
 /// disk fails. After a disk failure, nothing promised since the last confirmation has left the node.
-pub async fn run<N, D, P, B, F, L, C>(
+pub async fn run<N, D, P, X, B, F, L, C>(
     engine: Engine,
-    world: World<N, D, P, B, F, L, C>,
+    world: World<N, D, P, X, B, F, L, C>,
     channels: Channels,
 ) -> Result<Option<Gone>, DiskError>
 where
     N: Network,
     D: Disk,
     P: Processes,
+    X: Proxies,
     B: Blobs,
     F: Files,
     L: Agreement,
@@ -76,9 +81,9 @@ where
     runtime.run(channels).await
 }
 
-struct Runtime<N, D, P, B, F, L, C> {
+struct Runtime<N, D, P, X, B, F, L, C> {
     engine: Engine,
-    world: World<N, D, P, B, F, L, C>,
+    world: World<N, D, P, X, B, F, L, C>,
     /// Gated effects, oldest first: one entry for each batch of changes that the disk has not confirmed yet.
     waiting: VecDeque<Pending>,
     replies: BTreeMap<u64, oneshot::Sender<Result<Response, Refusal>>>,
@@ -87,7 +92,9 @@ struct Runtime<N, D, P, B, F, L, C> {
     gone: Option<Gone>,
 }
 
-impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clock> Runtime<N, D, P, B, F, L, C> {
+impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agreement, C: Clock>
+    Runtime<N, D, P, X, B, F, L, C>
+{
     async fn run(&mut self, mut channels: Channels) -> Result<Option<Gone>, DiskError> {
         let mut batch = vec![Input::Tick];
         // Pending requests, and how many inputs were queued before they arrived. Requests are handled after those
@@ -170,7 +177,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
     }
 
     fn perform(&mut self, effect: Effect) {
-        let World { network, processes, blobs, files, ledger, .. } = &mut self.world;
+        let World { network, processes, proxies, blobs, files, ledger, .. } = &mut self.world;
         match effect {
             Effect::Send { to, bytes } => network.send(to, bytes),
             Effect::Members(members) => network.members(members),
@@ -187,7 +194,9 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::Kill { run } => processes.kill(run),
             Effect::Acknowledge { run } => processes.acknowledge(run),
             Effect::KeepSockets { services } => processes.keep_sockets(services),
+            Effect::Names(directory) => processes.names(directory),
             Effect::Extend { run, until } => processes.extend(run, until),
+            Effect::Proxy(control) => proxies.control(control),
             Effect::Fetch { hash, size, from, urgency } => blobs.fetch(hash, size, from, urgency),
             Effect::MakeExecutable(hash) => blobs.make_executable(hash),
             Effect::CancelFetch(hash) => blobs.cancel_fetch(hash),
@@ -201,6 +210,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::ListVolumes => files.list_volumes(),
             Effect::ChangeVolumes(changes) => files.change_volumes(changes),
             Effect::Seal(sealing) => files.seal(*sealing),
+            Effect::Certify { id, task } => self.world.certificates.start(id, *task),
             Effect::AskLedger { id, question } => ledger.ask(id, question),
             Effect::Wants(wants) => ledger.wants(wants),
             Effect::Candidates(members) => ledger.members(members),

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, VolumeId};
 use narun_core::time::{Mono, Now};
 use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::certificate::task::Task;
 use narun_crdt::secret::Sealing;
 use narun_engine::effect::VolumeChange;
-use narun_engine::effect::{Change, Committed};
+use narun_engine::effect::{Change, Committed, ProxyControl};
 use narun_engine::input::Data;
 use narun_ledger::leader::Wants;
 use narun_ledger::question::Question;
@@ -31,6 +32,17 @@ pub trait Network {
     /// Asks a member's join server why it treats this node as a non-member, and presents these statements. Any response
     /// arrives as a `NetworkEvent`.
     fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>);
+}
+
+/// The control sockets of the node's proxy. A status arrives as [`Input::Proxy`](narun_engine::input::Input::Proxy).
+pub trait Proxies {
+    fn control(&mut self, control: ProxyControl);
+}
+
+/// Talks to CAs, and reads certificates.
+pub trait Certificates {
+    /// Starts a task. Its outcome arrives as [`Input::Certified`](narun_engine::input::Input::Certified).
+    fn start(&mut self, id: u64, task: Task);
 }
 
 /// Makes changes durable, in the order given.

@@ -1,6 +1,6 @@
 //! Binds TCP and UDP sockets. Shell.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
@@ -25,6 +25,28 @@ pub fn bind(address: SocketAddr, kind: SockType, versions: Versions) -> nix::Res
         Err(Errno::EADDRINUSE) => bind_with(address, kind, None),
         bound => bound,
     }
+}
+
+/// Returns a blocking TCP socket that listens on all IPv4 addresses of the loopback device. Without privileges, this
+/// requires Linux 5.7 (socket(7), `SO_BINDTODEVICE`).
+pub fn listen_on_loopback(port: u16) -> nix::Result<OwnedFd> {
+    let socket = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    setsockopt(&socket, sockopt::BindToDevice, &"lo".into())?;
+    setsockopt(&socket, sockopt::ReuseAddr, &true)?;
+    socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))))?;
+    socket::listen(&socket, Backlog::MAXCONN)?;
+    Ok(socket)
+}
+
+/// Whether a TCP port is in use on any IPv4 address. The test socket never listens.
+pub fn is_in_use(port: u16) -> bool {
+    let Ok(socket) = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None) else {
+        return false;
+    };
+    // Ignore connections in TIME_WAIT (socket(7)).
+    let _ = setsockopt(&socket, sockopt::ReuseAddr, &true);
+    let address = SockaddrStorage::from(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+    socket::bind(socket.as_raw_fd(), &address) == Err(Errno::EADDRINUSE)
 }
 
 /// Without `ipv6_only`, the host's setting applies (ipv6(7)).

@@ -167,6 +167,9 @@ pub(crate) fn node_of(node: &NodeView) -> Node {
         drain: node.drain.as_ref().map(drain_of),
         set_addresses: node.set_addresses.clone(),
         http: node.http.clone(),
+        ingress_http: node.proxy.and_then(|proxy| proxy.http).map(|address| address.to_string()),
+        ingress_https: node.proxy.and_then(|proxy| proxy.https).map(|address| address.to_string()),
+        tunnel_port: node.proxy.map(|proxy| proxy.tunnel_port),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Commands that start, stop and manage nodes.
 
 pub(crate) mod drain;
+mod ingress;
 pub(crate) mod keeper;
 pub(crate) mod ledger;
 pub(crate) mod node;

@@ -112,6 +112,11 @@ pub(crate) fn info_text(node: &wire::Node, now: DateTime<Utc>) -> String {
     if !node.set_addresses.is_empty() {
         lines.push(("", format!("{}, as set by `narun node address`", node.set_addresses.join(", "))));
     }
+    let ingress = [("http", &node.ingress_http), ("https", &node.ingress_https)];
+    let ingress: Vec<_> =
+        ingress.iter().filter_map(|(scheme, at)| Some(format!("{scheme}://{}", at.as_ref()?))).collect();
+    lines.extend((!ingress.is_empty()).then(|| ("Ingress", ingress.join(", "))));
+    lines.extend(node.tunnel_port.map(|port| ("Tunnel", format!("port {port}"))));
     lines.extend([
         ("Labels", labels(&node.labels)),
         ("Instances", node.instances.to_string()),
@@ -178,6 +183,9 @@ pub(crate) mod tests {
             drain: None,
             set_addresses: Vec::new(),
             http: None,
+            ingress_http: None,
+            ingress_https: None,
+            tunnel_port: None,
         }
     }
 

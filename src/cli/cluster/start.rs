@@ -22,6 +22,7 @@ use narun_node::host;
 use narun_node::own_log::OwnLog;
 use narun_spec::{NodeFile, SLOTS_MAX, check_label};
 
+use super::ingress::Ingress;
 use crate::connection::Connection;
 use crate::console::confirm::ask;
 use crate::console::failure::Failure;
@@ -50,10 +51,12 @@ const LOG_DEFAULT: &str = "info,openraft=error";
 Examples:
   narun start
   narun start --name n1 --listen 10.0.0.1:7470 --label zone=a --label disk=ssd
+  narun start --ingress
   narun start --config /etc/narun/node.yaml
 
 The --config file accepts the keys name, listen, advertise (a list), labels (a map), dns, slots, http, http_plain,
-http_certificate, http_key, http_proxies (a list), store_limit, upload_limit, repair_limit and data_dir. Options override it.")]
+http_certificate, http_key, http_proxies (a list), ingress, ingress_http, ingress_https, ingress_trust (a list),
+ingress_connections, tunnel_port, store_limit, upload_limit, repair_limit and data_dir. Options override it.")]
 pub(crate) struct Start {
     /// Create a new cluster even if this data directory previously held a node
     #[arg(long)]
@@ -144,6 +147,8 @@ struct Host {
     /// Configuration file with these settings, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    ingress: Ingress,
 }
 
 impl Start {
@@ -201,6 +206,7 @@ impl Host {
             return Err(Failure::usage("`--output json` does not apply here: a node prints a log, not results"));
         }
         let file = self.config.as_deref().map(read_config).transpose()?.unwrap_or_default();
+        let proxy = self.ingress.options(&file)?;
         let name = match self.name.or(file.name) {
             Some(text) => Some(NodeName::new(&text).map_err(|error| Failure::usage(format!("`--name`: {error}")))?),
             None => None,
@@ -248,6 +254,7 @@ impl Host {
             labels,
             dns: self.dns.or(file.dns).as_deref().map(|text| answer_at("--dns", text)).transpose()?,
             http,
+            proxy,
             slots: self.slots.or(file.slots),
             limits: Limits {
                 store: limit("store", self.store_limit, file.store_limit, Limit::size)?,
@@ -285,7 +292,7 @@ fn limit(
     given.or(configured).as_deref().map(parse).transpose().map_err(|wrong| Failure::usage(format!("{place}: {wrong}")))
 }
 
-fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {
+pub(super) fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(Dns::Off);
     }
@@ -340,9 +347,13 @@ fn name_of_host(host: &str) -> Option<NodeName> {
 
 /// Reports that the node is ready. The join command goes to standard output, the rest to standard error.
 fn announce(ready: &Ready) {
-    let Ready { name, listen, api_socket, http, origin } = ready;
+    let Ready { name, listen, api_socket, http, proxy, origin } = ready;
     let and = http.map(|address| format!(" and https://{address}")).unwrap_or_default();
     note(format!("node `{name}` is listening on {listen}; API at {}{and}", api_socket.display()));
+    let ingress = [proxy.http.map(|at| format!("http://{at}")), proxy.https.map(|at| format!("https://{at}"))];
+    if proxy.is_ingress() {
+        note(format!("ingress at {}", ingress.into_iter().flatten().collect::<Vec<_>>().join(" and ")));
+    }
     match origin {
         Origin::Founded(ticket) => {
             note("created a new cluster; to join it from another host, run:");

@@ -18,8 +18,8 @@ use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
 
-/// The default timeout: the default stop grace period of instances (10 s), plus a margin for a slow disk.
-pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
+/// The default timeout: the default drain (30 s) and stop grace period (10 s), plus a margin for a slow disk.
+pub(crate) const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// After this long, the command reports what it is waiting for. Most programs exit sooner.
 const TELL_AFTER: Duration = Duration::from_secs(1);
@@ -29,10 +29,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Stop this host's node and its instances
 ///
-/// Instances that can run elsewhere are first started on other nodes; the node waits up to 10 s for that. Instances
-/// then receive SIGTERM (or their `stopSignal`), and SIGKILL after 10 s (or their `stopGraceSeconds`). Ctrl-C in the
-/// terminal of `narun start` does the same. Sending SIGTERM to the node leaves its instances running, unless the host
-/// is shutting down. For a grace period longer than 20 s, also set --timeout.
+/// Instances that can run elsewhere are first started on other nodes; the node waits up to 10 s for that. Open requests
+/// of routes get up to 30 s (or `drainSeconds`) to finish. Instances then receive SIGTERM (or their `stopSignal`), and
+/// SIGKILL after 10 s (or their `stopGraceSeconds`). Ctrl-C in the terminal of `narun start` does the same. Sending
+/// SIGTERM to the node leaves its instances and its proxy running, unless the host is shutting down. For longer
+/// periods, also set --timeout.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun stop\n  narun stop --data-dir /srv/narun --timeout 1m")]
 pub(crate) struct Stop {}

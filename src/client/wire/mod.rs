@@ -5,6 +5,8 @@
 
 pub mod access;
 pub mod apps;
+pub mod certificates;
+pub mod containers;
 pub mod cron;
 pub mod events;
 pub mod export;
@@ -15,6 +17,7 @@ pub mod legacy_jobs;
 pub mod metrics;
 pub mod rebalance;
 pub mod releases;
+pub mod routes;
 pub mod sessions;
 pub mod states;
 pub mod stores;
@@ -211,6 +214,15 @@ pub struct Node {
     /// The `HOST:PORT` of the node's HTTPS listener; null if it has none.
     #[serde(default)]
     pub http: Option<String>,
+    /// The address at which the node serves routes over plain HTTP; null if it does not.
+    #[serde(default)]
+    pub ingress_http: Option<String>,
+    /// The address at which the node serves routes over TLS; null if it does not.
+    #[serde(default)]
+    pub ingress_https: Option<String>,
+    /// The TCP port for the proxies of other nodes; null before version 0.13.
+    #[serde(default)]
+    pub tunnel_port: Option<u16>,
 }
 
 /// `POST /v1/nodes/{name}/addresses`
@@ -453,6 +465,10 @@ pub struct ImageRef {
     /// Present if a folder was deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<releases::Release>,
+    /// The container image in which the program runs. If a request leaves it out, the node pulls the specification's
+    /// `image`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<containers::Container>>,
 }
 
 /// An instance.
@@ -849,7 +865,7 @@ pub struct Waited {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Image {
-    /// `<name>-<tag>-<os>-<arch>`.
+    /// `<name>-<tag>-<os>-<arch>`, or `docker://` and the name of a container image.
     pub object_name: String,
     /// In bytes.
     pub size: u64,
@@ -861,7 +877,7 @@ pub struct Image {
     pub os: String,
     /// `amd64`, `any` for a script.
     pub arch: String,
-    /// `blake3:<64 hexadecimal digits>`.
+    /// `blake3:<64 hexadecimal digits>`, or the `sha256:` digest of a container image.
     pub digest: String,
     /// The nodes that hold a complete copy.
     pub nodes: Vec<String>,
@@ -1157,6 +1173,9 @@ pub struct Logs {
     pub tail: Option<u64>,
     /// A substring that the line must contain.
     pub grep: Option<String>,
+    /// Return the access log of the routes of `app`, or of all routes, instead of the output of instances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub access: bool,
     /// Keep streaming new lines.
     #[serde(default)]
     pub follow: bool,

@@ -14,6 +14,7 @@ use nix::sys::socket::SockType;
 use narun_core::confinement::Protocol;
 use narun_core::ids::ServiceName;
 use narun_core::plan::{GivenSocket, LaunchPlan};
+use narun_core::traffic;
 use narun_sys::cause::Cause;
 use narun_sys::inet::{self, Versions};
 
@@ -57,7 +58,8 @@ impl Sockets {
             if held.iter().any(|(one, _)| same(one, asked)) {
                 continue;
             }
-            match new(asked, &plan.sockets) {
+            let is_local = plan.is_proxy() && asked.name == traffic::socket::CONNECT;
+            match if is_local { new_on_loopback(asked) } else { new(asked, &plan.sockets) } {
                 Ok(socket) => held.push((asked.clone(), socket)),
                 Err(error) => {
                     outcome = Err(format!("{error}{}", self.holder(asked, own)));
@@ -138,17 +140,18 @@ fn listens(processes: &[i32], asked: &GivenSocket) -> bool {
     !inodes.is_empty() && processes.iter().any(has_one)
 }
 
+fn not_opened(asked: &GivenSocket, errno: Errno) -> String {
+    format!("cannot listen on {} `{}` (`{}`): {}", asked.protocol.word(), asked.address, asked.name, Cause::from(errno))
+}
+
+/// Opens a socket that only this host can reach, at any loopback address.
+fn new_on_loopback(asked: &GivenSocket) -> Result<OwnedFd, String> {
+    inet::listen_on_loopback(asked.address.port()).map_err(|errno| not_opened(asked, errno))
+}
+
 /// Opens `asked`, which is one of `all` the sockets of a service.
 fn new(asked: &GivenSocket, all: &[GivenSocket]) -> Result<OwnedFd, String> {
-    let failed = |errno: Errno| {
-        format!(
-            "cannot listen on {} `{}` (`{}`): {}",
-            asked.protocol.word(),
-            asked.address,
-            asked.name,
-            Cause::from(errno)
-        )
-    };
+    let failed = |errno: Errno| not_opened(asked, errno);
     let kind = if asked.protocol == Protocol::Udp { SockType::Datagram } else { SockType::Stream };
     let port = asked.address.port();
     let has_ipv4 =

@@ -54,6 +54,8 @@ mod switch {
         PartsSkipPreDeploy,
         /// After concurrent revisions of an app, each part keeps its own winner.
         PartsNotRepaired,
+        /// A draining run gets its stop signal without waiting for its open requests.
+        DrainNotAwaited,
     }
 
     pub(crate) fn is_on(bug: Bug) -> bool {

@@ -10,10 +10,14 @@ use std::sync::Arc;
 use narun_blobs::inventory::Inventory;
 use narun_blobs::plan::{Sweep, Urgency};
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName, VolumeId, WorkflowRunId};
+use narun_core::network::Directory;
 use narun_core::plan::{LaunchPlan, PortProbe};
 use narun_core::time::{Mono, Wall};
+use narun_core::traffic;
 use narun_crdt::access::Token;
 use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::certificate::Settings;
+use narun_crdt::certificate::task::Task;
 use narun_crdt::secret::{Reader, Sealing};
 use narun_crdt::trust::Gone;
 use narun_ledger::job::NewJob;
@@ -23,6 +27,7 @@ use narun_ledger::voters::Candidate;
 use narun_spec::ServiceSpec;
 
 use crate::blobs::references::{Reference, Referred};
+use crate::certificates::ForProxy;
 use crate::impact::Consequence;
 use crate::input::Data;
 use crate::services::rebalance::Rebalanced;
@@ -62,12 +67,16 @@ pub enum Effect {
     Acknowledge { run: RunId },
     /// Close the listening sockets of all services except these.
     KeepSockets { services: Vec<ServiceName> },
+    /// Set the names that resolve in the own networks of instances.
+    Names(Arc<Directory>),
     /// Extend the lease of a run.
     Extend {
         run: RunId,
         /// The new expiry time, on the boot clock.
         until: Mono,
     },
+    /// Direct the runs of this node's proxy.
+    Proxy(ProxyControl),
     /// Fetch a blob from one or more of these members.
     Fetch {
         hash: BlobHash,
@@ -102,6 +111,8 @@ pub enum Effect {
     ChangeVolumes(Vec<(VolumeId, VolumeChange)>),
     /// Re-encrypt a secret for a different set of nodes.
     Seal(Box<Sealing>),
+    /// Carry out a task for a certificate. Every task has exactly one outcome.
+    Certify { id: u64, task: Box<Task> },
     /// Send a request to the ledger. Every request gets exactly one response, which may be that the outcome is unknown.
     AskLedger {
         /// Returned with the response.
@@ -118,6 +129,17 @@ pub enum Effect {
     RequestMembershipProof(NodeKey, Vec<Signed>),
     /// This node's removal is persisted: stop its instances and exit.
     End(Gone),
+}
+
+/// An action on the control sockets of the proxy. Every connected run gets the newest keys and the newest table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProxyControl {
+    /// Stay connected to the control socket of a run.
+    Connect(RunId, PathBuf),
+    /// The run has exited.
+    Disconnect(RunId),
+    Keys(Arc<ForProxy>),
+    Table(Arc<traffic::Table>),
 }
 
 /// A change to the folder of a volume. A deleted volume is identified by the time of its deletion.
@@ -153,6 +175,7 @@ pub enum Response {
         /// The blobs that only those revisions referred to.
         blobs: BTreeSet<BlobHash>,
     },
+    Images(crate::blobs::containers::ImageResponse),
     /// A revision was stored, or no change was needed.
     Revised {
         /// The number of the current revision.
@@ -198,7 +221,9 @@ pub enum Response {
         current: Option<(u32, Vec<u8>)>,
     },
     /// The secret is stored.
-    SecretStored { version: u32 },
+    SecretStored {
+        version: u32,
+    },
     /// The secret will be re-encrypted.
     SecretRenewed {
         /// The value of `sealing` in the view once that is done.
@@ -217,7 +242,11 @@ pub enum Response {
     WorkflowChecked,
     /// The token of a `deploy` step, with its ID for [`Request::ByToken`](crate::input::Request::ByToken) and its name
     /// in the audit log.
-    StepIdentified { id: String, who: String, token: Box<Token> },
+    StepIdentified {
+        id: String,
+        who: String,
+        token: Box<Token>,
+    },
     /// What an operation would move, stop or lose.
     Impact(Vec<Consequence>),
     /// The current problems.
@@ -234,10 +263,20 @@ pub enum Response {
         /// False if no change was needed.
         changed: bool,
     },
+    /// The maintenance page or the API's route is stored.
+    TrafficSet {
+        changed: bool,
+    },
+    /// The ACME settings after a change.
+    AcmeSettings(Box<Settings>),
+    /// The issuer will order a new certificate.
+    RenewalRequested,
     /// The ticket was created.
     Ticket(narun_crdt::ticket::Ticket),
     /// The token was created.
-    TokenMade { expires: Wall },
+    TokenMade {
+        expires: Wall,
+    },
     /// The instance is restarting.
     Restarting,
     /// The audit entries will be sent to all members.
@@ -245,7 +284,9 @@ pub enum Response {
     /// The token may do what it intends.
     Authorized,
     /// The token rule is stored.
-    RuleStored { changed: bool },
+    RuleStored {
+        changed: bool,
+    },
     /// The ticket or token is revoked.
     Revoked,
     /// The joining node was admitted. Holds what it needs to start.

@@ -13,8 +13,10 @@ use narun_core::ids::{
 use narun_core::image::Image;
 use narun_core::plan::{Limitation, ProcessEvent};
 use narun_core::terminal::Size;
+use narun_core::traffic::Status;
 use narun_crdt::access::{Grant, TokenRule};
 use narun_crdt::admission::{Role, Signed};
+use narun_crdt::certificate::task::Outcome;
 use narun_crdt::roster::{AuditEntry, HeldVolume, HostProblem};
 use narun_crdt::secret::Reader;
 use narun_gossip::event::{Admit, NetworkEvent};
@@ -31,6 +33,7 @@ use narun_spec::inherit::Given;
 use crate::access::Intent;
 use crate::apps::{AppRollback, Up};
 use crate::blobs::references::Release;
+use crate::certificates::SettingsChange;
 use crate::impact::Operation;
 
 /// An event for the engine.
@@ -48,8 +51,12 @@ pub enum Input {
     Files(FilesEvent),
     /// From the encryption of secrets.
     Secret(SecretEvent),
+    /// The outcome of the [`Effect::Certify`](super::effect::Effect::Certify) with this ID.
+    Certified { id: u64, outcome: Box<Outcome> },
     /// From the ledger.
     Ledger(LedgerEvent),
+    /// From a run of this node's proxy.
+    Proxy(RunId, Status),
     /// The state of this node's host, whenever it changes.
     Host(HostState),
     /// A client request. The response is an [`Effect::Reply`](super::effect::Effect::Reply) with the same ID.
@@ -207,6 +214,10 @@ pub enum Request {
     RenewSecret { name: SecretName },
     /// Request a secret that this node cannot decrypt, if the node is allowed to have it.
     AskForSecret { name: SecretName },
+    /// Change where and how the cluster orders certificates.
+    ChangeAcme(Box<SettingsChange>),
+    /// Order a new certificate for a host.
+    RenewCertificate { host: String },
     /// Delete a secret.
     DeleteSecret {
         name: SecretName,
@@ -260,6 +271,10 @@ pub enum Request {
     Reload { service: ServiceName },
     /// Suspend or resume a cron spec. Resuming also undoes a stop.
     Suspend { service: ServiceName, suspended: bool },
+    /// Serve this HTML page in place of a service's routes. `None` ends the maintenance.
+    SetMaintenance { service: ServiceName, page: Option<String> },
+    /// Set or remove the route of the API.
+    SetApiRoute(Option<narun_crdt::traffic::ApiRoute>),
     /// Set and remove labels of a node, which may be down.
     LabelNode {
         node: NodeName,
@@ -275,7 +290,8 @@ pub enum Request {
     },
     /// Start the shutdown drain: other nodes take over what they can. The response is sent once they have.
     DrainForShutdown,
-    /// This node is shutting down with all its instances. Nothing more is started.
+    /// This node is shutting down with all its instances. Nothing more is started. The response is sent once the
+    /// instances are drained.
     End,
     /// Place nothing new on a node, and move its instances elsewhere.
     DrainNode { node: NodeName },
@@ -309,6 +325,8 @@ pub enum Request {
     PutTokenRule { name: ServiceName, rule: Box<TokenRule> },
     /// Delete a rule, and revoke the tokens that it has issued.
     DeleteTokenRule { name: ServiceName },
+    /// Look up or name container images.
+    Images(Box<crate::blobs::containers::ImageRequest>),
     /// Store a validated workflow file.
     PutWorkflow {
         name: ServiceName,
@@ -316,6 +334,8 @@ pub enum Request {
         text: String,
         /// The user who stores it.
         by: String,
+        /// The container images of its steps.
+        images: Vec<Image>,
         /// Whether the workflow's triggers are disabled. `None` keeps the current setting.
         is_paused: Option<bool>,
         /// The deployer of an imported workflow. A token with limits is itself the deployer instead.
@@ -387,6 +407,7 @@ impl Request {
             Self::Deploy(deploy) => deploy.dry_run,
             Self::Release { dry_run, .. } | Self::Rebalance { dry_run, .. } => *dry_run,
             Self::Up(up) => up.dry_run,
+            Self::Images(request) => request.is_reading(),
             Self::RollBackApp(rollback) => rollback.dry_run,
             _ => false,
         }

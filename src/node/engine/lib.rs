@@ -16,6 +16,8 @@
 //!   (which can be removed).
 //! - Processes: `instances`, `successors` (their replacements), `refreshes` (files that change while they run) and
 //!   `failures` (their last lines).
+//! - Traffic: `traffic` (routes and the proxy's table), `proxy` (its runs) and `drain` (open requests before a stop).
+//! - TLS: `certificates` (their orders, and those of users).
 //! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
 //! - Workflows: `workflow_runs` (starting runs, and keeping their plans readable).
 //! - Planned operations: `impact` (what would stop or be lost) and `handover` (departures of members).
@@ -33,6 +35,7 @@ pub mod access;
 pub mod apps;
 pub mod blobs;
 pub(crate) mod catalog;
+pub mod certificates;
 pub mod cluster;
 pub mod compat;
 pub(crate) mod data;
@@ -41,6 +44,7 @@ pub mod endpoints;
 pub mod impact;
 pub mod input;
 pub mod services;
+pub mod traffic;
 pub mod view;
 
 mod checkup;
@@ -70,6 +74,7 @@ use rand_chacha::ChaCha8Rng;
 use narun_core::capacity::Capacity;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, SecretName, ServiceName};
 use narun_core::platform::Platform;
+use narun_core::proxy::ProxySettings;
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
 use narun_crdt::catalog::Catalog;
@@ -105,6 +110,7 @@ use data::volumes::Volumes;
 use effect::Turn;
 use input::{FilesEvent, HostState, Input};
 use instances::Instances;
+use instances::drain::NodeDrain;
 use ledger_calls::Calls;
 use out::Out;
 use readmodel::ReadModel;
@@ -118,6 +124,9 @@ use services::placer::Placer;
 use services::pre_deploy::PreDeploys;
 use services::programs::Programs;
 use services::singletons::Singletons;
+use traffic::Traffic;
+use traffic::names::NameIndex;
+use traffic::proxy::Proxies;
 use view::View;
 use workflow_runs::plans::Resealing;
 use workflow_runs::start::Starts;
@@ -156,6 +165,7 @@ pub struct EngineConfig {
     pub store_max: Option<u64>,
     /// Where the API is served to other hosts over HTTPS, if it is. A wildcard stands for the advertised host.
     pub http: Option<SocketAddr>,
+    pub proxy: ProxySettings,
     /// The cluster size up to which this node admits members: [`MEMBERS_MAX`], except in tests of larger clusters.
     pub members_max: usize,
 }
@@ -194,6 +204,8 @@ struct Dirty {
     tickets: bool,
     /// The audit log.
     audit_entries: bool,
+    /// Whether this node needs a proxy, and the proxy's table and keys.
+    traffic: bool,
     /// Only the problem list.
     problems: bool,
     /// The whole view.
@@ -263,6 +275,7 @@ pub struct Engine {
     apps: Apps,
     files: Files,
     secrets: Secrets,
+    certificates: certificates::Certificates,
     settings: Settings,
     /// The drain progress of each drained member.
     drains: BTreeMap<NodeKey, Drain>,
@@ -278,6 +291,10 @@ pub struct Engine {
     leftovers: Leftovers,
     volumes: Volumes,
     instances: Instances,
+    traffic: Traffic,
+    names: NameIndex,
+    proxies: Proxies,
+    node_drain: NodeDrain,
     leases: Leases,
     runs: Runs,
     failures: Failures,
@@ -338,7 +355,9 @@ impl Engine {
             Input::Files(FilesEvent::Volumes { present, deleted }) => self.found_volumes(&present, deleted, out),
             Input::Secret(event) if self.resealing.is_about(&event) => self.plan_resealed(event, out),
             Input::Secret(event) => self.apply_secret(event, out),
+            Input::Certified { id, outcome } => self.apply_certified(id, *outcome, out),
             Input::Ledger(event) => self.apply_ledger(event, out),
+            Input::Proxy(run, status) => self.apply_proxy_status(run, status),
             Input::Host(state) => {
                 self.host = state;
                 // Republish this node's facts.
@@ -364,7 +383,10 @@ impl Engine {
             self.copies.next_deadline(now),
             self.overfull.map(|overfull| overfull.look_at),
             self.deadlines.values().min().copied(),
+            self.proxies.next_deadline(),
+            self.node_drain_deadline(),
             self.placer.next_deadline(),
+            self.certificates.next_deadline(self.now),
             self.failures.next_deadline(),
             self.leases.next_deadline(),
             self.runs.next_deadline().filter(|_| self.may_ask_ledger()),

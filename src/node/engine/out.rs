@@ -20,6 +20,11 @@ impl Out {
         self.now.push(effect);
     }
 
+    /// Adds an immediate effect ahead of all others.
+    pub(crate) fn act_first(&mut self, effect: Effect) {
+        self.now.insert(0, effect);
+    }
+
     /// Adds several immediate effects.
     pub(crate) fn act_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
         self.now.extend(effects);

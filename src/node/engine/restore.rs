@@ -188,6 +188,7 @@ impl Engine {
             files: Files::default(),
             secrets: Secrets::new(Reader::new(me, &config.recipient)),
             settings: Settings::default(),
+            certificates: Default::default(),
             drains: BTreeMap::new(),
             assignments: BTreeMap::new(),
             demand: Demand::default(),
@@ -199,6 +200,10 @@ impl Engine {
             leftovers: Leftovers::default(),
             volumes: Volumes::default(),
             instances: Instances::default(),
+            traffic: Default::default(),
+            names: Default::default(),
+            proxies: Default::default(),
+            node_drain: Default::default(),
             leases: Leases::default(),
             runs: Runs::new(me, boot, now.mono),
             singletons: Singletons::default(),
@@ -261,10 +266,19 @@ impl Engine {
         for app in apps {
             self.app_changed(&app);
         }
+        let keys = self.catalog.iter().map(|(key, _)| key);
+        for key in keys.filter(|key| key.is_traffic_setting()).cloned().collect::<Vec<_>>() {
+            self.traffic_setting_changed(&key);
+        }
         let nodes: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_node()).collect();
         for node in nodes {
             self.node_settings_changed(node);
         }
+        let images: Vec<_> = self.catalog.iter().map(|(key, _)| key).filter(|key| key.is_image()).cloned().collect();
+        for image in images {
+            self.image_changed(&image);
+        }
+        self.restore_certificates();
         let rules: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_token_rule()).collect();
         for rule in rules {
             self.token_rule_changed(&rule);

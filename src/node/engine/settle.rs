@@ -16,6 +16,7 @@ use narun_spec::schedule::Zone;
 
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
+use crate::instances::drain::{DrainRules, NodeDrain};
 use crate::instances::launch::{LocalResources, Program};
 use crate::instances::{Concerns, SettleContext};
 use crate::out::Out;
@@ -36,6 +37,7 @@ impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
         self.settle_gossip(out);
         self.look_at_store();
+        self.look_at_proxy();
         self.settle_cluster(out);
         self.settle_time();
         self.look_at_singletons();
@@ -52,6 +54,7 @@ impl Engine {
             self.settle_services(out);
         }
         self.settle_singletons(out);
+        self.settle_certificates(out);
         self.settle_secrets(out);
         if self.settle_handover(out) {
             // A departure changes which nodes hold blobs and secrets.
@@ -65,6 +68,8 @@ impl Engine {
         self.settle_programs(out);
         self.settle_leftovers(out);
         self.settle_volumes(out);
+        self.settle_node_drain(out);
+        self.settle_proxy(out);
         self.tell_ledger(out);
         self.settle_housekeeping(out);
         self.tell_overtaken(out);
@@ -88,6 +93,7 @@ impl Engine {
         self.dirty = Dirty { services: names, cluster: true, copies: true, view: true, ..Dirty::default() };
         self.settle_cluster(&mut found);
         self.settle_services(&mut found);
+        self.settle_proxy(&mut found);
         let shows_other = self.show();
         if shows_other || !found.is_empty() {
             self.overlooked += 1;
@@ -133,6 +139,7 @@ impl Engine {
             // A suspicion is visible in the view but does not affect placement.
             self.dirty.nodes = true;
             self.dirty.instances = true;
+            self.dirty.traffic = true;
             self.dirty.holders.extend(HashPart::all());
             self.links.look();
         }
@@ -167,6 +174,7 @@ impl Engine {
                 .cloned()
                 .chain(self.store_problem())
                 .chain(self.keeper_problems())
+                .chain(self.proxies.problem())
                 .collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),
@@ -174,6 +182,7 @@ impl Engine {
             http: self.config.http.map(|address| address.port()),
             http_ip: self.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
             is_disk_full: self.host.is_disk_full,
+            proxy: Some(self.config.proxy.facts),
         }
     }
 
@@ -199,6 +208,7 @@ impl Engine {
     }
 
     pub(crate) fn settle_services(&mut self, out: &mut Out) {
+        self.settle_names(out);
         let mut rounds: BTreeMap<ServiceName, usize> = BTreeMap::new();
         self.settle_drains();
         while !self.dirty.services.is_empty() || self.dirty.has_blobs() {
@@ -211,6 +221,7 @@ impl Engine {
                 self.settle_assignments(name);
             }
             dirty.extend(self.settle_floating());
+            self.dirty.traffic |= !dirty.is_empty();
             for name in &dirty {
                 self.settle_failure(name, out);
                 self.settle_demand(name);
@@ -229,7 +240,6 @@ impl Engine {
             }
             self.settle_drains();
         }
-        self.instances.tell_listening(out);
         self.settle_shutdown_drain(out);
     }
 
@@ -279,7 +289,7 @@ impl Engine {
             || (!self.caught_up && self.may_be_elsewhere(name))
             || self.leftovers.is_removing(name)
             || self.volumes.is_removing(name);
-        if !waits && !self.is_ending {
+        if !waits && !self.is_ending && self.node_drain == NodeDrain::No {
             self.settle_pre_deploy(name, out);
             self.settle_processes(name, out);
             self.undo_failed_update(name, out);
@@ -322,6 +332,11 @@ impl Engine {
             is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
             lease: self.lease_of(name),
+            drain: DrainRules {
+                within: self.drain_time(name),
+                lease: self.lease_drain_time(name),
+                proxies: &self.proxies,
+            },
             is_executable: &|rev: &Rev, program: &Program<'_>| program.is_here(rev, resources) && held(rev).is_none(),
             trouble: &|rev: &Rev, program: &Program<'_>| {
                 program.trouble(rev, resources).or_else(|| held(rev).map(ToString::to_string))
@@ -360,6 +375,7 @@ impl Engine {
     }
 
     pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
+        let Some(event) = self.apply_proxy_process(event, out) else { return };
         let ending = failures::ending(&event);
         if let Some((run, Some(error))) = &ending
             && let Some(command) = self.pre_deploy_process(run).filter(|_| !self.is_ending)
@@ -370,9 +386,10 @@ impl Engine {
         let Some(event) = self.apply_dry_run(event, out) else { return };
         let is_failed_launch = matches!(event, ProcessEvent::LaunchFailed { .. });
         let is_launched = matches!(event, ProcessEvent::Launched { .. });
+        let drain_times = self.drain_times(&event);
         let (known, me) = (&self.known, self.me);
         let before = |name: &ServiceName| known.report(name, &me).cloned();
-        match self.instances.apply(self.now, event, before, out) {
+        match self.instances.apply(self.now, event, before, &drain_times, out) {
             Concerns::All => {
                 self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
                 self.dirty.services.extend(self.instances.services().cloned());
@@ -382,7 +399,8 @@ impl Engine {
                     self.volumes.look();
                 }
                 if let Some(service) = self.services.get(&name).filter(|_| is_failed_launch) {
-                    service.current.revision.images.iter().for_each(|image| self.copies.doubt(&image.hash));
+                    let executables = service.current.revision.images.iter().flat_map(Image::executables);
+                    executables.for_each(|(blob, _)| self.copies.doubt(&blob.hash));
                     service.current.files.iter().for_each(|file| self.copies.doubt(&file.content.hash));
                     self.dirty.copies = true;
                 }

@@ -32,7 +32,7 @@ pub(crate) struct Node {
     pub(crate) now: Now,
     /// Whether logs are read at once. Each run has one line, which names it.
     pub(crate) reads_logs: bool,
-    effects: VecDeque<Effect>,
+    pub(crate) effects: VecDeque<Effect>,
     requests: u64,
 }
 
@@ -57,6 +57,7 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
         slots: 4,
         store_max: None,
         http: None,
+        proxy: Default::default(),
         members_max: MEMBERS_MAX,
     }
 }
@@ -163,6 +164,7 @@ impl Node {
             size: 100,
             file_name: "app".into(),
             release: None,
+            container: None,
         };
         let spec = ServiceSpec::parse(yaml).unwrap();
         self.request(Request::Deploy(Box::new(Deploy {
@@ -313,6 +315,7 @@ fn bad_deploys_change_nothing() {
         size: 1,
         file_name: os.into(),
         release: None,
+        container: None,
     };
     let deploy = |spec: &ServiceSpec, images, acks| {
         let acks_timeout = Duration::from_secs(1);
@@ -490,7 +493,14 @@ fn a_node_that_is_cut_off_while_it_leaves_has_left() {
 fn acknowledgements_are_counted_and_missing_ones_are_told() {
     let (mut a, mut b) = two_nodes();
     a.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
-    let image = Image { platform: Platform::any(), hash: BINARY, size: 100, file_name: "app".into(), release: None };
+    let image = Image {
+        platform: Platform::any(),
+        hash: BINARY,
+        size: 100,
+        file_name: "app".into(),
+        release: None,
+        container: None,
+    };
     let deploy = |name: &str| {
         let spec = ServiceSpec::parse(&format!("{{name: {name}, tag: v1}}")).unwrap();
         let acks_timeout = Duration::from_secs(5);

@@ -22,6 +22,11 @@ pub struct Proxy {
 }
 
 impl Proxy {
+    /// The address and the prefix length.
+    pub fn network(self) -> (IpAddr, u8) {
+        (self.address, self.bits)
+    }
+
     fn contains(&self, address: IpAddr) -> bool {
         let bits = |address: IpAddr| match address {
             IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, false),

@@ -279,7 +279,10 @@ impl Engine {
     }
 
     fn advance_departure(&mut self, node: NodeKey, out: &mut Out) {
-        let verdict = self.judge_departure(node, out);
+        let verdict = match self.judge_departure(node, out) {
+            Verdict::Go if node == self.me && !self.drain_for_departure() => Verdict::Wait,
+            verdict => verdict,
+        };
         let Some(Departure { request, id, order, .. }) =
             (!matches!(verdict, Verdict::Wait)).then(|| self.handover.waiting.remove(&node)).flatten()
         else {

@@ -222,7 +222,7 @@ impl Engine {
 
     /// Whether data belongs to no service and is not in use.
     fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
-        if self.services.unreadable().contains(name) {
+        if self.services.unreadable().contains(name) || self.proxies.uses(name) {
             return false;
         }
         match self.services.get(name) {

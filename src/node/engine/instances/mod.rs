@@ -1,5 +1,7 @@
 //! Reconciles the instances on this node with the desired state. Pure.
 
+mod container;
+pub(crate) mod drain;
 pub(crate) mod exec;
 pub(crate) mod launch;
 mod older_keepers;
@@ -25,7 +27,7 @@ use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
 use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
 use narun_ledger::run::Fence;
-use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart};
+use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing};
 
 use crate::EngineConfig;
 use crate::cluster::reports::Reports;
@@ -34,6 +36,7 @@ use crate::out::Out;
 use crate::services::failures::Process;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
+use drain::DrainRules;
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
 use successors::{Successors, Verdict};
@@ -42,6 +45,7 @@ use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 /// An instance whose successor is ready, or about to be.
 #[derive(Clone, Copy, Debug)]
 struct Leaving {
+    run: Option<RunId>,
     until: Mono,
     /// The successor is ready, so this instance is no longer advertised to clients.
     is_told_no_more: bool,
@@ -88,6 +92,7 @@ pub(crate) struct SettleContext<'a> {
     pub(crate) lingering: &'a BTreeSet<u32>,
     /// The lease's expiry time and fence, for a singleton whose lease this node holds.
     pub(crate) lease: Option<(Mono, Fence)>,
+    pub(crate) drain: DrainRules<'a>,
     /// Whether a rollout should skip waiting for a node.
     pub(crate) is_gone: &'a dyn Fn(&NodeKey) -> bool,
     /// Whether a program is present and can be run.
@@ -126,19 +131,23 @@ impl<'a> Version<'a> {
     }
 
     fn desired(&self) -> Desired {
+        let checked = self.rev.checked_spec();
+        let is_startup_check = drain::awaited_port(&checked).is_some();
+        let health = checked.health.as_ref().map(|health| health.timing);
         Desired {
             target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
             executable: self.executable,
             may_replace: true,
             restart: self.rev.spec.supervision.restart,
-            health: self.rev.spec.health.as_ref().map(|health| health.timing),
+            health: health.or_else(|| is_startup_check.then(Timing::default)),
+            is_startup_check,
             watchdog_seconds: match &self.rev.spec.health {
                 Some(Health { probe: Probe::Notify { watchdog_seconds }, .. }) => *watchdog_seconds,
                 _ => 0,
             },
-            ready_after: self.rev.spec.ready_after(),
-            proven_after: self.rev.spec.proven_after(),
-            up_within: self.rev.spec.rolls_back().then(|| self.rev.spec.up_within()),
+            ready_after: checked.ready_after(),
+            proven_after: checked.proven_after(),
+            up_within: self.rev.spec.rolls_back().then(|| checked.up_within()),
         }
     }
 
@@ -202,11 +211,12 @@ impl Instances {
         now: Now,
         event: ProcessEvent,
         before: impl Fn(&ServiceName) -> Option<Report>,
+        drain_times: &BTreeMap<RunId, Duration>,
         out: &mut Out,
     ) -> Concerns {
         match event {
             ProcessEvent::Holding(kept) => {
-                self.take_over(now, kept, before, out);
+                self.take_over(now, kept, before, drain_times, out);
                 Concerns::All
             }
             ProcessEvent::Launched { run, pid, at, enforced, ports } => match self.of_run(run) {
@@ -306,6 +316,7 @@ impl Instances {
         now: Now,
         mut kept: Vec<Kept>,
         before: impl Fn(&ServiceName) -> Option<Report>,
+        drain_times: &BTreeMap<RunId, Duration>,
         out: &mut Out,
     ) {
         (self.known, self.told) = (true, None);
@@ -333,7 +344,7 @@ impl Instances {
             // The keeper does not know which run was asked to stop. Such a run must not replace the one that serves.
             let is_retiring = reported.is_some_and(|report| report.retiring == Some(run));
             if is_retiring && kept.ended.is_none() && !self.runs.contains_key(&run) {
-                out.act(Effect::Kill { run });
+                drain::retire_found(&mut self.outgoing, &kept, drain_times, now.mono, out);
                 continue;
             }
             let is_latest = seen.insert(kept.plan.instance.clone());
@@ -357,7 +368,7 @@ impl Instances {
                         outgoing.has_ports(kept.plan.ports);
                         self.outgoing.entry(kept.plan.instance.service).or_default().insert(index, outgoing);
                     }
-                    None => out.act(Effect::Kill { run }),
+                    None => drain::retire_found(&mut self.outgoing, &kept, drain_times, now.mono, out),
                     // The node stopped after the next start but before it reported this exit.
                     Some(ended) if reported.is_some() && !is_told => {
                         one.missed(ended, kept.plan.launch_hash);
@@ -381,6 +392,11 @@ impl Instances {
             here.iter().filter_map(move |(index, one)| Some((one.run()?, id(index))))
         });
         self.runs = runs.collect();
+        for (run, time) in drain_times {
+            if let Some((_, one)) = self.of_run(*run) {
+                one.drain_within(*time);
+            }
+        }
     }
 
     fn of_run(&mut self, run: RunId) -> Option<(ServiceName, &mut Supervisor)> {
@@ -468,7 +484,7 @@ impl Instances {
             let id = InstanceId { service: name.clone(), index };
             if let Some(rev) = asked.as_ref().and_then(|asked| asked.satisfied_by(one.target().launch_hash)) {
                 one.stop_by(stop_of(rev));
-                one.expect_probes(rev.spec.health.is_some());
+                one.expect_probes(rev.checked_spec().health.is_some() || drain::awaited_port(&rev.spec).is_some());
             }
             let choice = match (&asked, assignments.get(&index)) {
                 (Some(asked), Some(assignment)) => {
@@ -494,7 +510,7 @@ impl Instances {
                 }
                 None => None,
             };
-            let act = one.settle(around.now, desired.as_ref(), rng);
+            let act = around.drain.settle(&id, one, around.now, desired.as_ref(), rng);
             let is_gone = desired.is_none() && one.is_idle();
             if let Some(choice) = &choice {
                 one.waits_for_binary(choice.version.trouble.clone());
@@ -546,12 +562,13 @@ impl Instances {
     /// its ports.
     fn goes_on(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
         if is_needed && !one.ports().is_empty() {
-            let leaving = Leaving { until: now + KNOWN_FOR, is_told_no_more: false };
+            let leaving = Leaving { run: one.run(), until: now + KNOWN_FOR, is_told_no_more: false };
             self.leaving.insert(id.clone(), leaving);
         }
         let leaving = self.leaving.get_mut(id).filter(|leaving| leaving.until > now);
         is_needed
             || leaving.is_some_and(|leaving| {
+                leaving.run = one.run();
                 // The grace period starts when the instance is no longer needed.
                 if !std::mem::replace(&mut leaving.is_told_no_more, true) {
                     leaving.until = now + KNOWN_FOR;
@@ -581,7 +598,7 @@ impl Instances {
             let id = InstanceId { service: name.clone(), index: *index };
             let goes_on = successor.is_some() && self.goes_on(&id, one, is_needed, around.now.mono);
             let desired = goes_on.then(|| as_it_is(one));
-            match one.settle(around.now, desired.as_ref(), rng) {
+            match around.drain.settle(&id, one, around.now, desired.as_ref(), rng) {
                 Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
                 Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
                 Some(Act::Launch(_) | Act::Probe(_)) | None => {}
@@ -818,10 +835,13 @@ fn probe(
     name: RunId,
     around: &SettleContext<'_>,
 ) -> Option<Effect> {
-    let Health { probe, timing } = version.rev.spec.health.as_ref()?;
+    let checked = version.rev.checked_spec();
+    let Some(Health { probe, timing }) = &checked.health else {
+        return drain::startup_probe(&version.rev.spec, one, name).map(Effect::Probe);
+    };
     let within = Duration::from_secs(timing.timeout_seconds);
     let at = |port: u16, path: Option<&String>, request: &HttpRequest| {
-        let port = if port == 0 { one.ports().first()?.port? } else { port };
+        let port = if port == 0 { one.ports().first()?.inner()? } else { port };
         let (address, headers) = (request.address, request.all_headers());
         Some(Effect::Probe(PortProbe { name, pid: one.pid()?, address, port, path: path.cloned(), headers, within }))
     };
@@ -868,6 +888,7 @@ fn as_it_is(one: &Supervisor) -> Desired {
         may_replace: false,
         restart: Restart::Never,
         health: None,
+        is_startup_check: false,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,

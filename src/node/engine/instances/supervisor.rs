@@ -17,6 +17,9 @@
 //! A program with a health check becomes ready once it passes the check. If it later becomes unhealthy, or is not
 //! healthy in time, it is stopped, which counts as a failure.
 //!
+//! A run that takes traffic drains before a planned stop: it gets no new requests, and its stop signal waits for the
+//! open ones. An unhealthy program is stopped without a drain.
+//!
 //! A program that reports `STOPPING=1` gets its grace period without a signal, and its exit counts as its own.
 //!
 //! A deadline alone decides nothing, because the node may have been stalled while the program ran well. Every verdict
@@ -26,6 +29,7 @@
 
 mod checkup;
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
@@ -109,6 +113,8 @@ pub struct Desired {
     pub restart: Restart,
     /// The timing of the health check, if any.
     pub health: Option<Timing>,
+    /// Whether the check only delays readiness. It then ends once the program is ready, and never stops the program.
+    pub is_startup_check: bool,
     /// The watchdog timeout in seconds once the program is ready; 0 disables it.
     pub watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -141,6 +147,11 @@ enum Phase {
         pid: u32,
         since: Mono,
         ready: bool,
+    },
+    /// The program gets no new requests, and gets its stop signal at `until`.
+    Draining {
+        pid: u32,
+        until: Mono,
     },
     Stopping {
         pid: Option<u32>,
@@ -183,6 +194,8 @@ pub struct Supervisor {
     target: Target,
     backoff: Backoff,
     stop: Stop,
+    /// How long a planned stop waits for open requests.
+    drain_time: Duration,
     run: Option<RunId>,
     started_at: Option<Wall>,
     restarts: u32,
@@ -199,6 +212,7 @@ pub struct Supervisor {
     was_ready: bool,
     /// The timing of the health check, if any.
     health: Option<Timing>,
+    is_startup_check: bool,
     /// The watchdog timeout in seconds; 0 disables it.
     watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -236,6 +250,7 @@ impl Supervisor {
             target,
             backoff: Backoff::default(),
             stop: Stop::default(),
+            drain_time: Duration::ZERO,
             run: None,
             started_at: None,
             restarts: 0,
@@ -247,6 +262,7 @@ impl Supervisor {
             ports: Vec::new(),
             was_ready: false,
             health: None,
+            is_startup_check: false,
             watchdog_seconds: 0,
             ready_after: READY_AFTER,
             proven_after: READY_AFTER,
@@ -366,6 +382,11 @@ impl Supervisor {
         if self.is_running() { &self.ports } else { &[] }
     }
 
+    /// The address of a program that has its own network.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        self.enforced.address
+    }
+
     /// The PID of the first process while it is running.
     pub fn pid(&self) -> Option<u32> {
         match self.phase {
@@ -449,6 +470,30 @@ impl Supervisor {
         self.stop = stop;
     }
 
+    /// Sets how long a planned stop waits for open requests.
+    pub fn drain_within(&mut self, time: Duration) {
+        self.drain_time = time;
+    }
+
+    /// Starts to drain a running program. Returns false if its stop waits for nothing.
+    pub fn drain(&mut self, now: Mono) -> bool {
+        let Some(pid) = self.pid().filter(|_| !self.drain_time.is_zero()) else { return false };
+        self.phase = Phase::Draining { pid, until: now + self.drain_time };
+        true
+    }
+
+    /// Ends a drain no later than `at`.
+    pub fn end_drain_by(&mut self, at: Mono) {
+        if let Phase::Draining { until, .. } = &mut self.phase {
+            *until = at.min(*until);
+        }
+    }
+
+    /// When the drain ends at the latest, if the program is draining.
+    pub fn drains_until(&self) -> Option<Mono> {
+        if let Phase::Draining { until, .. } = self.phase { Some(until) } else { None }
+    }
+
     /// Takes the next step towards the desired state. `None` means that the instance should not be on this node; it is
     /// [gone](Supervisor::is_idle) once nothing is running.
     pub fn settle(&mut self, now: Now, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
@@ -498,7 +543,8 @@ impl Supervisor {
                 self.phase = Phase::Stopping { pid, kill_at, killed: true };
                 self.run.map(Act::Kill)
             }
-            Phase::Stopping { .. } => None,
+            Phase::Draining { until, .. } if until <= now.mono => self.ask_to_stop(now.mono),
+            Phase::Draining { .. } | Phase::Stopping { .. } => None,
             Phase::Fetching | Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
                 self.settle_idle(now, desired?, rng)
             }
@@ -509,6 +555,8 @@ impl Supervisor {
         self.notice_stall(now);
         self.health = desired.and_then(|desired| desired.health);
         self.needs_probes |= self.health.is_some();
+        let was_startup_check = self.is_startup_check;
+        self.is_startup_check = desired.is_some_and(|desired| desired.is_startup_check);
         self.ready_after = desired.map_or(READY_AFTER, |desired| desired.ready_after);
         self.proven_after = desired.map_or(READY_AFTER, |desired| desired.proven_after);
         self.watchdog_seconds = desired.map_or(0, |desired| desired.watchdog_seconds);
@@ -518,6 +566,12 @@ impl Supervisor {
             && (!self.needs_probes || (self.checkup.is_sure() && !self.checkup.is_open()))
         {
             self.phase = Phase::Running { pid, since, ready: true };
+        }
+        if self.is_startup_check && self.is_ready() {
+            self.health = None;
+        }
+        if was_startup_check && self.health.is_none() {
+            self.checkup = Checkup::default();
         }
         self.was_ready |= self.is_proven(now);
         if matches!(self.phase, Phase::Running { since, .. } if now.since(since) >= FAILURE_KNOWN_FOR) {
@@ -537,7 +591,7 @@ impl Supervisor {
         if outdated {
             // An instance that is ready when it is replaced counts as having worked.
             self.was_ready |= self.is_ready();
-            return self.ask_to_stop(now);
+            return self.stop_as_planned(now);
         }
         if let Phase::Running { pid, .. } = self.phase
             && self.notified.is_stopping
@@ -547,7 +601,7 @@ impl Supervisor {
             self.phase = Phase::Stopping { pid: Some(pid), kill_at: self.kill_at(now), killed: false };
             return None;
         }
-        if let Some((error, well_for)) = self.unwell(now) {
+        if let Some((error, well_for)) = self.unwell(now).filter(|_| !self.is_startup_check) {
             self.fails_soon();
             self.count_short_run(now);
             (self.error, self.unwell_after) = (Some(error), Some(well_for));
@@ -635,9 +689,13 @@ impl Supervisor {
         extended(now + Duration::from_millis(self.stop.grace_ms), self.notified.stop_until)
     }
 
+    fn stop_as_planned(&mut self, now: Mono) -> Option<Act> {
+        if self.drain(now) { None } else { self.ask_to_stop(now) }
+    }
+
     fn ask_to_stop(&mut self, now: Mono) -> Option<Act> {
         let pid = match self.phase {
-            Phase::Running { pid, .. } => Some(pid),
+            Phase::Running { pid, .. } | Phase::Draining { pid, .. } => Some(pid),
             _ => None,
         };
         let signal = self.stop.signal;
@@ -717,7 +775,7 @@ impl Supervisor {
         match self.phase {
             Phase::Starting | Phase::Running { .. } => {
                 self.restarts = self.restarts.saturating_add(1);
-                self.ask_to_stop(now)
+                self.stop_as_planned(now)
             }
             Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
                 self.backoff = Backoff::default();
@@ -725,7 +783,7 @@ impl Supervisor {
                 self.phase = Phase::Fetching;
                 None
             }
-            Phase::Fetching | Phase::Stopping { .. } => {
+            Phase::Fetching | Phase::Draining { .. } | Phase::Stopping { .. } => {
                 // The stop now counts as requested, so the restart policy does not apply.
                 if self.own_stop.take().is_some() {
                     self.restarts = self.restarts.saturating_add(1);
@@ -738,7 +796,7 @@ impl Supervisor {
     /// Records that the node is shutting down and stopping all instances. The resulting exit is not a failure.
     pub fn node_ends(&mut self, now: Mono) {
         let pid = match self.phase {
-            Phase::Running { pid, .. } => Some(pid),
+            Phase::Running { pid, .. } | Phase::Draining { pid, .. } => Some(pid),
             Phase::Starting => None,
             _ => return,
         };
@@ -808,14 +866,14 @@ impl Supervisor {
                 // This is not the program's fault, so it restarts immediately and the backoff does not grow.
                 self.phase = Phase::Backoff { until: now.mono, retry_at: now.wall };
             }
-            Phase::Stopping { .. } => self.phase = Phase::Fetching,
+            Phase::Draining { .. } | Phase::Stopping { .. } => self.phase = Phase::Fetching,
             _ => {}
         }
     }
 
     fn ended(&mut self, now: Mono) {
         let healthy = match self.phase {
-            Phase::Stopping { .. } => match self.unwell_after {
+            Phase::Draining { .. } | Phase::Stopping { .. } => match self.unwell_after {
                 Some(well_for) => {
                     self.ended_by_itself = true;
                     well_for
@@ -844,7 +902,7 @@ impl Supervisor {
 
     /// Whether the instance has no process, so that it may be forgotten.
     pub fn is_idle(&self) -> bool {
-        !matches!(self.phase, Phase::Starting | Phase::Running { .. } | Phase::Stopping { .. })
+        !matches!(self.phase, Phase::Starting | Phase::Running { .. } | Phase::Draining { .. } | Phase::Stopping { .. })
     }
 
     /// Whether the program is running and is not being stopped.
@@ -852,9 +910,9 @@ impl Supervisor {
         matches!(self.phase, Phase::Running { .. })
     }
 
-    /// The run that was asked to stop, until it exits.
+    /// The run that is draining or was asked to stop, until it exits.
     pub fn stopping(&self) -> Option<RunId> {
-        self.run.filter(|_| matches!(self.phase, Phase::Stopping { .. }))
+        self.run.filter(|_| matches!(self.phase, Phase::Draining { .. } | Phase::Stopping { .. }))
     }
 
     pub fn is_ready(&self) -> bool {
@@ -884,7 +942,7 @@ impl Supervisor {
             Phase::Running { since, .. } if self.error.is_some() => Some(since + FORGIVEN_AFTER),
             Phase::Stopping { kill_at, killed: false, .. } => Some(kill_at),
             Phase::Over { at, .. } => Some(at),
-            Phase::Backoff { until, .. } => Some(until),
+            Phase::Draining { until, .. } | Phase::Backoff { until, .. } => Some(until),
             _ => None,
         }
     }
@@ -895,6 +953,7 @@ impl Supervisor {
             Phase::Fetching => (State::Fetching, None),
             Phase::Starting => (State::Starting, None),
             Phase::Running { pid, .. } => (State::Running, Some(pid)),
+            Phase::Draining { pid, .. } => (State::Stopping, Some(pid)),
             Phase::Stopping { pid, .. } => (State::Stopping, pid),
             Phase::Over { .. } | Phase::Backoff { .. } if self.backoff.is_loop() => (State::CrashLoop, None),
             Phase::Over { .. } | Phase::Backoff { .. } => (State::Backoff, None),

@@ -19,6 +19,7 @@ fn desired(n: u8) -> Desired {
         may_replace: true,
         restart: Restart::Always,
         health: None,
+        is_startup_check: false,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,

@@ -1,0 +1,240 @@
+//! When a run gets traffic, and how long its stop waits for open requests. Pure.
+//!
+//! All traffic to a run passes the proxy of its own node, so a drain needs no other node: the run is marked in the
+//! proxy's table, and the proxy reports when the last request has finished.
+//!
+//! ```text
+//! running --port accepts--> ready --planned stop--> draining --drained, or time is up--> stop signal
+//! ```
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+
+use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::plan::{Kept, PortProbe, ProcessEvent};
+use narun_core::time::{Mono, Now};
+use narun_core::traffic::Port;
+use narun_ledger::command::LeaseKey;
+use narun_spec::traffic::{DRAIN_SECONDS, Target};
+use narun_spec::{ServiceSpec, Timing};
+
+use super::Instances;
+use super::supervisor::{Act, Desired, Supervisor};
+use crate::Engine;
+use crate::effect::{Effect, Response};
+use crate::out::Out;
+use crate::traffic::LocalRun;
+use crate::traffic::proxy::Proxies;
+
+/// What bounds the drains of one service.
+pub(crate) struct DrainRules<'a> {
+    /// The service's `drainSeconds`, if it takes traffic now. Otherwise a run keeps the time that it had, because its
+    /// route may be gone while its requests are still open.
+    pub(crate) within: Option<Duration>,
+    /// The time that a lease leaves, if the lease is no longer extended.
+    pub(crate) lease: Option<Duration>,
+    pub(crate) proxies: &'a Proxies,
+}
+
+impl DrainRules<'_> {
+    /// Settles an instance, and ends its drain if nothing is left to wait for.
+    pub(super) fn settle(
+        &self,
+        id: &InstanceId,
+        one: &mut Supervisor,
+        now: Now,
+        desired: Option<&Desired>,
+        rng: &mut ChaCha8Rng,
+    ) -> Option<Act> {
+        if let Some(within) = self.within {
+            one.drain_within(within);
+        }
+        let act = one.settle(now, desired, rng);
+        let Some(run) = one.run().filter(|_| one.drains_until().is_some()) else { return act };
+        let is_drained = self.proxies.is_drained(id, run) || bug!(DrainNotAwaited);
+        let left = if is_drained { Duration::ZERO } else { self.lease? };
+        one.end_drain_by(now.mono + left);
+        one.settle(now, desired, rng)
+    }
+}
+
+/// The drain of all routed instances of a node that stops or leaves. No instance gets a signal in the meantime, because
+/// an open request may depend on any of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum NodeDrain {
+    #[default]
+    No,
+    /// The node is about to leave the cluster.
+    Leaving,
+    /// The node is shutting down. This request is answered once the instances are drained.
+    Ending(u64),
+    /// The keeper is stopping the instances.
+    Ended,
+}
+
+impl Instances {
+    /// The ready and the draining runs of a service. A run whose successor is ready already counts as draining.
+    pub(crate) fn backends<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = LocalRun> + 'a {
+        self.all_of(name).filter(|(_, one)| one.is_ready() || one.drains_until().is_some()).filter_map(
+            |(index, one)| {
+                let instance = InstanceId { service: name.clone(), index: *index };
+                let leaving = self.leaving.get(&instance).filter(|leaving| leaving.run == one.run());
+                let is_draining = !one.is_ready() || leaving.is_some_and(|leaving| leaving.is_told_no_more);
+                let (launch_hash, ports) = (one.target().launch_hash, one.ports().to_vec());
+                Some(LocalRun { instance, run: one.run()?, launch_hash, ports, address: one.address(), is_draining })
+            },
+        )
+    }
+
+    /// The runs whose stop signal waits for a drain, each with the end of that drain.
+    pub(crate) fn draining(&self) -> impl Iterator<Item = (InstanceId, RunId, Mono)> {
+        self.here.iter().chain(&self.outgoing).flat_map(|(service, instances)| {
+            instances.iter().filter_map(move |(index, one)| {
+                let until = one.drains_until()?;
+                Some((InstanceId { service: service.clone(), index: *index }, one.run()?, until))
+            })
+        })
+    }
+
+    fn drain_service(&mut self, name: &ServiceName, within: Duration, now: Mono) {
+        let tables = [&mut self.here, &mut self.outgoing].into_iter().filter_map(|table| table.get_mut(name));
+        for one in tables.flat_map(BTreeMap::values_mut) {
+            one.drain_within(within);
+            one.drain(now);
+        }
+    }
+}
+
+/// Retires a run that a restarted node finds beside the run that serves. It drains if it may have open requests, and is
+/// killed otherwise.
+pub(super) fn retire_found(
+    outgoing: &mut BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
+    kept: &Kept,
+    drain_times: &BTreeMap<RunId, Duration>,
+    now: Mono,
+    out: &mut Out,
+) {
+    let InstanceId { service, index } = &kept.plan.instance;
+    let mut one = Supervisor::adopt(kept, now, None);
+    one.drain_within(drain_times.get(&kept.plan.run).copied().unwrap_or_default());
+    if outgoing.get(service).is_none_or(|outgoing| !outgoing.contains_key(index)) && one.drain(now) {
+        outgoing.entry(service.clone()).or_default().insert(*index, one);
+    } else {
+        out.act(Effect::Kill { run: kept.plan.run });
+    }
+}
+
+/// The port that must accept connections before an instance without a health check is ready: that of its first route.
+/// Uptime alone would let an update replace every instance of a program that starts slowly. A port in `sockets` always
+/// accepts connections.
+pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
+    let is_held = |port: &Port| {
+        spec.sockets.iter().any(|socket| match port {
+            Port::Named(name) => socket.name == *name,
+            Port::Number(number) => socket.address.port() == *number,
+        })
+    };
+    let mut ports = spec.traffic.routes.iter().filter_map(|route| match &route.target {
+        Target::Forward { port, .. } => port.clone().or_else(|| spec.default_port()),
+        Target::Redirect { .. } => None,
+    });
+    ports.next().filter(|port| spec.health.is_none() && !is_held(port))
+}
+
+/// The probe of the [`awaited_port`].
+pub(super) fn startup_probe(spec: &ServiceSpec, one: &Supervisor, name: RunId) -> Option<PortProbe> {
+    let port = match awaited_port(spec)? {
+        Port::Number(number) => number,
+        Port::Named(name) => one.ports().iter().find(|port| port.name == name)?.inner()?,
+    };
+    let within = Duration::from_secs(Timing::default().timeout_seconds);
+    // The probe uses the same address as the proxy.
+    let address = Some(one.address().unwrap_or(Ipv4Addr::LOCALHOST).into());
+    Some(PortProbe { name, pid: one.pid()?, address, port, path: None, headers: Vec::new(), within })
+}
+
+impl Engine {
+    /// The `drainSeconds` of a service that takes traffic.
+    pub(crate) fn drain_time(&self, name: &ServiceName) -> Option<Duration> {
+        let service = self.services.get(name).filter(|_| self.is_proxied(name))?;
+        Some(Duration::from_secs(service.current.spec.traffic.drain_seconds.into()))
+    }
+
+    /// The drain times of the runs that the keeper reports.
+    pub(crate) fn drain_times(&self, event: &ProcessEvent) -> BTreeMap<RunId, Duration> {
+        let ProcessEvent::Holding(kept) = event else { return BTreeMap::new() };
+        let time = |name: &ServiceName| match self.services.get(name) {
+            Some(_) => self.drain_time(name),
+            // A deleted service may have had routes.
+            None => self.proxies.is_running().then(|| Duration::from_secs(DRAIN_SECONDS.into())),
+        };
+        kept.iter().filter_map(|kept| Some((kept.plan.run, time(&kept.plan.instance.service)?))).collect()
+    }
+
+    /// How long a singleton may still drain if its lease is no longer extended: half of the rest of the lease, which
+    /// leaves the other half for the stop signal.
+    pub(crate) fn lease_drain_time(&self, name: &ServiceName) -> Option<Duration> {
+        let runner = self.runs.runner();
+        let is_singleton = runner.singletons().contains_key(&LeaseKey::Singleton(name.clone()))
+            || self.services.get(name).is_some_and(|service| service.current.spec.singleton);
+        let left = || runner.sure_until().map_or(Duration::ZERO, |until| until.since(self.now.mono) / 2);
+        (is_singleton && self.lease_of(name).is_none()).then(left)
+    }
+
+    /// Starts the shutdown of this node with its instances. The response is sent once they are drained.
+    pub(crate) fn end_with_instances(&mut self, request: u64) {
+        self.is_ending = true;
+        self.drain_node_instances(NodeDrain::Ending(request));
+    }
+
+    /// Drains this node's instances before it leaves the cluster. Returns whether they are drained.
+    pub(crate) fn drain_for_departure(&mut self) -> bool {
+        if self.node_drain == NodeDrain::No && self.proxies.is_running() {
+            self.drain_node_instances(NodeDrain::Leaving);
+        }
+        self.node_drain_deadline().is_none()
+    }
+
+    fn drain_node_instances(&mut self, why: NodeDrain) {
+        self.node_drain = why;
+        // Targets of `connect` keep accepting connections, which open requests may need.
+        let is_routed =
+            |name: &&ServiceName| self.services.get(name).is_some_and(|it| !it.current.spec.traffic.routes.is_empty());
+        for name in self.instances.services().filter(is_routed).cloned().collect::<Vec<_>>() {
+            let within = self.drain_time(&name).unwrap_or_default();
+            self.instances.drain_service(&name, within, self.now.mono);
+            self.dirty.services.insert(name);
+        }
+    }
+
+    /// When the next drain that the node waits for times out.
+    pub(crate) fn node_drain_deadline(&self) -> Option<Mono> {
+        if matches!(self.node_drain, NodeDrain::No | NodeDrain::Ended) {
+            return None;
+        }
+        let open = self.instances.draining().filter(|(id, run, _)| !self.proxies.is_drained(id, *run));
+        open.map(|(.., until)| until).filter(|until| *until > self.now.mono).min()
+    }
+
+    pub(crate) fn settle_node_drain(&mut self, out: &mut Out) {
+        match self.node_drain {
+            NodeDrain::Ending(request) if self.node_drain_deadline().is_none() => {
+                self.node_drain = NodeDrain::Ended;
+                self.instances.end(self.now);
+                out.reply(request, Ok(Response::NodeSet { changed: true }));
+            }
+            // The departure was cancelled or refused, so the drained instances are restarted.
+            NodeDrain::Leaving if !self.handover.is_departing(&self.me) && self.cluster.is_member(&self.me) => {
+                self.node_drain = NodeDrain::No;
+                self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+            }
+            NodeDrain::Leaving => {}
+            NodeDrain::No | NodeDrain::Ending(_) | NodeDrain::Ended => return,
+        }
+        self.dirty.services.extend(self.instances.services().cloned());
+        self.settle_services(out);
+    }
+}

@@ -1,0 +1,315 @@
+//! The runs of this node's proxy: starts, restarts, adoption and replacement. Pure.
+//!
+//! ```text
+//! Starting --first status--> Serving --not needed, or its successor is serving--> Retiring --last connection--> exit
+//! ```
+//!
+//! The keeper holds the listening sockets, so clients wait in their queues while no run accepts. Several runs exist
+//! only during a replacement. All of them get the table, because a retiring run still has open requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use narun_core::backoff::Backoff;
+use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
+use narun_core::plan::{GivenSocket, Kept, ProcessEvent, Stop};
+use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
+use narun_core::reason::Reason;
+use narun_core::time::Mono;
+use narun_core::traffic::{Backend, LocalPorts, Place, Status, Table};
+use narun_crdt::roster::HostProblem;
+
+use super::proxy_plan;
+use crate::Engine;
+use crate::certificates::ForProxy;
+use crate::effect::{Effect, ProxyControl};
+use crate::instances::drain::NodeDrain;
+use crate::out::Out;
+
+/// The longest delay before a crashed proxy is restarted. Clients are waiting in the sockets' queues.
+const RESTARTED_WITHIN: Duration = Duration::from_millis(500);
+
+/// The longest delay before a failed start is retried. An operator may have just freed the port.
+const RETRIED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a proxy keeps running without being needed, so that a restart of the only instance does not restart it.
+const UNNEEDED_FOR: Duration = Duration::from_secs(10);
+
+/// How long a proxy may take to respond to its first table before that is a problem. It needs milliseconds.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(10);
+
+/// The runs of the proxy, and what they were last sent.
+#[derive(Debug, Default)]
+pub(crate) struct Proxies {
+    runs: BTreeMap<RunId, Run>,
+    /// The sockets of the proxy, while the node should have one.
+    wanted: Option<Vec<GivenSocket>>,
+    /// When the proxy is stopped, unless it is needed again.
+    unneeded_at: Option<Mono>,
+    backoff: Backoff,
+    retry_at: Option<Mono>,
+    /// When the newest run must have responded.
+    responds_by: Option<Mono>,
+    failure: Option<Failure>,
+    keys: Option<Arc<ForProxy>>,
+    table: Option<Arc<Table>>,
+    /// Whether the table is held back until the node has caught up.
+    is_held_back: bool,
+}
+
+#[derive(Debug)]
+struct Run {
+    launch_hash: BlobHash,
+    sockets: Vec<GivenSocket>,
+    since: Mono,
+    /// Whether the run was started before this node process, and so has a table already.
+    is_adopted: bool,
+    is_retiring: bool,
+    status: Option<Status>,
+}
+
+/// Why the proxy does not serve.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Failure {
+    NotStarted(String),
+    KeepsExiting(String),
+    Silent,
+}
+
+impl Proxies {
+    /// Whether any run of the proxy exists.
+    pub(crate) fn is_running(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// Whether the proxy uses the files and logs of this name.
+    pub(crate) fn uses(&self, name: &ServiceName) -> bool {
+        name.as_str() == PROXY_SERVICE && (self.is_running() || self.wanted.is_some() || self.is_held_back)
+    }
+
+    /// Whether no proxy has an open request to a draining run.
+    pub(crate) fn is_drained(&self, instance: &InstanceId, run: RunId) -> bool {
+        let run = (instance.clone(), run);
+        self.runs.values().all(|proxy| proxy.status.as_ref().is_some_and(|status| status.drained.contains(&run)))
+    }
+
+    /// The ACME challenges that every run answers, among the runs that accept connections.
+    fn challenges(&self) -> BTreeSet<String> {
+        let statuses = self.runs.values().filter(|run| !run.is_retiring).filter_map(|run| run.status.as_ref());
+        statuses.map(|status| status.challenges.clone()).reduce(|all, more| &all & &more).unwrap_or_default()
+    }
+
+    pub(crate) fn problem(&self) -> Option<HostProblem> {
+        let see_log = format!("run `narun logs {PROXY_SERVICE}`");
+        let (message, hint) = match self.failure.as_ref()? {
+            Failure::NotStarted(error) => (
+                format!("the proxy cannot start: {error}"),
+                "free the port, or restart the node with another `--ingress-http`, `--ingress-https` or \
+                 `--tunnel-port`; ports below 1024 require root or CAP_NET_BIND_SERVICE"
+                    .to_owned(),
+            ),
+            Failure::KeepsExiting(reason) => (format!("the proxy keeps exiting: {reason}"), see_log),
+            Failure::Silent => ("the proxy does not respond to its node".to_owned(), see_log),
+        };
+        Some(HostProblem { message, hint })
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        [self.unneeded_at, self.retry_at, self.responds_by].into_iter().flatten().min()
+    }
+
+    fn adopt(&mut self, kept: &Kept, now: Mono, out: &mut Out) {
+        let Kept { plan, ended, .. } = kept;
+        if ended.is_some() {
+            return out.act(Effect::Acknowledge { run: plan.run });
+        }
+        let (launch_hash, sockets) = (plan.launch_hash, plan.sockets.clone());
+        self.wanted = Some(sockets.clone());
+        let run = Run { launch_hash, sockets, since: now, is_adopted: true, is_retiring: false, status: None };
+        self.runs.insert(plan.run, run);
+        out.act(Effect::Proxy(ProxyControl::Connect(plan.run, proxy_plan::control_socket(plan))));
+    }
+
+    /// Asks the selected runs to stop accepting, and to exit after their last connection.
+    fn retire(&mut self, is_selected: impl Fn(&RunId, &Run) -> bool, out: &mut Out) {
+        for (id, run) in self.runs.iter_mut().filter(|(id, run)| !run.is_retiring && is_selected(id, run)) {
+            run.is_retiring = true;
+            out.act(Effect::Signal { run: *id, signal: Stop::default().signal, why: None });
+        }
+    }
+}
+
+impl Engine {
+    /// Applies keeper events that concern the proxy, and returns any other event.
+    pub(crate) fn apply_proxy_process(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+        match event {
+            ProcessEvent::Holding(mut kept) => {
+                let mut found: Vec<Kept> = kept.extract_if(.., |kept| kept.plan.is_proxy()).collect();
+                found.sort_by_key(|kept| kept.started_at);
+                found.iter().for_each(|kept| self.proxies.adopt(kept, self.now.mono, out));
+                self.dirty.traffic = true;
+                return Some(ProcessEvent::Holding(kept));
+            }
+            ProcessEvent::KeeperLost => {
+                for run in self.proxies.runs.keys().copied().collect::<Vec<_>>() {
+                    self.proxy_ended(run, out);
+                }
+                return Some(event);
+            }
+            ProcessEvent::Launched { run, .. } if self.proxies.runs.contains_key(&run) => {}
+            ProcessEvent::Lost { run } if self.proxies.runs.contains_key(&run) => _ = self.proxy_ended(run, out),
+            ProcessEvent::LaunchFailed { run, error } if self.proxies.runs.contains_key(&run) => {
+                if self.proxy_ended(run, out).is_some() {
+                    let delay = self.proxies.backoff.next_delay(&mut self.rng);
+                    self.proxies.retry_at = Some(self.now.mono + delay.min(RETRIED_WITHIN));
+                    self.set_proxy_failure(Some(Failure::NotStarted(error)));
+                }
+            }
+            ProcessEvent::Exited { run, ended } if self.proxies.runs.contains_key(&run) => {
+                out.act(Effect::Acknowledge { run });
+                if let Some(uptime) = self.proxy_ended(run, out) {
+                    let delay = self.proxies.backoff.failed(uptime, &mut self.rng);
+                    self.proxies.retry_at = Some(self.now.mono + delay.min(RESTARTED_WITHIN));
+                    if self.proxies.backoff.is_loop() && uptime < RESPONDS_WITHIN {
+                        self.set_proxy_failure(Some(Failure::KeepsExiting(Reason::of_exit(&ended).to_string())));
+                    }
+                }
+            }
+            event => return Some(event),
+        }
+        None
+    }
+
+    /// Forgets a run. Returns its uptime, unless it was asked to stop.
+    fn proxy_ended(&mut self, id: RunId, out: &mut Out) -> Option<Duration> {
+        let run = self.proxies.runs.remove(&id)?;
+        out.act(Effect::Proxy(ProxyControl::Disconnect(id)));
+        self.proxy_changed();
+        self.proxies.responds_by.take_if(|_| !run.is_retiring);
+        (!run.is_retiring).then(|| self.now.mono.since(run.since))
+    }
+
+    pub(crate) fn apply_proxy_status(&mut self, id: RunId, status: Status) {
+        let Some(run) = self.proxies.runs.get_mut(&id).filter(|run| run.status.as_ref() != Some(&status)) else {
+            return;
+        };
+        run.is_retiring |= status.is_stopping;
+        let is_first = run.status.replace(status).is_none();
+        let is_wanted = !run.is_retiring && self.proxies.wanted.as_ref() == Some(&run.sockets);
+        if is_first && is_wanted {
+            self.proxies.responds_by = None;
+            self.set_proxy_failure(None);
+        }
+        self.proxy_changed();
+    }
+
+    fn proxy_changed(&mut self) {
+        self.dirty.traffic = true;
+        self.certificates.proxy_answers(self.proxies.challenges());
+        self.dirty.services.extend(self.instances.draining().map(|(instance, ..)| instance.service));
+    }
+
+    fn set_proxy_failure(&mut self, failure: Option<Failure>) {
+        // The problem is part of this node's facts.
+        self.dirty.cluster |= self.proxies.failure != failure;
+        self.proxies.failure = failure;
+    }
+
+    /// Handles the deadlines that have passed.
+    pub(crate) fn look_at_proxy(&mut self) {
+        let now = self.now.mono;
+        self.dirty.traffic |= self.proxies.retry_at.take_if(|at| *at <= now).is_some();
+        if self.proxies.responds_by.take_if(|at| *at <= now).is_some() {
+            self.set_proxy_failure(Some(Failure::Silent));
+        }
+        if self.proxies.unneeded_at.take_if(|at| *at <= now).is_some() {
+            (self.proxies.wanted, self.proxies.responds_by) = (None, None);
+            self.set_proxy_failure(None);
+            self.dirty.traffic = true;
+        }
+    }
+
+    /// Starts, replaces or stops the proxy, and sends its keys and its table if they have changed.
+    pub(crate) fn settle_proxy(&mut self, out: &mut Out) {
+        let is_dirty = std::mem::take(&mut self.dirty.traffic) || (self.proxies.is_held_back && self.caught_up);
+        if is_dirty && self.instances.is_known() && self.node_drain != NodeDrain::Ended {
+            // What a restarted node knows of other nodes is older than the table that its proxy still has.
+            self.proxies.is_held_back = !self.caught_up && self.proxies.runs.values().any(|run| run.is_adopted);
+            if !self.proxies.is_held_back {
+                self.settle_proxy_runs(out);
+            }
+            self.instances.listens(&proxy_instance().service, self.proxies.wanted.is_some());
+        }
+        let keys = self.certificates.for_proxy();
+        let is_ready = self.proxies.is_running() && self.proxies.table.is_some() && self.certificates.is_loaded();
+        if is_ready && self.proxies.keys.as_ref() != Some(keys) {
+            out.act_first(Effect::Proxy(ProxyControl::Keys(self.proxies.keys.insert(keys.clone()).clone())));
+        }
+        self.instances.tell_listening(out);
+    }
+
+    fn settle_proxy_runs(&mut self, out: &mut Out) {
+        let is_needed = self.needs_proxy() || (self.proxies.is_running() && self.instances.draining().next().is_some());
+        if !is_needed && self.proxies.wanted.is_none() && !self.proxies.is_running() {
+            (self.proxies.keys, self.proxies.table) = (None, None);
+            return;
+        }
+        let table = self.table_with_drains();
+        if is_needed {
+            self.proxies.wanted = Some(proxy_plan::sockets(&self.config));
+            self.proxies.unneeded_at = None;
+        } else if self.proxies.wanted.is_some() {
+            self.proxies.unneeded_at.get_or_insert(self.now.mono + UNNEEDED_FOR);
+        }
+        match self.proxies.wanted.clone() {
+            Some(sockets) if is_needed => self.run_proxy(sockets, out),
+            Some(_) => {}
+            None => self.proxies.retire(|_, _| true, out),
+        }
+        // A program that is launched in this turn may connect at once, so its addresses come first.
+        if self.proxies.table.as_deref() != Some(&table) {
+            out.act_first(Effect::Proxy(ProxyControl::Table(self.proxies.table.insert(Arc::new(table)).clone())));
+        }
+    }
+
+    /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.
+    fn run_proxy(&mut self, sockets: Vec<GivenSocket>, out: &mut Out) {
+        let (now, launch_hash) = (self.now.mono, proxy_plan::launch_hash(&self.version, &sockets));
+        let proxies = &mut self.proxies;
+        let current = proxies.runs.iter().filter(|(_, run)| !run.is_retiring && run.launch_hash == launch_hash);
+        match current.map(|(id, run)| (run.status.is_some(), *id)).max() {
+            Some((true, serving)) => proxies.retire(|id, _| *id != serving, out),
+            None if proxies.retry_at.is_none() => {
+                // A port cannot be bound to another address while a run still listens on it.
+                let is_in_the_way = |held: &GivenSocket| {
+                    let is_kept = sockets.iter().any(|new| new.address == held.address);
+                    !is_kept && sockets.iter().any(|new| new.address.port() == held.address.port())
+                };
+                proxies.retire(|_, run| run.sockets.iter().any(is_in_the_way), out);
+                let id = RunId(self.rng.random());
+                let plan = proxy_plan::plan(&self.config, id, launch_hash, sockets.clone());
+                let run = Run { launch_hash, sockets, since: now, is_adopted: false, is_retiring: false, status: None };
+                proxies.runs.insert(id, run);
+                proxies.responds_by = Some(now + RESPONDS_WITHIN);
+                out.act(Effect::Proxy(ProxyControl::Connect(id, proxy_plan::control_socket(&plan))));
+                out.act_first(Effect::Launch(Box::new(plan)));
+            }
+            Some((false, _)) | None => {}
+        }
+    }
+
+    /// The proxy's table. It lists every draining run, also one whose service or route is gone.
+    fn table_with_drains(&self) -> Table {
+        let mut table = Table { ingress: self.config.proxy.ingress.clone(), ..self.proxy_table() };
+        for (instance, run, _) in self.instances.draining() {
+            let backends = &mut table.services.entry(instance.service.clone()).or_default().backends;
+            if !backends.iter().any(|backend| backend.run == run) {
+                backends.push(Backend { instance, run, place: Place::Local(LocalPorts::default()), is_draining: true });
+            }
+        }
+        table
+    }
+}

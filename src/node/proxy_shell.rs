@@ -1,0 +1,218 @@
+//! The node's end of the proxy's control sockets. Shell.
+//!
+//! One task per run of the proxy connects, sends the newest keys and table, and passes each status to the engine. It
+//! reconnects until the engine reports that the run has exited. Certificates are decrypted only here.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::net::unix::{ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::{AbortHandle, JoinSet};
+
+use narun_core::ids::RunId;
+use narun_core::secret_value::SecretValue;
+use narun_core::traffic::{FromProxy, Keys, MESSAGE_LEN_MAX, RouteStatistics, Table, ToProxy};
+use narun_engine::certificates::ForProxy;
+use narun_engine::effect::ProxyControl;
+use narun_engine::input::Input;
+use narun_secrets::vault::Vault;
+
+use crate::certificate_keys::Keyring;
+use crate::shells::Proxies;
+
+/// The first delay between connection attempts. A proxy listens a few milliseconds after its launch.
+const AGAIN_AFTER: Duration = Duration::from_millis(5);
+
+/// The longest delay between connection attempts.
+const AGAIN_AFTER_MAX: Duration = Duration::from_millis(250);
+
+/// How many requests for statistics may wait for one run: a few scrapers and users at once.
+const REQUESTS_MAX: usize = 16;
+
+/// How long a proxy may take to send its statistics. A caller rather gets none than waits for a hung proxy.
+const STATISTICS_WITHIN: Duration = Duration::from_secs(2);
+
+type Reply = oneshot::Sender<Vec<RouteStatistics>>;
+
+/// Reads the statistics of this node's proxy. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct ProxyShell {
+    /// The request queue of each run, oldest run first.
+    runs: watch::Sender<Vec<(RunId, mpsc::Sender<Reply>)>>,
+}
+
+impl ProxyShell {
+    /// The statistics of the newest run. Empty if no proxy is running or responds.
+    pub async fn statistics(&self) -> Vec<RouteStatistics> {
+        let Some((_, requests)) = self.runs.borrow().last().cloned() else { return Vec::new() };
+        let (reply, response) = oneshot::channel();
+        let asked = async {
+            requests.send(reply).await.ok()?;
+            response.await.ok()
+        };
+        tokio::time::timeout(STATISTICS_WITHIN, asked).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// The connections to the runs of the proxy. They close when this value is dropped.
+pub struct ProxyLinks {
+    shell: ProxyShell,
+    vault: Arc<Vault>,
+    tunnel: SecretValue,
+    inputs: mpsc::Sender<Input>,
+    keys: watch::Sender<Option<Arc<ForProxy>>>,
+    table: watch::Sender<Option<Arc<Table>>>,
+    tasks: JoinSet<()>,
+    links: BTreeMap<RunId, (AbortHandle, PathBuf)>,
+}
+
+impl ProxyLinks {
+    /// `tunnel` is the seed of the proxy's key.
+    pub fn new(shell: ProxyShell, vault: Arc<Vault>, tunnel: SecretValue, inputs: mpsc::Sender<Input>) -> Self {
+        let (keys, table) = Default::default();
+        Self { shell, vault, tunnel, inputs, keys, table, tasks: JoinSet::new(), links: BTreeMap::new() }
+    }
+}
+
+impl Proxies for ProxyLinks {
+    fn control(&mut self, control: ProxyControl) {
+        match control {
+            ProxyControl::Connect(run, path) => {
+                let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+                self.shell.runs.send_modify(|runs| runs.push((run, sender)));
+                let (keys, table) = (self.keys.subscribe(), self.table.subscribe());
+                let (vault, tunnel, inputs) = (self.vault.clone(), self.tunnel.clone(), self.inputs.clone());
+                let link = Link { run, vault, tunnel, inputs, keys, table, requests };
+                self.links.insert(run, (self.tasks.spawn(link.keep(path.clone())), path));
+            }
+            ProxyControl::Disconnect(run) => {
+                self.shell.runs.send_modify(|runs| runs.retain(|(known, _)| *known != run));
+                while self.tasks.try_join_next().is_some() {}
+                if let Some((task, path)) = self.links.remove(&run) {
+                    task.abort();
+                    // Only a proxy that was killed leaves its socket behind.
+                    let _ = fs::remove_file(path);
+                }
+            }
+            ProxyControl::Keys(keys) => drop(self.keys.send_replace(Some(keys))),
+            ProxyControl::Table(table) => drop(self.table.send_replace(Some(table))),
+        }
+    }
+}
+
+/// The connection to one run.
+struct Link {
+    run: RunId,
+    vault: Arc<Vault>,
+    tunnel: SecretValue,
+    inputs: mpsc::Sender<Input>,
+    keys: watch::Receiver<Option<Arc<ForProxy>>>,
+    table: watch::Receiver<Option<Arc<Table>>>,
+    requests: mpsc::Receiver<Reply>,
+}
+
+impl Link {
+    async fn keep(mut self, path: PathBuf) {
+        let mut delay = AGAIN_AFTER;
+        loop {
+            if let Ok(stream) = connect(&path).await
+                && let Err(error) = self.serve(stream).await
+            {
+                tracing::debug!(run = %self.run, %error, "disconnected from the proxy");
+            }
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(AGAIN_AFTER_MAX);
+        }
+    }
+
+    async fn serve(&mut self, mut stream: UnixStream) -> io::Result<()> {
+        let (reader, writer) = stream.split();
+        let (responses, responded) = mpsc::channel(REQUESTS_MAX);
+        let (run, inputs) = (self.run, self.inputs.clone());
+        tokio::select! {
+            ended = receive(reader, run, inputs, responses) => ended,
+            ended = self.send(writer, responded) => ended,
+        }
+    }
+
+    async fn send(
+        &mut self,
+        mut writer: WriteHalf<'_>,
+        mut responded: mpsc::Receiver<Vec<RouteStatistics>>,
+    ) -> io::Result<()> {
+        self.keys.mark_changed();
+        self.table.mark_changed();
+        let mut waiting: VecDeque<Reply> = VecDeque::new();
+        let mut keyring = Keyring::default();
+        loop {
+            let message = tokio::select! {
+                // A table may refer to certificates, so keys come first.
+                biased;
+                Ok(()) = self.keys.changed() => {
+                    let Some(sealed) = self.keys.borrow_and_update().clone() else { continue };
+                    let (vault, challenges) = (self.vault.clone(), sealed.challenges.clone());
+                    let open = move || (keyring.open(&vault, &sealed.certificates), keyring);
+                    let certificates;
+                    (certificates, keyring) = tokio::task::spawn_blocking(open).await?;
+                    ToProxy::Keys(Box::new(Keys { tunnel: Some(self.tunnel.clone()), certificates, challenges }))
+                }
+                Ok(()) = self.table.changed() => {
+                    let Some(table) = self.table.borrow_and_update().clone() else { continue };
+                    ToProxy::Table(Box::new(Table::clone(&table)))
+                }
+                Some(statistics) = responded.recv() => {
+                    // The caller may have stopped waiting.
+                    let _ = waiting.pop_front().map(|reply| reply.send(statistics));
+                    continue;
+                }
+                Some(reply) = self.requests.recv(), if waiting.len() < REQUESTS_MAX => {
+                    waiting.push_back(reply);
+                    ToProxy::Statistics
+                }
+                else => return Ok(()),
+            };
+            // The bytes may hold private keys.
+            let bytes = SecretValue::new(minicbor::to_vec(&message).expect("encoding into memory cannot fail"));
+            writer.write_u32(u32::try_from(bytes.expose().len()).map_err(io::Error::other)?).await?;
+            writer.write_all(bytes.expose()).await?;
+        }
+    }
+}
+
+async fn receive(
+    mut reader: ReadHalf<'_>,
+    run: RunId,
+    inputs: mpsc::Sender<Input>,
+    responses: mpsc::Sender<Vec<RouteStatistics>>,
+) -> io::Result<()> {
+    loop {
+        let len = reader.read_u32().await? as usize;
+        if len > MESSAGE_LEN_MAX {
+            return Err(io::Error::other(format!("a message has {len} bytes; the limit is {MESSAGE_LEN_MAX}")));
+        }
+        let mut bytes = vec![0; len];
+        reader.read_exact(&mut bytes).await?;
+        // Sending fails only when the node is stopping, or for statistics that nobody has requested.
+        match minicbor::decode(&bytes) {
+            Ok(FromProxy::Status(status)) => drop(inputs.send(Input::Proxy(run, status)).await),
+            Ok(FromProxy::Statistics(statistics)) => drop(responses.try_send(statistics)),
+            Err(error) => tracing::debug!(%run, %error, "skipped a message of the proxy"),
+        }
+    }
+}
+
+/// Connects without following a symbolic link, because the proxy controls the directory. Going through a file
+/// descriptor also avoids the length limit of socket paths.
+async fn connect(path: &Path) -> io::Result<UnixStream> {
+    let socket = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
+    UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await
+}
