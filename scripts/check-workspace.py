@@ -30,6 +30,7 @@ TEST_FILE = re.compile(r"(^|[/_])tests(\.rs$|/)")
 # Code that needs each feature that Cargo.toml enables. A feature that is not listed needs `CRATE::FEATURE`.
 FEATURE_USES = {
     "tokio-util/io-util": r"\bSyncIoBridge\b",
+    "tokio-util/rt": r"\bTaskTracker\b",
     "age/legacy": r"age::.*\b(scrypt|x25519)\b",
     "axum/http1": r"axum::serve",
     "axum/json": r"axum::Json",
@@ -46,6 +47,11 @@ FEATURE_USES = {
     "foca/serde": r"\bPostcardCodec\b",
     "hyper-util/tokio": r"\bTokioIo\b",
     "hyper/http1": r"\bhttp1::",
+    "hyper/http2": r"\bhttp2::",
+    "instant-acme/rcgen": r"\binstant_acme::",
+    "instant-acme/ring": r"\binstant_acme::",
+    "instant-acme/time": r"\brenewal_info\b",
+    "instant-acme/x509-parser": r"\bCertificateIdentifier\b",
     "iroh-blobs/fs-store": r"\bFsStore\b",
     "iroh-blobs/hide-proto-docs": r"\biroh_blobs::",
     "iroh/tls-ring": r"\biroh::",
@@ -67,6 +73,7 @@ FEATURE_USES = {
     "nix/term": r"\bsys::termios\b",
     "nix/uio": r"\bsendmsg\b",
     "nix/user": r"\bUid\b",
+    "oci-client/rustls-tls-no-provider": r"\boci_client::",
     "openraft/tokio-rt": r"\bTokioRuntime\b",
     "openraft/type-alias": r"\bopenraft::(type_config::)?alias\b",
     "rand/std_rng": r"\bStdRng\b",

@@ -13,28 +13,35 @@ cd "$(dirname "$0")/.."
 
 # The programs that tests run, and the packages that have them. Nobody here wrote them: that is why they are used.
 programs=(
+    "buildah buildah"
     "busybox busybox-static"
     "caddy caddy"
     "cc gcc libc6-dev"
     "chromium chromium"
     "curl curl"
     "dig bind9-dnsutils"
+    "docker-registry docker-registry"
     "git git"
     "git-lfs git-lfs"
+    "h2load nghttp2-client"
     "haproxy haproxy"
+    "htpasswd apache2-utils"
     "ip iproute2"
     "nft nftables"
     "nginx nginx-light"
     "node nodejs"
     "npm npm"
     "openssl openssl"
+    "pebble pebble"
     "prometheus prometheus"
     "python3 python3"
     "redis-server redis-server"
     "setpriv util-linux"
+    "skopeo skopeo"
     "systemd-notify systemd"
     "tmux tmux"
     "top procps"
+    "umoci umoci"
     "unbound unbound"
     "vi vim-tiny"
     "xz xz-utils"
@@ -58,7 +65,7 @@ install_packages() {
         local package
         for package in "$@"; do
             case $package in
-            redis-server | caddy | prometheus | haproxy | unbound) systemctl disable --now "$package" >&2 ;;
+            redis-server | caddy | prometheus | haproxy | unbound | docker-registry) systemctl disable --now "$package" >&2 ;;
             nginx-light) systemctl disable --now nginx >&2 ;;
             esac
         done
@@ -88,6 +95,8 @@ from_conda() {
 
 from_conda tofu opentofu
 from_conda gitea gitea
+from_conda etcd etcd
+from_conda docker-compose docker-compose
 
 # What drives the browser.
 if command -v npm >/dev/null && [[ ! -d tests/page/node_modules ]]; then

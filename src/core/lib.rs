@@ -17,6 +17,7 @@ pub mod proxy;
 pub mod reason;
 pub mod refusal;
 pub mod release;
+pub mod root;
 pub mod secret_value;
 pub mod terminal;
 pub mod time;

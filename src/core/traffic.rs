@@ -79,6 +79,9 @@ pub struct Table {
     pub names: BTreeMap<Ipv4Addr, ServiceName>,
     #[n(5)]
     pub ingress: Ingress,
+    /// The HTML pages of services in maintenance.
+    #[n(6)]
+    pub pages: BTreeMap<ServiceName, String>,
 }
 
 /// A node's settings for requests from clients.
@@ -142,9 +145,9 @@ pub enum Action {
         #[n(1)]
         status: u16,
     },
-    /// Responds with status 503 and this HTML page.
+    /// Responds with status 503 and the service's entry in [`Table::pages`].
     #[n(2)]
-    Maintenance(#[n(0)] String),
+    Maintenance,
     /// Sends the request to the node's API over plain HTTP.
     #[n(3)]
     Api(#[n(0)] SocketAddr),

@@ -60,7 +60,7 @@ async fn serve(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener
 async fn relay(shared: &Shared, tunnels: &Tunnels, client: &mut TcpStream, resolve: Resolve) -> Option<()> {
     let (service, port) = target(shared, client, resolve).await?;
     let (_lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port)).await.ok()?;
-    splice(client, &mut backend, None).await.ok()
+    splice(client, &mut backend, None).await.inspect_err(|_| backend.socket().into_iter().for_each(reset)).ok()
 }
 
 /// A new run can connect before the table that lists it has arrived, so an unknown target is waited for.

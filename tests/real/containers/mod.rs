@@ -1,6 +1,8 @@
 //! Container images, their networks and Compose files, with real registries and tools.
 
 mod compose;
+mod fixture;
+mod mock_registry;
 mod networks;
 mod pulls;
 mod running;

@@ -2,7 +2,7 @@
 
 mod certificates;
 mod connect;
-mod fixture;
+pub(crate) mod fixture;
 mod protocols;
 mod routes;
 mod updates;
