@@ -599,7 +599,7 @@ impl Instance {
         match handle.set_names(names.clone()) {
             Ok(()) => network.names = names,
             Err(error) => {
-                tracing::warn!(instance = %self.plan.instance, %error, "cannot update the names in a network")
+                tracing::warn!(instance = %self.plan.instance, %error, "cannot update the names in a network");
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Assigns ports to this node's instances. Shell: asks the kernel whether a port is free.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, UdpSocket};
 
-use narun_core::confinement::Network;
+use narun_core::confinement::{Network, Protocol};
 use narun_core::ids::RunId;
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::ports::{GivenPort, choose};
@@ -34,8 +35,12 @@ impl Ports {
             plan.ports.iter_mut().for_each(GivenPort::unpublish);
         }
         let is_shared = plan.confinement.network == Network::Host;
-        let is_free = |port: u16| !is_shared || !is_in_use(port);
         for port in &mut plan.ports {
+            let is_udp = port.published.is_some_and(|published| published.protocol == Protocol::Udp);
+            let is_free = |port: u16| match is_udp {
+                true => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok(),
+                false => !is_shared || !is_in_use(port),
+            };
             let chosen = match port.wanted {
                 // The keeper reports a conflict, and lets the runs of one instance share a published port.
                 Some(wanted) if port.published.is_some() || is_free(wanted) => wanted,
