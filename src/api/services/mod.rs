@@ -38,7 +38,7 @@ use narun_spec::{RunMode, ServiceSpec};
 use self::images::{expect_image, image_ref, images_of};
 use crate::ApiState;
 use crate::access::{Detail, State, Subject};
-use crate::data::files;
+use crate::data::{containers, files};
 use crate::explain::wait;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::part;
@@ -107,12 +107,12 @@ pub(crate) async fn deploy(
     Body(asked): Body<wire::Deploy>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<Revised>), ApiError> {
     let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
-    let images = images_of(&asked.images)?;
     if asked.acks == 0 {
         return Err(invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into());
     }
     let (service, tag) = (spec.name.clone(), spec.tag.to_string());
     let files: Vec<_> = asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?;
+    let images = containers::with_container(&state, &spec, images_of(&asked.images)?).await?;
     if asked.dry_run {
         let sizes = images.iter().flat_map(Image::blobs).map(|blob| (blob.hash, blob.size));
         state.blobs.check_limit(sizes.chain(files.iter().map(|file| (file.hash, file.size))).collect()).await?;
