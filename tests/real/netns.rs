@@ -29,7 +29,12 @@ const ROUTER: Ipv4Addr = Ipv4Addr::new(169, 254, 7, 1);
 pub(crate) struct Namespace(Arc<File>);
 
 impl Namespace {
-    fn new() -> io::Result<Self> {
+    /// The namespace of a process.
+    pub(crate) fn of(pid: i32) -> Self {
+        Self(Arc::new(File::open(format!("/proc/{pid}/ns/net")).expect("a running process")))
+    }
+
+    pub(crate) fn new() -> io::Result<Self> {
         // `unshare` affects only the calling thread. The open file keeps the namespace alive after the thread exits.
         let made = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
@@ -58,12 +63,12 @@ impl Namespace {
     }
 
     /// Returns a path by which other processes can open this namespace.
-    fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
     /// Runs a program in this namespace with `lines` as its input, and returns its output.
-    fn tell(&self, program: &str, words: &[&str], lines: &str) -> String {
+    pub(crate) fn tell(&self, program: &str, words: &[&str], lines: &str) -> String {
         let mut command = Command::new(program);
         command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         self.enter(&mut command);
@@ -75,7 +80,7 @@ impl Namespace {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn ip(&self, lines: &str) {
+    pub(crate) fn ip(&self, lines: &str) {
         self.tell("ip", &["-batch", "-"], lines);
     }
 }
