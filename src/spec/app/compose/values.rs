@@ -17,6 +17,10 @@ pub(super) fn split(line: &str) -> Option<Words> {
     let mut rest = line.chars();
     while let Some(c) = rest.next() {
         let kept = match (c, closing) {
+            ('\\', Some('`' | ')')) => {
+                word.get_or_insert_default().push(c);
+                Some(rest.next()?)
+            }
             ('\\', _) if closing != Some('\'') => Some(match rest.next()? {
                 'n' => '\n',
                 't' => '\t',
@@ -42,7 +46,7 @@ pub(super) fn split(line: &str) -> Option<Words> {
             }
             (';' | '&' | '|' | '<' | '>', None) => {
                 // As in `2>file`.
-                word = word.filter(|word| c != '>' || !word.starts_with(|first: char| first.is_ascii_digit()));
+                word = word.filter(|word| c != '>' || !word.bytes().all(|byte| byte.is_ascii_digit()));
                 cut_at = Some(c);
                 break;
             }
