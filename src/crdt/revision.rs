@@ -105,6 +105,9 @@ pub struct Observed {
     /// The latest failure of an earlier revision, usually the parent, that no revision stores yet.
     #[n(3)]
     pub failure: Option<Failure>,
+    /// Since when the service has claimed each of this revision's routes. Without an entry, the revision's time counts.
+    #[cbor(n(4), default, skip_if = "Vec::is_empty")]
+    pub claimed: Vec<Wall>,
 }
 
 /// How a revision's rollout went. Of several outcomes of one revision, each flag counts if any outcome has it.
@@ -164,6 +167,9 @@ impl Revision {
         for image in &self.images {
             hasher.update(&image.hash.0);
             hasher.update(image.platform.to_string().as_bytes());
+            if let Some(container) = &image.container {
+                hasher.update(&container.index.hash.0);
+            }
         }
         hasher.update(&spec.launch_hash_input());
         for file in files {

@@ -3,6 +3,7 @@
 //! The document `workflow/<name>` holds revisions of the file's original text. Each workflow run has its own copy, so a
 //! change affects only later runs.
 
+use narun_core::image::Image;
 use narun_core::time::Wall;
 
 use crate::access::Grant;
@@ -33,6 +34,9 @@ pub struct WorkflowFile {
     /// The token that deployed the workflow, unless it was deployed with all rights.
     #[n(6)]
     pub deployer: Option<Deployer>,
+    /// The container images that steps name, one for each name and platform.
+    #[cbor(n(7), default, skip_if = "Vec::is_empty")]
+    pub images: Vec<Image>,
 }
 
 /// The token that deployed a workflow. The record outlives the token.

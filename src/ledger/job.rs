@@ -19,8 +19,11 @@ use crate::workflow_run::StepOf;
 /// texts belong in a file, which is a blob.
 pub const BODY_LEN_MAX: usize = 32 << 10;
 
-/// Maximum blobs per job.
-pub const BLOBS_MAX: usize = 64;
+/// Maximum blobs of a job without a container image. Voters before 0.13 refuse more, and never get jobs with one.
+pub const PLAIN_BLOBS_MAX: usize = 64;
+
+/// Maximum blobs per job: a folder, files, and the largest container image for three platforms.
+pub const BLOBS_MAX: usize = 512;
 
 /// What a node needs to run a job: an encoded [`Revision`](narun_crdt::revision::Revision), opaque to the ledger.
 /// `Debug` hides the content, because environments can hold sensitive values.

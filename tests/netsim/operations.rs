@@ -71,6 +71,8 @@ pub(crate) struct Deployment {
     pub(crate) start_first: bool,
     /// The program that the `preDeploy` command runs.
     pub(crate) pre_deploy: Option<Program>,
+    /// The host of a plain HTTP route.
+    pub(crate) route: Option<String>,
 }
 
 impl Deployment {
@@ -96,6 +98,7 @@ impl Deployment {
             max_unavailable: 1,
             start_first: false,
             pre_deploy: None,
+            route: None,
         }
     }
 
@@ -112,6 +115,11 @@ impl Deployment {
 
     pub(crate) fn start_first(mut self) -> Self {
         self.start_first = true;
+        self
+    }
+
+    pub(crate) fn routed(mut self, host: &str) -> Self {
+        self.route = Some(host.to_owned());
         self
     }
 
@@ -196,7 +204,9 @@ impl Deployment {
         let is_release = self.image().release.is_some() && !self.is_of_host;
         let mut confinement = Confinement::default();
         (confinement.limits.memory_low, confinement.limits.memory_max) = (self.memory_mb << 20, self.memory_mb << 20);
-        let spec = ServiceSpec {
+        let mut spec = ServiceSpec {
+            traffic: Default::default(),
+            container: Default::default(),
             name: self.service.clone(),
             tag: self.mark.clone(),
             description: String::new(),
@@ -228,6 +238,11 @@ impl Deployment {
             mode: self.cron.clone().map_or(RunMode::Service, RunMode::Cron),
             release: narun_spec::ReleaseSpec { command_args: is_release.then(Vec::new), ..Default::default() },
         };
+        if let Some(host) = &self.route {
+            let text = format!("{{name: a, tag: a, ports: [{{name: http}}], routes: [{{host: {host}, tls: off}}]}}");
+            let routed = ServiceSpec::parse(&text).expect("the simulator's routes are valid");
+            (spec.ports, spec.traffic) = (routed.ports, routed.traffic);
+        }
         sound(spec)
     }
 
@@ -259,7 +274,14 @@ impl Deployment {
         let file_name = format!("{}.bin", self.service);
         let parts = Some(crate::releases::parts(self.blob)).filter(|parts| !parts.is_empty());
         let release = parts.map(|parts| narun_core::release::Release { parts, ..Default::default() });
-        Image { platform: Platform::new("linux", "amd64"), hash: self.blob, size: self.size, file_name, release }
+        Image {
+            platform: Platform::new("linux", "amd64"),
+            hash: self.blob,
+            size: self.size,
+            file_name,
+            release,
+            container: None,
+        }
     }
 }
 

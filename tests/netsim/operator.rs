@@ -109,7 +109,15 @@ impl Operator {
 
     pub(crate) async fn deploy_workflow(&self, name: &str, text: &str) -> Result<Response, Refusal> {
         let (text, by) = (format!("name: {name}\n{text}"), self.name.clone());
-        self.request(Request::PutWorkflow { name: service_name(name), text, by, is_paused: None, imported: None }).await
+        self.request(Request::PutWorkflow {
+            name: service_name(name),
+            text,
+            by,
+            images: Vec::new(),
+            is_paused: None,
+            imported: None,
+        })
+        .await
     }
 
     pub(crate) async fn run_workflow(&self, name: &str) -> Option<WorkflowRunId> {

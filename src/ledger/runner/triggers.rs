@@ -183,6 +183,7 @@ mod tests {
         let text = format!("name: w\non: {on}\nsteps: [{{run: a}}]\n");
         WorkflowFile {
             deployer: None,
+            images: Vec::new(),
             number: 1,
             text,
             at: minute(100),

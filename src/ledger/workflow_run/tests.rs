@@ -18,6 +18,7 @@ const ID: WorkflowRunId = WorkflowRunId([1; 16]);
 pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
     let file = WorkflowFile {
         deployer: None,
+        images: Vec::new(),
         number: 1,
         text: String::new(),
         at: Wall(0),

@@ -29,6 +29,7 @@ fn request(tag: &str, fields: &str) -> Up {
         size: 100,
         file_name: "app".into(),
         release: None,
+        container: None,
     };
     let part = |part: &narun_spec::app::Part| NewPart {
         name: part.name.clone(),
@@ -116,6 +117,24 @@ fn shop() -> SoloCluster {
     assert_eq!(run(&mut cluster), ["db", "migrate-v1", "web-v1", "worker-v1"]);
     assert_eq!(outcomes(&cluster.node), [AppOutcome::Healthy]);
     cluster
+}
+
+#[test]
+fn each_revision_of_a_part_waits_until_a_dependency_that_runs_once_has_finished() {
+    let fields = "services: {setup: {args: [setup-VERSION], restart: never}, web: {args: [VERSION], dependsOn: setup}}";
+    let mut cluster = SoloCluster::new(Node::founder());
+    for tag in ["v1", "v2"] {
+        up(&mut cluster.node, request(tag, fields)).unwrap();
+        assert_eq!(run(&mut cluster), [format!("setup-{tag}")]);
+        let view = cluster.node.engine.view();
+        let part = name("shop-setup");
+        let reports = cluster.node.engine.known.reports(&part).flat_map(|(_, it)| &it.instances);
+        let setup = reports.filter_map(|one| one.run).next().unwrap();
+        assert_eq!(view.apps.all[&name("shop")].holds.len(), 1);
+        cluster.end(setup, 0);
+        assert_eq!(run(&mut cluster), [tag]);
+    }
+    assert_eq!(outcomes(&cluster.node), vec![AppOutcome::Healthy; 2]);
 }
 
 #[test]
@@ -369,4 +388,21 @@ fn of_two_concurrent_revisions_one_wins_whole() {
     let expected = if winner == "n1" { ["a", "old", "y"] } else { ["old", "b", "x"] };
     assert_eq!([programs(&a), programs(&b)], [expected; 2]);
     assert!(outcomes(&b).contains(&AppOutcome::Superseded));
+}
+
+#[test]
+fn a_route_moves_between_parts_but_two_parts_cannot_share_one() {
+    let routed = "{ports: [{name: http}], routes: [{host: shop.test, tls: off}]}";
+    let app = |a: &str, b: &str| request("v1", &format!("services: {{a: {a}, b: {b}}}"));
+    let mut node = Node::founder();
+    let mut both = app(routed, "{}");
+    both.parts[1] = app("{}", routed).parts.remove(1);
+    assert!(up(&mut node, both.clone()).is_err());
+    up(&mut node, app(routed, "{}")).unwrap();
+    assert!(up(&mut node, both).is_err());
+    up(&mut node, app("{}", routed)).unwrap();
+    assert_eq!(node.engine.view().routes[0].service, Some(name("shop-b")));
+    up(&mut node, app("{}", "{}")).unwrap();
+    node.deploy("{name: other, tag: v1, ports: [{name: http}], routes: [{host: shop.test, tls: off}]}").unwrap();
+    assert!(roll_back(&mut node, Some(1), &[]).unwrap_err().message.contains("`other` has it"));
 }

@@ -148,6 +148,9 @@ impl Engine {
         }
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(
+            crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
+        );
         let own = spec.secrets().into_iter().filter(|name| app::is_secret_of(&up.app, name));
         let secrets = own.filter_map(|name| Some((name.clone(), self.secrets.all().get(name)?.version))).collect();
         let part = Part {

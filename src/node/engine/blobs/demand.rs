@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::release::Blob;
+use narun_crdt::catalog::DocKey;
 use narun_ledger::job::{BlobChanges, JobBlob};
 
 /// A reference to a blob from one retained revision of a service.
@@ -18,19 +19,16 @@ pub(crate) struct Use {
     pub(crate) author: NodeKey,
     /// Whether this node runs the blob or is about to.
     pub(crate) to_run: bool,
-    /// For the index of a release that this node runs, the blobs that are unpacked with it.
+    /// For the index of a release or container image that this node runs, the blobs that are unpacked with it.
     pub(crate) parts: Vec<Blob>,
 }
 
 impl Use {
-    /// The references of a binary or a release.
+    /// The references of a binary, a release or a container image.
     pub(crate) fn of_image(image: &Image, author: NodeKey, to_run: bool) -> Vec<Self> {
         let of = |Blob { hash, size }| Self { hash, size, author, to_run: false, parts: Vec::new() };
-        let mut uses: Vec<Self> = image.blobs().map(of).collect();
-        if to_run {
-            (uses[0].to_run, uses[0].parts) = (true, image.parts().to_vec());
-        }
-        uses
+        let run = image.executables().filter(|_| to_run).map(|(blob, parts)| Self { to_run, parts, ..of(blob) });
+        image.blobs().map(of).chain(run).collect()
     }
 }
 
@@ -48,6 +46,8 @@ pub(crate) struct Uses {
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
     services: BTreeMap<ServiceName, Vec<Use>>,
+    /// Those of workflows and named images.
+    documents: BTreeMap<DocKey, Vec<Use>>,
     jobs: BTreeMap<BlobHash, Use>,
     blobs: BTreeMap<BlobHash, Uses>,
     knows_jobs: bool,
@@ -60,13 +60,27 @@ impl Demand {
             return Vec::new();
         }
         let before = self.services.remove(name).unwrap_or_default();
-        before.iter().for_each(|gone| self.remove(gone));
-        uses.iter().for_each(|new| self.blobs.entry(new.hash).or_default().add(new));
-        let changed = before.iter().chain(&uses).map(|one| one.hash).collect();
+        let changed = self.replace(&before, &uses);
         if !uses.is_empty() {
             self.services.insert(name.clone(), uses);
         }
         changed
+    }
+
+    /// Like [`Demand::set`], for a workflow or a named image.
+    pub(crate) fn set_document(&mut self, key: &DocKey, uses: Vec<Use>) -> Vec<BlobHash> {
+        let before = self.documents.remove(key).unwrap_or_default();
+        let changed = self.replace(&before, &uses);
+        if !uses.is_empty() {
+            self.documents.insert(key.clone(), uses);
+        }
+        changed
+    }
+
+    fn replace(&mut self, before: &[Use], after: &[Use]) -> Vec<BlobHash> {
+        before.iter().for_each(|gone| self.remove(gone));
+        after.iter().for_each(|new| self.blobs.entry(new.hash).or_default().add(new));
+        before.iter().chain(after).map(|one| one.hash).collect()
     }
 
     /// Changes the references of jobs. Returns the blobs whose references may have changed.

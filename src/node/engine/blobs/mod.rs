@@ -1,5 +1,6 @@
 //! Which blobs this node needs, keeps and removes. Pure.
 
+pub mod containers;
 pub(crate) mod copies;
 pub(crate) mod demand;
 pub mod names;

@@ -8,8 +8,8 @@ use narun_core::image::Image;
 use crate::Engine;
 
 /// The hint for a name that matches nothing.
-pub const NOT_STORED: &str =
-    "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
+pub const NOT_STORED: &str = "`narun list-images` lists the stored programs, which do not include those \
+    installed on hosts; for a container image, write `docker://NAME`";
 
 /// The prefix of a digest.
 pub const DIGEST: &str = "blake3:";
@@ -68,7 +68,7 @@ pub(crate) fn can_select(name: &str, service: &ServiceName, tag: &str, image: &I
     let digest = name.trim().strip_prefix(DIGEST).and_then(|digits| digits.to_lowercase().parse::<BlobHash>().ok());
     let (object_name, used_by) = (image.object_name(service, tag), vec![service.to_string()]);
     let program = StoredProgram { image: image.clone(), object_name, used_by, modified: String::new() };
-    digest.is_none() && named(&[program], name).is_ok()
+    image.container.is_none() && digest.is_none() && named(&[program], name).is_ok()
 }
 
 impl Engine {
@@ -77,7 +77,7 @@ impl Engine {
         let mut programs: BTreeMap<(String, BlobHash), StoredProgram> = BTreeMap::new();
         for service in self.services.iter() {
             for rev in service.history.iter().rev().filter(|rev| !rev.is_released) {
-                for image in rev.revision.images.iter().filter(|image| image.release.is_none()) {
+                for image in rev.revision.images.iter().filter(|image| image.is_binary()) {
                     let object_name = image.object_name(&service.name, &rev.spec.tag);
                     programs.entry((object_name.clone(), image.hash)).or_insert_with(|| StoredProgram {
                         image: image.clone(),

@@ -6,9 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use narun_core::ids::{BlobHash, FileName, ServiceName};
+use narun_core::image::Image;
+use narun_core::oci;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
+use narun_crdt::named_image::NamedImage;
 
 use crate::Engine;
 use crate::compat::Feature;
@@ -28,6 +32,8 @@ pub enum Reference {
     Job,
     /// A step of this workflow names the program.
     Workflow(ServiceName),
+    /// The blob belongs to a container image that is stored under this name.
+    Image(oci::Reference),
 }
 
 /// Why a revision is retained.
@@ -67,8 +73,11 @@ impl Referred {
 pub enum Release {
     /// All revisions that refer to these blobs. Rejected if anything else refers to them.
     Of(BTreeSet<BlobHash>),
+    /// All revisions that run the container image with this name, and the stored name. Its layers may be shared, so
+    /// they cannot select the revisions.
+    Image(oci::Reference),
     /// For each service, all but the current version and this many before it. Revisions with the same blobs count as
-    /// one version.
+    /// one version. The same for the stored names of each repository.
     AllBut(u32),
 }
 
@@ -83,13 +92,14 @@ impl Reference {
             Self::File(_) => "file",
             Self::Job => "job",
             Self::Workflow(_) => "workflow",
+            Self::Image(_) => "image",
         }
     }
 
     /// What a user must do first, or `None` if the reference can be released.
     fn remedy(&self) -> Option<String> {
         match self {
-            Self::Revision(.., Role::Past | Role::Deleted) => None,
+            Self::Revision(.., Role::Past | Role::Deleted) | Self::Image(_) => None,
             Self::Revision(name, _, Role::Current) => Some(format!(
                 "deploy another version or delete `{name}` first; `narun image gc --keep N` removes earlier ones"
             )),
@@ -113,6 +123,7 @@ impl fmt::Display for Reference {
             Self::File(name) => write!(f, "the shared file `{name}`"),
             Self::Job => f.write_str("a job or a workflow run"),
             Self::Workflow(name) => write!(f, "a step of the workflow `{name}`"),
+            Self::Image(name) => write!(f, "the stored image `{name}`"),
         }
     }
 }
@@ -128,10 +139,12 @@ impl Engine {
             referred.files.extend(file.map(FileName::to_string));
             referred.references.insert(reference);
         };
-        let names = self.catalog.iter().filter_map(|(key, _)| key.as_service());
-        let deleted: Vec<Rev> = names.flat_map(|name| self.restorable(&name)).collect();
-        let kept = self.services.iter().flat_map(|service| service.kept().map(|rev| (rev, self.role(service, rev))));
-        for (rev, role) in kept.chain(deleted.iter().map(|rev| (rev, Role::Deleted))) {
+        self.for_each_container(|image, reference, _| {
+            let Some(container) = &image.container else { return };
+            let name = format!("{}{}", oci::PREFIX, container.reference);
+            container.blobs().for_each(|blob| add(blob.hash, blob.size, Some(name.clone()), None, reference.clone()));
+        });
+        self.for_each_retained(|rev, role| {
             let reference = || Reference::Revision(rev.spec.name.clone(), rev.id, role);
             for image in &rev.revision.images {
                 let name = image.object_name(&rev.spec.name, &rev.spec.tag);
@@ -140,7 +153,7 @@ impl Engine {
             for file in &rev.files {
                 add(file.content.hash, file.content.size, None, Some(&file.name), reference());
             }
-        }
+        });
         for (name, file) in self.files.iter() {
             add(file.content.hash, file.content.size, None, Some(name), Reference::File(name.clone()));
         }
@@ -153,14 +166,69 @@ impl Engine {
         all
     }
 
+    /// Visits the revisions that retain blobs.
+    fn for_each_retained(&self, mut visit: impl FnMut(&Rev, Role)) {
+        for service in self.services.iter() {
+            service.kept().for_each(|rev| visit(rev, self.role(service, rev)));
+        }
+        let names = self.catalog.iter().filter_map(|(key, _)| key.as_service());
+        names.flat_map(|name| self.restorable(&name)).for_each(|rev| visit(&rev, Role::Deleted));
+    }
+
+    /// Visits everything that has a container image and is not a job, with the time of the reference.
+    pub(super) fn for_each_container(&self, mut visit: impl FnMut(&Image, Reference, Wall)) {
+        self.for_each_retained(|rev, role| {
+            for image in rev.revision.images.iter().filter(|image| image.container.is_some()) {
+                visit(image, Reference::Revision(rev.spec.name.clone(), rev.id, role), rev.revision.at);
+            }
+        });
+        for (name, known) in &self.workflows {
+            known.file.images.iter().for_each(|image| visit(image, Reference::Workflow(name.clone()), known.file.at));
+        }
+        for NamedImage { reference, images, at, .. } in self.named_images() {
+            images.iter().for_each(|image| visit(image, Reference::Image(reference.clone()), at));
+        }
+    }
+
+    /// All references to the container image with this name, unless one of them cannot be released.
+    fn users_of_image(&self, name: &oci::Reference) -> Result<BTreeSet<Reference>, Refusal> {
+        let mut users = BTreeSet::new();
+        self.for_each_container(|image, user, _| users.extend(image.container_named(name).map(|_| user)));
+        match users.iter().find_map(|user| Some((user, user.remedy()?))) {
+            Some((user, remedy)) => {
+                let text = format!("`{name}` is needed for {user}; nothing was deleted");
+                Err(Refusal::new(RefusalCode::Conflict, text).hint(remedy))
+            }
+            None if users.is_empty() => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`"))
+                .hint("`narun image list` lists the images")),
+            None => Ok(users),
+        }
+    }
+
+    /// The stored names of each repository beyond the newest and `keep` before it.
+    fn older_names(&self, keep: u32) -> Vec<Reference> {
+        let mut repositories: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for NamedImage { reference, at, .. } in self.named_images() {
+            let repository = (reference.registry().to_owned(), reference.repository().to_owned());
+            repositories.entry(repository).or_default().push((at, reference));
+        }
+        let older = repositories.into_values().flat_map(|mut names| {
+            names.sort();
+            names.into_iter().rev().skip(1).skip(keep as usize)
+        });
+        older.map(|(_, name)| Reference::Image(name)).collect()
+    }
+
     /// Releases revisions, and returns the blobs that become unreferenced.
     pub(crate) fn release_revisions(&mut self, which: &Release, dry_run: bool, out: &mut Out) -> Answer {
         let references = self.references();
         let released = match which {
             Release::Of(blobs) => releasable(&references, blobs)?,
+            Release::Image(name) => self.users_of_image(name)?,
             Release::AllBut(keep) => {
                 let named = self.images_of_workflows().into_iter().map(|(_, image)| image.hash).collect();
-                self.services.iter().flat_map(|service| self.older(service, *keep, &named)).collect()
+                let revisions = self.services.iter().flat_map(|service| self.older(service, *keep, &named));
+                revisions.chain(self.older_names(*keep)).collect()
             }
         };
         if !released.is_empty() {
@@ -169,8 +237,10 @@ impl Engine {
         }
         let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
         for reference in released.iter().filter(|_| !dry_run) {
-            if let Reference::Revision(name, id, _) = reference {
-                by_service.entry(DocKey::service(name)).or_default().push(*id);
+            match reference {
+                Reference::Revision(name, id, _) => by_service.entry(DocKey::service(name)).or_default().push(*id),
+                Reference::Image(name) => self.delete_image_name(name, out),
+                Reference::File(_) | Reference::Job | Reference::Workflow(_) => {}
             }
         }
         for (key, revisions) in by_service {

@@ -107,8 +107,10 @@ impl Engine {
         };
         for (_, rev) in self.awaited() {
             for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
-                let need = needs.entry(image.hash).or_default();
-                (need.size, need.to_run, need.parts) = (image.size, true, image.parts().to_vec());
+                for (blob, parts) in image.executables() {
+                    let need = needs.entry(blob.hash).or_default();
+                    (need.size, need.to_run, need.parts) = (blob.size, true, parts);
+                }
             }
             for file in &rev.files {
                 let need = needs.entry(file.content.hash).or_default();

@@ -28,6 +28,7 @@ fn deploy(len: usize, acks: u32) -> Request {
         size: 100,
         file_name: "app".into(),
         release: None,
+        container: None,
     };
     let acks_timeout = Duration::from_secs(60);
     let first_lines = BTreeMap::new();

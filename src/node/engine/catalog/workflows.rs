@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
+use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
@@ -17,6 +18,7 @@ use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
 
 use crate::Engine;
+use crate::blobs::demand::Use;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
@@ -34,7 +36,7 @@ impl Engine {
     pub(crate) fn put_workflow(
         &mut self,
         name: &ServiceName,
-        (text, is_paused): (String, Option<bool>),
+        (text, images, is_paused): (String, Vec<Image>, Option<bool>),
         (by, deployer): (String, Option<Deployer>),
         out: &mut Out,
     ) -> Answer {
@@ -54,8 +56,9 @@ impl Engine {
             (Some(old), Some(new)) => deploys && old != new && (self.is_revoked(old) || old.grant != new.grant),
             (None, _) => false,
         };
+        let is_same = known.is_some_and(|known| known.text == text && known.images == images);
         match known {
-            Some(known) if known.text == text && known.is_paused == is_paused && !is_taken_over => {
+            Some(known) if is_same && known.is_paused == is_paused && !is_taken_over => {
                 return Ok(Response::Revised { revision: known.number, changed: false });
             }
             None if self.workflows.len() >= WORKFLOWS_MAX => {
@@ -64,6 +67,9 @@ impl Engine {
             _ => {}
         }
         let parsed = Workflow::parse(&text).ok();
+        if !is_same {
+            self.check_workflow_images(parsed.as_ref(), &images)?;
+        }
         let has_rule = |step: &Step| matches!(&step.work, Work::Approval(approval) if approval.rule.is_some());
         if parsed.as_ref().is_some_and(|parsed| parsed.steps.iter().any(has_rule)) {
             self.all_know("`approvers`, `approvalsRequired` and `selfApproval`", Feature::ApprovalRules)?;
@@ -99,7 +105,8 @@ impl Engine {
             (parsed?.triggers.cron? == *cron).then(|| before.scheduled_since())
         });
         let (key, at) = (DocKey::workflow(name), self.now.wall);
-        let file = |number| WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer }.encode();
+        let file =
+            |number| WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images }.encode();
         let (id, delta) = self.catalog.put_revision(&key, self.actor(), file);
         self.document_changed(&key, out);
         self.spread_document(delta, out);
@@ -109,8 +116,9 @@ impl Engine {
     /// The workflow keeps its deployer, and with that its rights.
     pub(crate) fn pause_workflow(&mut self, name: &ServiceName, is_paused: bool, out: &mut Out) -> Answer {
         let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
-        let WorkflowFile { text, by, deployer, .. } = (*self.workflows.get(name).ok_or_else(missing)?.file).clone();
-        self.put_workflow(name, (text, Some(is_paused)), (by, deployer), out)
+        let WorkflowFile { text, by, deployer, images, .. } =
+            (*self.workflows.get(name).ok_or_else(missing)?.file).clone();
+        self.put_workflow(name, (text, images, Some(is_paused)), (by, deployer), out)
     }
 
     pub(crate) fn delete_workflow(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
@@ -134,6 +142,9 @@ impl Engine {
             };
             WorkflowView { name: name.clone(), file: Arc::new(file), outline }
         });
+        let images = workflow.iter().flat_map(|workflow| &workflow.file.images);
+        let uses = images.flat_map(|image| Use::of_image(image, self.me, false)).collect();
+        self.keep_images(&DocKey::workflow(name), uses);
         self.runs.set_workflow(name, workflow.as_ref().and_then(|workflow| plan_of(workflow, self.now.wall)));
         let signing = workflow.as_ref().and_then(|it| it.outline.as_ref()?.triggers.webhook.as_ref()?.secret.clone());
         self.dirty.secret_readers.extend(signing);

@@ -1,5 +1,7 @@
 //! Prepares a submitted job for the ledger. Pure.
 
+use std::collections::BTreeSet;
+
 use rand::RngExt;
 
 use narun_core::ids::{NodeKey, RunId};
@@ -7,7 +9,7 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
-use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob};
+use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob, PLAIN_BLOBS_MAX};
 use narun_ledger::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
 
@@ -51,8 +53,9 @@ impl Engine {
         if body.0.len() > BODY_LEN_MAX {
             return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
         }
-        if blobs.len() > BLOBS_MAX {
-            return limit(format!("the job has {} files; the limit is {BLOBS_MAX}", blobs.len()));
+        let blobs_max = if spec.container.image.is_some() { BLOBS_MAX } else { PLAIN_BLOBS_MAX };
+        if blobs.len() > blobs_max {
+            return limit(format!("the job has {} files; the limit is {blobs_max}", blobs.len()));
         }
         let id = RunId(self.rng.random());
         Ok(NewJob {
@@ -82,7 +85,10 @@ impl Engine {
 }
 
 fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<JobBlob> {
-    let images = images.iter().flat_map(Image::blobs).map(|blob| (blob.hash, blob.size));
+    // Layers and folders repeat, in one image and between platforms.
+    let mut seen = BTreeSet::new();
+    let images = images.iter().flat_map(Image::blobs).filter(|blob| seen.insert(blob.hash));
+    let images = images.map(|blob| (blob.hash, blob.size));
     let files = files.iter().map(|file| (file.content.hash, file.content.size));
     images.chain(files).map(|(hash, size)| JobBlob { hash, size, author }).collect()
 }
@@ -96,6 +102,7 @@ fn class_of(spec: &ServiceSpec, images: &[Image]) -> JobClass {
     add(&spec.written_places());
     add(programs::of_host(spec, images).unwrap_or_default());
     images.iter().for_each(|image| add(&image.platform.to_string()));
+    spec.container.image.iter().for_each(|_| add(&format!("image {:?}", spec.container.network)));
     spec.secrets().into_iter().for_each(|secret| add(secret.as_str()));
     // A survey has one job of each class, by which a change of a secret is authorized.
     if spec.has_secrets() {

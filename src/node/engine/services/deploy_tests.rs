@@ -75,7 +75,14 @@ fn settings_that_an_older_member_cannot_read_are_refused_in_services_and_steps()
 
     let mut put = |fields: &str| {
         let (name, text) = (ServiceName::new("w").unwrap(), format!("{{name: w, steps: [{{run: x, {fields}}}]}}"));
-        a.request(Request::PutWorkflow { name, text, by: String::new(), is_paused: None, imported: None })
+        a.request(Request::PutWorkflow {
+            name,
+            text,
+            by: String::new(),
+            images: Vec::new(),
+            is_paused: None,
+            imported: None,
+        })
     };
     assert_refused(put("umask: '027'"), "`umask`");
     assert_refused(put("env: [A=b]"), "`NAME=value`");
@@ -85,7 +92,8 @@ fn settings_that_an_older_member_cannot_read_are_refused_in_services_and_steps()
         assert_refused(deploy(&mut a, &format!("tag: v1, cronSchedule: '{schedule}'"), false), "Quartz and AWS");
         let text = format!("{{name: w, on: {{cron: '{schedule}'}}, steps: [{{run: x}}]}}");
         let name = ServiceName::new("w").unwrap();
-        let put = Request::PutWorkflow { name, text, by: String::new(), is_paused: None, imported: None };
+        let put =
+            Request::PutWorkflow { name, text, by: String::new(), images: Vec::new(), is_paused: None, imported: None };
         assert_refused(a.request(put), "Quartz and AWS");
     }
 }

@@ -156,7 +156,7 @@ impl Engine {
         let program = program_for(rev, &self.config).filter(|_| self.instances.is_known())?;
         let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
         let stand_in = match program {
-            Program::Image(image) if !self.copies.is_executable(&image.hash) => {
+            Program::Image(image) if !image.executables().all(|(blob, _)| self.copies.is_executable(&blob.hash)) => {
                 Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
             }
             // A host program never gets a stand-in.
@@ -261,8 +261,14 @@ mod tests {
 
     /// Asks whether a script could run on the second node.
     fn ask(node: &mut Node, id: u64) {
-        let image =
-            Image { platform: Platform::any(), hash: BINARY, size: 100, file_name: "run.sh".into(), release: None };
+        let image = Image {
+            platform: Platform::any(),
+            hash: BINARY,
+            size: 100,
+            file_name: "run.sh".into(),
+            release: None,
+            container: None,
+        };
         let deploy = Deploy {
             spec: ServiceSpec::parse("{name: web, tag: v1, nodes: [{name: n2, replicas: 1}]}").unwrap(),
             images: vec![image],

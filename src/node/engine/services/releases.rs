@@ -42,11 +42,12 @@ fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
 }
 
 impl Engine {
-    /// Refuses a node that would run the index of a release as a binary. It places instances on itself, so the other
-    /// nodes cannot keep folders away from it.
+    /// Refuses a node that would run the index of a release or container image as a binary. It places instances on
+    /// itself, so the other nodes cannot keep them away from it.
     pub(crate) fn check_joining_version(&self, version: &str) -> Result<(), Refusal> {
-        let runs_folder = |service: &Service| service.current.revision.images.iter().any(|it| it.release.is_some());
-        if Feature::Releases.is_missing_from(version) && self.services.iter().any(runs_folder) {
+        let runs_folder = |service: &Service| service.current.revision.images.iter().any(|it| !it.is_binary());
+        let has_images = || self.workflows.values().any(|known| !known.file.images.is_empty());
+        if Feature::Releases.is_missing_from(version) && (self.services.iter().any(runs_folder) || has_images()) {
             let text = "the cluster has services that this node's version of narun cannot run";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"));
         }
@@ -55,14 +56,15 @@ impl Engine {
 
     /// Checks that a specification fits what is deployed with it. A dry run precedes the build.
     pub(crate) fn check_release(&self, spec: &ServiceSpec, images: &[Image], dry_run: bool) -> Result<(), Refusal> {
-        let name = &spec.name;
+        self.check_container(spec, images, dry_run)?;
+        let (name, has_container) = (&spec.name, spec.container.image.is_some());
         let releases: Vec<&Release> = images.iter().filter_map(|image| image.release.as_ref()).collect();
         if releases.is_empty() {
             if spec.release.build.is_some() || spec.release.is_writable {
                 let text = format!("`{name}` has `build` or `writable`, which apply only to a folder");
                 return invalid(text, "deploy a folder: `narun deploy --config FILE DIR`");
             }
-            if spec.release.command_args.is_none() {
+            if spec.release.command_args.is_none() || has_container {
                 return Ok(());
             }
             if !images.is_empty() {
@@ -75,7 +77,7 @@ impl Engine {
         if releases.len() < images.len() {
             return invalid(format!("`{name}` has both a folder and a binary"), "put the binary into the folder");
         }
-        if spec.command.is_none() {
+        if spec.command.is_none() && !has_container {
             return invalid(
                 format!("`{name}` is a folder and has no `command`"),
                 "set `command`, such as `node app.js`",
@@ -101,9 +103,9 @@ impl Engine {
     pub(crate) fn prepare_builds(&mut self, submission: Submission) -> Answer {
         let Submission { mut spec, images, files: _ } = submission;
         let refuse = |code, text: String| Err(Refusal::new(code, text));
-        let ([source], Some(_)) = (&images[..], &spec.release.build) else {
+        if images.is_empty() || spec.release.build.is_none() {
             return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
-        };
+        }
         self.check_release(&spec, &images, true)?;
         spec.resolve_local(&self.config.name).map_err(|it| Refusal::new(RefusalCode::Invalid, it.to_string()))?;
         let revision = self.revision(&spec, Draft::of_job(images.clone(), Vec::new()), None);
@@ -117,11 +119,13 @@ impl Engine {
         }
         let mut builds = Vec::new();
         for (platform, placement) in places {
+            // In a container image, the folder is there once for each platform.
+            let Some(source) = images.iter().find(|image| image.platform.runs_on(&platform)) else { continue };
             if let Some(image) = self.built_before(&spec, source, &platform) {
                 builds.push(Build::Done(Box::new(image)));
             } else if let Some(job) = placement.and_then(|placement| spec.build_job(&platform, placement)) {
                 let job =
-                    self.prepare_job(Submission { spec: job, images: images.clone(), files: Vec::new() }, false)?;
+                    self.prepare_job(Submission { spec: job, images: vec![source.clone()], files: Vec::new() }, false)?;
                 builds.push(Build::Job(Box::new(job)));
             }
         }
@@ -163,6 +167,7 @@ impl Engine {
         let is_result = |image: &&Image| {
             let built = image.release.as_ref().and_then(|release| release.built.as_ref());
             image.platform == *platform
+                && image.container_hash() == source.container_hash()
                 && built.is_some_and(|it| it.source == wanted && Some(&it.command) == spec.release.build.as_ref())
                 && image
                     .blobs()
@@ -177,6 +182,6 @@ impl Engine {
         };
         let mut image = service.kept().filter(is_usable).flat_map(|rev| &rev.revision.images).find(is_result)?.clone();
         image.release.as_mut()?.commit.clone_from(&source.release.as_ref()?.commit);
-        Some(image)
+        Some(Image { container: source.container.clone(), ..image })
     }
 }

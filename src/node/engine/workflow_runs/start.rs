@@ -181,7 +181,16 @@ impl Engine {
 
     pub(crate) fn check_workflow(&mut self, request: u64, text: String, deployer: Option<Deployer>, out: &mut Out) {
         let (at, by, name) = (self.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
-        let file = WorkflowFile { number: 0, text, at, by, is_paused: false, scheduled_since: None, deployer: None };
+        let file = WorkflowFile {
+            number: 0,
+            text,
+            at,
+            by,
+            is_paused: false,
+            scheduled_since: None,
+            deployer: None,
+            images: Vec::new(),
+        };
         let grant = deployer.map(|deployer| deployer.grant);
         let new = assembly::new_run(WorkflowRunId([0; 16]), &name, &file, String::new(), at);
         self.queue_start(Start { new, before: None, client: Client::Check(request), grant }, out);
@@ -316,7 +325,12 @@ impl Engine {
                 |refusal: Refusal| Refusal { message: format!("step `{}`: {}", step.name, refusal.message), ..refusal };
             match &step.work {
                 Work::Job { spec, recipe } if !is_reused => {
-                    let images = self.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?;
+                    let images = match &spec.container.image {
+                        // The deploy that follows a check pulls the image.
+                        Some(_) if matches!(start.client, Client::Check(_)) => Vec::new(),
+                        Some(reference) => self.images_of_step(spec, reference).map_err(in_step)?,
+                        None => self.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?,
+                    };
                     let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
                     let job = self.prepare_job(submission, true).map_err(in_step)?;
                     prepared = assembly::new_step(&step, scope, None, Some(job));

@@ -32,6 +32,7 @@ fn deploy(yaml: &str, dry_run: bool) -> Request {
         size: 100,
         file_name: "app".into(),
         release: None,
+        container: None,
     };
     Request::Deploy(Box::new(Deploy {
         images: spec.command.is_none().then_some(image).into_iter().collect(),

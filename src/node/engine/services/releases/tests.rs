@@ -20,7 +20,14 @@ fn blob(number: u8) -> Blob {
 fn upload(node: &mut Node, blobs: &[u8]) -> Image {
     blobs.iter().for_each(|number| node.input(Input::Blob(BlobEvent::Stored(blob(*number).hash, 1))));
     let release = Some(Release { parts: blobs[1..].iter().copied().map(blob).collect(), ..Release::default() });
-    Image { platform: Platform::any(), hash: blob(blobs[0]).hash, size: 1, file_name: "app".into(), release }
+    Image {
+        platform: Platform::any(),
+        hash: blob(blobs[0]).hash,
+        size: 1,
+        file_name: "app".into(),
+        release,
+        container: None,
+    }
 }
 
 fn spec(fields: &str) -> ServiceSpec {
