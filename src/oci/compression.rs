@@ -1,0 +1,97 @@
+//! Recognizes and undoes gzip and zstd by content, because media types and file names are often wrong. Shell.
+
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+
+use flate2::bufread::MultiGzDecoder;
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+
+/// The size of one read from the source.
+const BUFFER_LEN: usize = 128 << 10;
+
+/// The size of a tar header, which is enough to recognize every format.
+pub(crate) const HEAD_LEN: u64 = 512;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Format {
+    Tar,
+    Gzip,
+    Zstd,
+    /// A compression that narun cannot undo.
+    Unsupported(&'static str),
+    Other,
+}
+
+impl Format {
+    /// The format of content that starts with these [`HEAD_LEN`] bytes.
+    pub(crate) fn of(head: &[u8]) -> Self {
+        // An archive without entries consists of zeros.
+        let is_empty_tar = head.len() as u64 == HEAD_LEN && head.iter().all(|byte| *byte == 0);
+        match head {
+            _ if is_empty_tar || head.get(257..262) == Some(b"ustar") => Self::Tar,
+            [0x1f, 0x8b, ..] => Self::Gzip,
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
+            [0xfd, b'7', b'z', b'X', b'Z', ..] => Self::Unsupported("xz"),
+            [b'B', b'Z', b'h', ..] => Self::Unsupported("bzip2"),
+            _ => Self::Other,
+        }
+    }
+}
+
+type Rewound<R> = io::Chain<Cursor<Vec<u8>>, R>;
+
+/// The format of `source`, and a reader of all its bytes.
+pub(crate) fn sniff<R: Read>(mut source: R) -> io::Result<(Format, Rewound<R>)> {
+    let mut head = Vec::new();
+    (&mut source).take(HEAD_LEN).read_to_end(&mut head)?;
+    Ok((Format::of(&head), Cursor::new(head).chain(source)))
+}
+
+/// The decompressed content of `source`.
+pub(crate) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let (format, source) = sniff(source)?;
+    let source = BufReader::with_capacity(BUFFER_LEN, source);
+    match format {
+        Format::Tar | Format::Other => Ok(Box::new(source)),
+        Format::Gzip => Ok(Box::new(MultiGzDecoder::new(source))),
+        Format::Zstd => Ok(Box::new(Zstd { source, frame: FrameDecoder::new(), is_in_frame: false })),
+        Format::Unsupported(name) => {
+            Err(io::Error::other(format!("it is compressed with {name}; expected gzip or zstd")))
+        }
+    }
+}
+
+/// Decodes a sequence of frames. podman's `zstd:chunked` has one for each file, and skippable frames at the end.
+struct Zstd<R> {
+    source: R,
+    frame: FrameDecoder,
+    is_in_frame: bool,
+}
+
+impl<R: BufRead> Read for Zstd<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if !self.is_in_frame {
+                if self.source.fill_buf()?.is_empty() {
+                    return Ok(0);
+                }
+                match self.frame.reset(&mut self.source) {
+                    Ok(()) => self.is_in_frame = true,
+                    Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
+                        length, ..
+                    })) => {
+                        io::copy(&mut (&mut self.source).take(length.into()), &mut io::sink())?;
+                    }
+                    Err(error) => return Err(io::Error::other(error)),
+                }
+            } else if self.frame.can_collect() > 0 {
+                return self.frame.read(buffer);
+            } else if self.frame.is_finished() {
+                self.is_in_frame = false;
+            } else {
+                let strategy = BlockDecodingStrategy::UptoBlocks(1);
+                self.frame.decode_blocks(&mut self.source, strategy).map_err(io::Error::other)?;
+            }
+        }
+    }
+}
