@@ -83,8 +83,13 @@ pub(crate) async fn wait(
 /// `POST /v1/apps`
 pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up>) -> Result<Revised, ApiError> {
     let app = service_name(&asked.app)?;
+    let mut parts: Vec<NewPart> = asked.parts.iter().map(new_part).collect::<Result<_, _>>()?;
+    for part in &mut parts {
+        let sent = std::mem::take(&mut part.images);
+        part.images = crate::data::containers::with_container(&state, &part.spec, sent).await?;
+    }
     let check = Up {
-        parts: asked.parts.iter().map(new_part).collect::<Result<_, _>>()?,
+        parts,
         secrets: compared(&state, &app, &asked.secrets).await?,
         remove: names(&asked.remove)?,
         app,

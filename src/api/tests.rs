@@ -268,6 +268,7 @@ fn image_ref(content: &[u8]) -> wire::ImageRef {
         size: content.len() as u64,
         file_name: "web".into(),
         release: None,
+        container: None,
     }
 }
 

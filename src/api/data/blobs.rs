@@ -89,6 +89,7 @@ pub(crate) async fn content(State(state): State<ApiState>, Path(hash): Path<Stri
     let hash: BlobHash = hash.parse().map_err(invalid)?;
     let view = state.node.view();
     let images = view.services.iter().flat_map(|service| &service.history).flat_map(|revision| &revision.images);
+    let images = images.chain(view.workflows.iter().flat_map(|workflow| &workflow.file.images));
     let Some(image) = images.flat_map(|image| image.blobs()).find(|blob| blob.hash == hash) else {
         return Err(Refusal::new(RefusalCode::NotFound, format!("no service has the binary `{}`", hash.short())).into());
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_client::wire::{Image, ImageRef};
 use narun_core::ids::BlobHash;
+use narun_core::oci;
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::blobs::names::{self, DIGEST, DIGITS_MIN, StoredProgram};
@@ -21,6 +22,7 @@ pub fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
             size,
             file_name: String::new(),
             release: None,
+            container: None,
         };
         Some(StoredProgram { image, object_name, used_by, modified })
     };
@@ -28,13 +30,16 @@ pub fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
     Ok(found.iter().map(crate::image_ref).collect())
 }
 
-/// Resolves a name to blobs. The name is an image (with or without its platform), a shared file, a service, or a unique
-/// digest prefix.
+/// Resolves a name to blobs. The name is an image (with or without its platform), a container image with its prefix, a
+/// shared file, a service, or a unique digest prefix.
 pub(crate) fn blobs_named(
     mut blobs: BTreeMap<BlobHash, Referred>,
     name: &str,
 ) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
-    let wanted = name.trim();
+    let container =
+        oci::Reference::prefixed(name).transpose().map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
+    let container = container.map(|reference| format!("{}{reference}", oci::PREFIX));
+    let wanted = container.as_deref().unwrap_or(name.trim());
     let tagged = wanted.replacen(':', "-", 1);
     let is_of_service = |one: &Reference| matches!(one, Reference::Revision(service, ..) if service.as_str() == wanted);
     let means: [&dyn Fn(&Referred) -> bool; 2] = [
@@ -51,8 +56,10 @@ pub(crate) fn blobs_named(
     let digits = digest.strip_prefix(DIGEST).unwrap_or(&digest);
     blobs.retain(|hash, _| digits.len() >= DIGITS_MIN && hash.to_string().starts_with(digits));
     match blobs.len() {
-        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`"))
-            .hint(format!("`narun image list --all` lists the images; a digest needs at least {DIGITS_MIN} digits"))),
+        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`")).hint(format!(
+            "`narun image list --all` lists the images; a digest needs at least {DIGITS_MIN} digits, and a container \
+                 image is written `docker://NAME`"
+        ))),
         1 => Ok(blobs),
         several => Err(Refusal::new(RefusalCode::Invalid, format!("{several} digests start with `{digits}`"))
             .hint("give more digits")),

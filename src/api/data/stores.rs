@@ -14,6 +14,7 @@ use narun_client::wire::stores::{
     BlobCopy, BlobFetch, BlobReference, Cleaned, CleanedStore, Collection, ImageDeletion, Store, StoredBlob,
 };
 use narun_core::ids::BlobHash;
+use narun_core::oci;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::blobs::references::{Reference, Referred, Release};
 use narun_engine::effect::Response;
@@ -24,7 +25,7 @@ use narun_node::stores::StoreReport;
 use super::image_names::blobs_named;
 use crate::ApiState;
 use crate::access::{State, Subject};
-use crate::server::error::{ApiError, Body, Params};
+use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::unexpected;
 
 /// How long and how often to retry a node that still keeps a deleted blob. The request may arrive before the catalog
@@ -70,12 +71,22 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(ImageDeletion { force, dry_run }): Params<ImageDeletion>,
 ) -> Result<(Extension<Subject>, Json<Cleaned>), ApiError> {
-    let mut named: BTreeSet<BlobHash> = blobs_named(known(&state).await?, &name)?.into_keys().collect();
-    let (released, freed) = release(&state, Release::Of(named.clone()), dry_run || !force).await?;
-    if let Some(reference) = released.first().filter(|_| !force) {
-        let text = format!("`{name}` is kept for {}; nothing was deleted", reference.text);
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` deletes it anyway").into());
+    let (which, mut named) = match oci::Reference::prefixed(&name).transpose().map_err(invalid)? {
+        Some(image) => (Release::Image(image), BTreeSet::new()),
+        None => {
+            let named: BTreeSet<BlobHash> = blobs_named(known(&state).await?, &name)?.into_keys().collect();
+            (Release::Of(named.clone()), named)
+        }
+    };
+    if !force {
+        // Deleting a container image by its name is meant to delete that name.
+        let is_lost = |one: &&BlobReference| one.revision.is_some() || matches!(which, Release::Of(_));
+        if let Some(reference) = release(&state, which.clone(), true).await?.0.iter().find(is_lost) {
+            let text = format!("`{name}` is kept for {}; nothing was deleted", reference.text);
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` deletes it anyway").into());
+        }
     }
+    let (released, freed) = release(&state, which, dry_run).await?;
     named.extend(freed);
     let nodes = clean(&state, &Cleanup { named, ..Cleanup::default() }, dry_run).await;
     Ok((Extension(Subject((!dry_run).then_some(name))), Json(Cleaned { released, nodes })))
@@ -120,9 +131,12 @@ async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal
     if let Some(scope) = state.access.scope() {
         let view = state.node.view();
         let images: BTreeSet<String> = super::images::images(&view).into_iter().map(|it| it.object_name).collect();
+        let revisions = view.services.iter().flat_map(|service| &service.history).flat_map(|it| &it.images);
+        let containers = revisions.filter_map(|image| image.container.as_deref());
+        let containers: BTreeSet<String> = containers.map(|it| format!("{}{}", oci::PREFIX, it.reference)).collect();
         for blob in known.values_mut() {
             blob.references.retain(|one| reference(one).name.is_some_and(|name| scope.covers(&name)));
-            blob.images.retain(|name| images.contains(name));
+            blob.images.retain(|name| images.contains(name) || containers.contains(name));
             blob.files.retain(|name| scope.covers(name));
         }
         known.retain(|_, blob| !blob.references.is_empty());
@@ -176,7 +190,7 @@ fn reference(reference: &Reference) -> BlobReference {
         Reference::Revision(name, id, _) => (Some(name.to_string()), Some(id.number)),
         Reference::File(name) => (Some(name.to_string()), None),
         Reference::Workflow(name) => (Some(name.to_string()), None),
-        Reference::Job => (None, None),
+        Reference::Job | Reference::Image(_) => (None, None),
     };
     BlobReference { kind: reference.word().to_owned(), name, revision, text: reference.to_string() }
 }

@@ -32,14 +32,18 @@ use crate::server::error::{ApiError, invalid};
 const CONTENT_WITHIN: Duration = Duration::from_secs(60);
 
 /// Timeout for one piece: a megabyte at 16 kbit/s. A client that has vanished holds its part for this long.
-const PIECE_WITHIN: Duration = Duration::from_secs(600);
+pub(super) const PIECE_WITHIN: Duration = Duration::from_secs(600);
 
 /// Maximum number of uploads waiting for content. Each holds a file and a manifest.
 const WAITING_MAX: usize = 256;
 
-/// Uploads between their two requests, by blob hash and a random number.
+/// What arrives on this node before a revision refers to it.
 #[derive(Default)]
-pub struct Uploads(Mutex<BTreeMap<(BlobHash, u64), Arc<Part>>>);
+pub struct Uploads {
+    /// Uploads between their two requests, by blob hash and a random number.
+    waiting: Mutex<BTreeMap<(BlobHash, u64), Arc<Part>>>,
+    pub(super) images: super::containers::Arrivals,
+}
 
 /// `POST /v1/uploads`: starts or resumes an incremental upload, as the CLI does; the body is the blob's manifest
 pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<Json<Upload>, ApiError> {
@@ -52,7 +56,7 @@ pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
     let upload = progress(&state, part.clone()).await?;
     if !upload.missing.is_empty() {
         let (uploads, key) = (state.uploads.clone(), (hash, getrandom::u64().unwrap_or_default()));
-        let mut waiting = state.uploads.0.lock().await;
+        let mut waiting = state.uploads.waiting.lock().await;
         if waiting.len() >= WAITING_MAX {
             return Err(Refusal::new(
                 RefusalCode::Limit,
@@ -63,7 +67,7 @@ pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
         waiting.insert(key, part);
         tokio::spawn(async move {
             tokio::time::sleep(CONTENT_WITHIN).await;
-            uploads.0.lock().await.remove(&key);
+            uploads.waiting.lock().await.remove(&key);
         });
     }
     Ok(Json(upload))
@@ -76,7 +80,7 @@ pub(crate) async fn content(
     body: Body,
 ) -> Result<Json<Upload>, ApiError> {
     let hash: BlobHash = hash.parse().map_err(invalid)?;
-    let part = state.uploads.0.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
+    let part = state.uploads.waiting.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
     let mut reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let received = match part {
         Some((_, part)) => receive(&part, &mut reader).await.map(|()| part),

@@ -42,6 +42,7 @@ use narun_spec::{RunMode, ServiceSpec};
 
 use crate::access::{Detail, State, Subject};
 use crate::cluster::ledger::name_of;
+use crate::data::containers::with_container;
 use crate::data::files::new_file;
 use crate::ledger_client::{propose, random, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
@@ -70,8 +71,8 @@ pub(crate) async fn submit(
 ) -> Result<Accepted, ApiError> {
     asked.request_id = asked.request_id.or(key_of(&headers)?);
     let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
-    let images = images_of(&asked.images)?;
     check_texts(&asked)?;
+    let images = with_container(&state, &spec, images_of(&asked.images)?).await?;
     let like = match &asked.retry_of {
         Some(id) => Some(with_blobs_here(&state, find(&state, id).await?).await?),
         None => None,
@@ -317,7 +318,7 @@ pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) 
 /// A job's command and arguments.
 fn words_of(body: &JobBody) -> Result<Vec<String>, Refusal> {
     let (revision, spec) = (revision_of(body)?, spec_of(body)?);
-    let program = revision.images.first().filter(|image| image.release.is_none()).map(|image| &image.file_name);
+    let program = revision.images.first().filter(|image| image.is_binary()).map(|image| &image.file_name);
     Ok(spec.command.iter().chain(program).chain(spec.all_args()).cloned().collect())
 }
 
@@ -532,7 +533,9 @@ fn command_of(spec: &ServiceSpec, images: &[Image]) -> String {
     if let Some([line]) = step.as_deref() {
         return line.clone();
     }
-    let program = images.first().filter(|image| image.release.is_none()).map(|image| image.file_name.as_str());
+    // Without a command, the name of a container image stands for its entrypoint.
+    let is_program = |image: &&Image| image.is_binary() || (image.release.is_none() && spec.command.is_none());
+    let program = images.first().filter(is_program).map(|image| image.file_name.as_str());
     let words = spec.command.as_deref().into_iter().chain(program).chain(spec.all_args().map(String::as_str));
     let words: Vec<&str> =
         step.as_ref().map_or_else(|| words.collect(), |step| step.iter().map(String::as_str).collect());

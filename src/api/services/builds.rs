@@ -24,6 +24,7 @@ use narun_spec::ServiceSpec;
 use super::images::{expect_image, image_ref, images_of};
 use super::unexpected;
 use crate::access::{State, Subject};
+use crate::data::containers::with_container;
 use crate::jobs::{self, find, job_of, revision_of, sessions, spec_of};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::{ApiState, Ending};
@@ -33,7 +34,8 @@ pub(crate) async fn start(
     State(state): State<ApiState>,
     Body(asked): Body<NewBuild>,
 ) -> Result<(Extension<Subject>, Json<Vec<Build>>), ApiError> {
-    let (spec, images) = (ServiceSpec::parse(&asked.spec).map_err(invalid)?, images_of(&[asked.source])?);
+    let (spec, images) = (ServiceSpec::parse(&asked.spec).map_err(invalid)?, sources(&asked)?);
+    let images = with_container(&state, &spec, images).await?;
     for image in &images {
         expect_image(&state, image).await?;
     }
@@ -60,6 +62,14 @@ pub(crate) async fn start(
         });
     }
     Ok((Extension(subject), Json(builds)))
+}
+
+/// The folder, in each container image that the request has.
+fn sources(asked: &NewBuild) -> Result<Vec<Image>, Refusal> {
+    match asked.containers.is_empty() {
+        true => images_of(std::slice::from_ref(&asked.source)),
+        false => images_of(&asked.containers.iter().map(|image| asked.source.inside(image)).collect::<Vec<_>>()),
+    }
 }
 
 /// `GET /v1/builds/{id}`
@@ -107,10 +117,10 @@ async fn build_of(state: &ApiState, id: &str) -> Result<Build, Refusal> {
     let result = || {
         let (index, parts) =
             job.report.as_ref().filter(|_| job.state() == JobState::Succeeded)?.built.as_ref()?.split_first()?;
-        let Image { hash, size, file_name, release, .. } = source?;
+        let Image { hash, size, file_name, release, container, .. } = source?;
         let built = Built { source: Blob { hash, size }, command: spec.release.build.clone()? };
         let release = Some(Release { parts: parts.to_vec(), commit: release?.commit, built: Some(built) });
-        Some(Image { platform: platform.clone(), hash: index.hash, size: index.size, file_name, release })
+        Some(Image { platform: platform.clone(), hash: index.hash, size: index.size, file_name, release, container })
     };
     let shown = wire::Job { waits_for: jobs::waits_for(state, &job).await, ..job_of(&state.node.view(), &job) };
     Ok(Build { platform: platform.to_string(), image: result().as_ref().map(image_ref), job: Some(shown) })

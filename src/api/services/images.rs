@@ -1,4 +1,4 @@
-//! The binaries and folders of requests and responses. Wiring.
+//! The binaries, folders and container images of requests and responses. Wiring.
 
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ use narun_core::release::{Blob, Built, PARTS_MAX, Release};
 use narun_engine::view::View;
 
 use crate::ApiState;
+use crate::data::containers::forms::{container_of, container_ref};
 use crate::server::error::invalid;
 
-/// How long to wait for a member to report the result of a build. The ledger can be faster than gossip.
+/// How long to wait for a member to report the result of a build, or a layer. The ledger and the catalog can be faster.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
 /// How many blobs of a release are fetched at once.
@@ -31,11 +32,21 @@ pub(crate) fn images_of(asked: &[ImageRef]) -> Result<Vec<Image>, Refusal> {
                 "`{first}` and `{second}` are both for {platform}: only one binary per platform is allowed"
             )));
         }
-        let (hash, release) =
-            (image.hash.parse().map_err(invalid)?, image.release.as_ref().map(release_of).transpose()?);
-        images.push(Image { platform, hash, size: image.size, file_name: image.file_name.clone(), release });
+        images.push(image_of(image)?);
     }
     Ok(images)
+}
+
+pub(crate) fn image_of(asked: &ImageRef) -> Result<Image, Refusal> {
+    let (platform, hash) = (Platform::new(&asked.os, &asked.arch), asked.hash.parse().map_err(invalid)?);
+    let release = asked.release.as_ref().map(release_of).transpose()?;
+    Ok(match asked.container.as_deref().map(container_of).transpose()? {
+        Some(container) if release.is_none() => Image::of_container(platform, container),
+        container => {
+            let (file_name, container) = (asked.file_name.clone(), container.map(Box::new));
+            Image { platform, hash, size: asked.size, file_name, release, container }
+        }
+    })
 }
 
 fn release_of(asked: &wire::Release) -> Result<Release, Refusal> {
@@ -66,6 +77,7 @@ pub fn image_ref(image: &Image) -> ImageRef {
         size: image.size,
         file_name: image.file_name.clone(),
         release: image.release.as_ref().map(release),
+        container: image.container.as_deref().map(container_ref).map(Box::new),
     }
 }
 
@@ -90,7 +102,7 @@ async fn expect_blob(state: &ApiState, image: &Image, Blob { hash, size }: Blob)
         (!keys.is_empty()).then_some(keys)
     };
     let is_built = image.release.as_ref().is_some_and(|release| release.built.is_some());
-    let within = if is_built { HEARD_WITHIN } else { Duration::ZERO };
+    let within = if is_built || image.container.is_some() { HEARD_WITHIN } else { Duration::ZERO };
     let Ok(Some(holders)) = tokio::time::timeout(within, state.node.when(holders)).await else {
         let text = format!("the content of `{}`, blob `{}`, is not on this node", image.file_name, hash.short());
         return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it to this node before the deploy"));

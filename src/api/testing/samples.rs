@@ -124,6 +124,7 @@ pub fn web() -> Service {
                 size: 2048,
                 file_name: "web".into(),
                 release: None,
+                container: None,
             }],
             spec: "name: web\ntag: v1\n".into(),
             suspended: false,

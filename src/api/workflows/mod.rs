@@ -42,9 +42,11 @@ pub(crate) async fn deploy(
     let name = parsed.name.clone();
     let known = state.node.view().workflows.iter().find(|one| one.name == name).map(|one| one.file.clone());
     let notes = parsed.warnings();
-    drop(parsed);
     let text = asked.spec.clone();
     state.authorize(Intent::DeployWorkflow(text.clone())).await?;
+    let sent = asked.images.iter().map(crate::services::images::image_of).collect::<Result<Vec<_>, _>>()?;
+    let images = crate::data::containers::of_workflow(&state, &parsed, &sent).await?;
+    drop(parsed);
     // Only a warning, because what the workflow needs may be added later.
     let checked = state.node.request(Request::CheckWorkflow { text: text.clone() }).await;
     let warning = checked.err().map(|refusal| refusal.message);
@@ -57,13 +59,14 @@ pub(crate) async fn deploy(
         ))
     };
     if asked.dry_run {
-        let is_same = known.as_ref().is_some_and(|known| known.text == asked.spec);
+        let is_same = known.as_ref().is_some_and(|known| known.text == asked.spec && known.images == images);
         return deployed(known.map_or(0, |known| known.number) + u32::from(!is_same), !is_same);
     }
     let request = Request::PutWorkflow {
         name: name.clone(),
         text,
         by: state.access.who.clone(),
+        images,
         is_paused: asked.paused,
         imported,
     };
@@ -154,6 +157,7 @@ fn shown(known: &WorkflowView, runs: &WorkflowRunPage, access: &Access) -> Workf
         deployed_by: by.clone(),
         deployer: known.file.deployer.as_ref().and_then(|deployer| shown_deployer(deployer, access)),
         paused: *is_paused,
+        images: known.file.images.iter().map(crate::image_ref).collect(),
         inputs: parsed.iter().flat_map(|parsed| &parsed.inputs).map(input).collect(),
         steps: parsed.as_ref().map(|parsed| parsed.steps.clone()).unwrap_or_default(),
         last_run: last.map(|workflow_run| LastRun {

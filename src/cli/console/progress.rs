@@ -20,8 +20,17 @@ pub(crate) struct Progress {
 impl Progress {
     /// Tracks an upload of `len` bytes, labelled `name`.
     pub(crate) fn new(name: &str, len: u64) -> Self {
-        let bar = ProgressBar::with_draw_target(Some(len), ProgressDrawTarget::hidden());
         let form = "{msg} [{wide_bar}] {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec}, {eta} left";
+        Self::with_form(name, Some(len), form)
+    }
+
+    /// Tracks an upload whose length is not known.
+    pub(crate) fn open_ended(name: &str) -> Self {
+        Self::with_form(name, None, "{msg} {binary_bytes} {binary_bytes_per_sec}")
+    }
+
+    fn with_form(name: &str, len: Option<u64>, form: &str) -> Self {
+        let bar = ProgressBar::with_draw_target(len, ProgressDrawTarget::hidden());
         if let Ok(style) = ProgressStyle::with_template(form) {
             bar.set_style(style.progress_chars("=> "));
         }

@@ -1,11 +1,17 @@
-//! `narun image` and `narun list-images`: lists and removes stored blobs. Wiring, plus pure table formatting.
+//! `narun image` and `narun list-images`: lists and removes stored blobs, and stores container images. Wiring, plus
+//! pure table formatting.
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
+use narun_client::wire::containers::{Load, Pull, StoredImage};
 use narun_client::wire::states::CopyState;
 use narun_client::wire::stores::{BlobCopy, Cleaned, Collection, ImageDeletion, Store, StoredBlob};
 use narun_client::{Client, ClientError, wire};
+use narun_core::oci::Reference;
 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -14,6 +20,7 @@ use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
 use crate::console::words;
+use crate::deploy::container;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Image {
@@ -24,6 +31,34 @@ pub(crate) enum Image {
     Info {
         #[command(flatten)]
         name: Name,
+    },
+    /// Store the container images of an archive, so that they need no registry
+    ///
+    /// Reads what `docker save`, `podman save`, buildah and skopeo write, also compressed with gzip or zstd. Services
+    /// get a new image at their next deploy. JSON keys: image, digest, platforms, size.
+    #[command(after_long_help = "\
+Examples:
+  narun image load shop.tar
+  docker save shop:1.4 | narun image load")]
+    Load {
+        /// The archive; `-` is standard input
+        #[arg(value_name = "FILE", default_value = "-")]
+        file: PathBuf,
+        /// Name for the image, in place of the one in the archive
+        #[arg(long)]
+        name: Option<Reference>,
+        /// Store no name, and print one with a digest that can be deployed through this node for six hours
+        #[arg(long)]
+        temporary: bool,
+    },
+    /// Pull a container image, and keep it under its name
+    ///
+    /// A deploy pulls what it needs, so this is only for later use without the registry. JSON keys: image, digest,
+    /// platforms, size.
+    #[command(after_long_help = "Example:\n  narun image pull postgres:16")]
+    Pull {
+        /// Such as `postgres:16` or `ghcr.io/acme/shop:1.4`
+        image: Reference,
     },
     /// Show storage use and transfer totals for each node
     ///
@@ -51,7 +86,7 @@ pub(crate) enum Image {
     /// --keep, all rollbacks remain possible.
     #[command(alias = "prune", after_long_help = "Examples:\n  narun image gc\n  narun image gc --keep 3 --dry-run")]
     Gc {
-        /// Also discard all but N earlier versions of each service
+        /// Also discard all but N earlier versions of each service, and of each stored container image
         #[arg(long, value_name = "N")]
         keep: Option<u32>,
         #[command(flatten)]
@@ -61,7 +96,8 @@ pub(crate) enum Image {
 
 #[derive(Args, Debug)]
 pub(crate) struct Name {
-    /// Name or digest from `narun image list --all`, SERVICE:TAG, or a service name for all its images and files
+    /// Name or digest from `narun image list --all`, SERVICE:TAG, `docker://NAME` for a container image, or a service
+    /// name for all its images and files
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     image: String,
 }
@@ -76,7 +112,7 @@ pub(crate) struct Care {
     yes: bool,
 }
 
-/// List the binaries of all retained revisions
+/// List the binaries of all retained revisions, and the container images
 ///
 /// Columns and JSON keys: OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY; with --all: DIGEST SIZE NAMES
 /// KEPT_FOR NODES. The table abbreviates digests. JSON has full digests, and sizes in bytes.
@@ -91,7 +127,7 @@ pub(crate) struct List {
 impl Image {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
-        let is_new = !matches!(self, Self::List(List { all: false }));
+        let is_new = !matches!(self, Self::List(List { all: false }) | Self::Load { .. } | Self::Pull { .. });
         let Err(failure) = self.ask(&client, output).await else { return Ok(()) };
         if is_new
             && matches!(failure, Failure::Said { code: 1, .. })
@@ -109,6 +145,21 @@ impl Image {
             Self::Info { name } => {
                 let blobs = client.image(&name.image).await?;
                 output.answer(&blobs, || blobs.iter().map(info_text).collect::<Vec<_>>().join("\n"))
+            }
+            Self::Load { file, name, temporary } => {
+                if file.as_os_str() == "-" && std::io::stdin().is_terminal() {
+                    return Err(Failure::usage("no archive was given")
+                        .hint("pass a file, or pipe `docker save` into this command"));
+                }
+                let stored =
+                    container::send(client, &file, &Load { name: name.map(|name| name.to_string()), temporary })
+                        .await?;
+                output.answer(&stored, || stored.iter().map(|image| stored_text("loaded", image)).collect())
+            }
+            Self::Pull { image } => {
+                let pull = Pull { image: image.to_string(), keep: true, ..Pull::default() };
+                let stored = StoredImage::of(&container::follow(client, &pull).await?);
+                output.answer(&stored, || stored_text("pulled", &stored))
             }
             Self::Usage => {
                 let stores = client.stores().await?;
@@ -165,6 +216,10 @@ fn warn(node: &str, error: Option<&str>) {
     if let Some(error) = error {
         note(format!("warning: node `{node}`: {error}"));
     }
+}
+
+fn stored_text(verb: &str, StoredImage { image, digest, platforms, size }: &StoredImage) -> String {
+    format!("{verb} `{image}`: {}, {}, {}\n", words::digest(digest), platforms.join(", "), words::size(*size))
 }
 
 fn is_unknown(copy: &BlobCopy) -> bool {

@@ -24,11 +24,13 @@ const EXPLAINED_AFTER: Duration = Duration::from_secs(3);
 pub(crate) async fn build(
     client: &Client,
     spec: &ServiceSpec,
-    source: ImageRef,
+    (source, containers): (ImageRef, &[ImageRef]),
     known: &mut BTreeMap<String, ImageRef>,
 ) -> Result<Vec<ImageRef>, Failure> {
     let except = known.keys().cloned().collect();
-    let builds = client.start_builds(&NewBuild { spec: spec.to_yaml(), source, except }).await?;
+    let builds = client
+        .start_builds(&NewBuild { spec: spec.to_yaml(), source, containers: containers.to_vec(), except })
+        .await?;
     for (number, build) in builds.iter().enumerate() {
         if known.contains_key(&build.platform) {
             continue;
@@ -44,7 +46,13 @@ pub(crate) async fn build(
             }
         }
     }
-    Ok(builds.iter().map(|build| known[&build.platform].clone()).collect())
+    // A shared result may have the same container image under another name.
+    let result = |build: &Build| {
+        let built = &known[&build.platform];
+        let container = containers.iter().find(|image| (&image.os, &image.arch) == (&built.os, &built.arch));
+        container.map_or_else(|| built.clone(), |container| built.inside(container))
+    };
+    Ok(builds.iter().map(result).collect())
 }
 
 async fn result(client: &Client, spec: &ServiceSpec, build: &Build) -> Result<ImageRef, Failure> {

@@ -83,6 +83,7 @@ impl Folder {
             size: encoded.len() as u64,
             file_name: whole.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             release: Some(Release { parts, commit: commit_of(&whole), built: None }),
+            container: None,
         };
         Ok(Self {
             path: path.to_owned(),

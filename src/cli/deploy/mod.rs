@@ -7,6 +7,7 @@
 pub(crate) mod binaries;
 mod build;
 pub(crate) mod changed_files;
+pub(crate) mod container;
 pub(crate) mod folder;
 mod ignore;
 pub(crate) mod plan;
@@ -28,6 +29,7 @@ use narun_client::{Client, ClientError};
 use narun_core::ids::{FileName, NodeName};
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
+use narun_spec::app::check_tag;
 use narun_spec::inherit::{self, Given};
 use narun_spec::{Flags, RunMode, ServiceSpec};
 
@@ -43,14 +45,15 @@ use spec::{indented, parsed_tagged, text_of};
 use upload::Content;
 use wait::WaitArgs;
 
-/// Stands in for the tag of a folder that has not been read yet.
+/// Stands in for the tag of a folder that has not been read yet, or of a container image.
 const UNTAGGED: &str = "latest";
 
 /// Deploy a service or a schedule
 ///
 /// The specification comes from a file (--config) or from the options below. Pass a folder, or one binary per
 /// platform; narun detects the platform from the binary. A folder is uploaded without `.git`, `.env*` and what its
-/// `.narunignore` lists, and `command` runs in it. Nothing changes unless everything is valid.
+/// `.narunignore` lists, and `command` runs in it. A container image runs by itself, or with a folder. Nothing changes
+/// unless everything is valid.
 ///
 /// If the new revision cannot start on a node, narun prints the reason and keeps the instance that is running there;
 /// --wait and --dry-run then fail. For a schedule, the next due times are printed. JSON keys: service, revision,
@@ -61,6 +64,7 @@ const UNTAGGED: &str = "latest";
 #[command(after_long_help = "\
 Examples:
   narun deploy --name shop --build 'npm ci' --command 'node server.js' . --wait
+  narun deploy --name cache --image redis:7 --wait
   narun deploy --config web.yaml ./web-amd64 ./web-arm64
   narun deploy --name web --tag v1 --replicas 2 --env PORT=8080 --arg --verbose ./web --wait
   narun deploy --config nightly.yaml ./backup.sh
@@ -71,19 +75,22 @@ Scripts that start with `#!` run on every platform. `--node` is `local` (the nod
 node name.")]
 pub(crate) struct Deploy {
     /// A folder, or programs, one per platform; omit if `command` in FILE is the path of a program installed on the
-    /// hosts
-    #[arg(required_unless_present = "config", value_name = "BINARY")]
+    /// hosts, or for a container image
+    #[arg(required_unless_present_any = ["config", "image"], value_name = "BINARY")]
     binaries: Vec<PathBuf>,
     /// Specification file, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["name", "command", "build", "node", "replicas", "run_mode", "cron_schedule", "timezone", "job_max_retries", "job_timeout_seconds", "user", "arg", "env"])]
+    #[arg(conflicts_with_all = ["name", "image", "command", "build", "node", "replicas", "run_mode", "cron_schedule", "timezone", "job_max_retries", "job_timeout_seconds", "user", "arg", "env"])]
     config: Option<PathBuf>,
     /// Name of the service
     #[arg(long, required_unless_present = "config", help_heading = "Specification")]
     name: Option<String>,
-    /// Version label; replaces the one in FILE [default for a folder: its git commit]
+    /// Version label; replaces the one in FILE [default: the git commit of a folder, or the tag of an image]
     #[arg(long, help_heading = "Specification")]
     tag: Option<String>,
+    /// Container image to run, such as `postgres:16`
+    #[arg(long, value_name = "NAME", help_heading = "Specification")]
+    image: Option<String>,
     /// Command line to run in the folder
     #[arg(long, value_name = "LINE", help_heading = "Specification")]
     command: Option<String>,
@@ -130,6 +137,9 @@ pub(crate) struct Deploy {
     /// File or directory to place in the working directory, or at TARGET; can be repeated
     #[arg(long, value_name = "PATH[:TARGET]", action = ArgAction::Append)]
     file: Vec<String>,
+    /// Ask the registry for the container image even if the service has a digest for its tag
+    #[arg(long)]
+    pull: bool,
     #[command(flatten)]
     wait: WaitArgs,
     /// Validate and show what would change, without deploying
@@ -145,9 +155,12 @@ impl Deploy {
         // Read the file only once, because it may be a pipe.
         let text = self.config.as_deref().map(text_of).transpose()?;
         let is_folder = Program::is_folder(&self.binaries);
-        let mut spec = self.spec(text.as_deref(), is_folder.then_some(UNTAGGED))?;
+        let has_image =
+            self.image.is_some() || text.as_deref().is_some_and(|text| ServiceSpec::mentions(text, "image"));
+        let mut spec = self.spec(text.as_deref(), (is_folder || has_image).then_some(UNTAGGED))?;
         self.no_arguments()?;
-        if let Some(folder) = self.binaries.iter().find(|path| path.is_dir()).filter(|_| spec.command.is_none()) {
+        let has_command = spec.command.is_some() || spec.container.image.is_some();
+        if let Some(folder) = self.binaries.iter().find(|path| path.is_dir()).filter(|_| !has_command) {
             let text = format!("`{}` is a directory, which needs a command to run in it", folder.display());
             return Err(Failure::failed(text).hint("set `command` or `--command`, or specify the program's file"));
         }
@@ -171,7 +184,7 @@ impl Deploy {
             let revisions: Vec<inherit::Revision> = history.iter().map(parsed_revision).collect();
             print_notes(&inherit::inherit(&mut spec, specified, &revisions));
         }
-        if self.binaries.is_empty() && of_host(&spec, &[]).is_none() {
+        if self.binaries.is_empty() && spec.container.image.is_none() && of_host(&spec, &[]).is_none() {
             let text = format!("no binary was given for `{}`", spec.name);
             let hint = match spec.needs_folder() {
                 true => {
@@ -183,13 +196,15 @@ impl Deploy {
         }
         let mut program = Program::look_at(&self.binaries, spec.command.is_some())?;
         let has_tag = self.tag.is_some() || text.as_deref().is_some_and(|text| ServiceSpec::mentions(text, "tag"));
-        if let Some(tag) = program.default_tag().filter(|_| !has_tag) {
+        let of_image = spec.container.image.as_ref().and_then(|image| image.tag()).filter(|tag| check_tag(tag).is_ok());
+        if let Some(tag) = program.default_tag().or(of_image.map(str::to_owned)).filter(|_| !has_tag) {
             spec.tag = tag;
         }
+        let pulled = container::pull(&client, &spec, self.pull).await?;
         let acks_timeout = connection.timeout().unwrap_or(TIMEOUT_DEFAULT);
         let request = wire::Deploy {
             spec: spec.to_yaml(),
-            images: program.images(&spec, &history),
+            images: program.images(&spec, &history, &pulled),
             acks: self.acks,
             timeout_ms: u64::try_from(acks_timeout.as_millis()).unwrap_or(u64::MAX),
             dry_run: true,
@@ -238,7 +253,7 @@ impl Deploy {
                 done + &plan.text() + &changed_files::text(&files) + &due(&next)
             });
         }
-        let images = program.provide(&client, &spec, &history).await?;
+        let images = program.provide(&client, &spec, &history, &pulled).await?;
         for (_, content) in given {
             content.upload(&client).await?;
         }
@@ -249,7 +264,12 @@ impl Deploy {
             note(format!("warning: revision {revision} of `{service}` cannot start yet:{}", listed(obstacles)));
         }
         let confinement = &spec.confinement;
-        if revised.changed && revised.revision == 1 && confinement.user.is_none() && confinement.landlock.is_none() {
+        if revised.changed
+            && revised.revision == 1
+            && pulled.is_empty()
+            && confinement.user.is_none()
+            && confinement.landlock.is_none()
+        {
             note(format!(
                 "note: `{}` runs as the node's user, with network access and read and write access to that user's files; set `user` or \
                  `mode: landlock` in the specification to restrict it",
@@ -310,6 +330,7 @@ impl Deploy {
         let flags = Flags {
             name: self.name.clone(),
             tag: Some(tag.to_owned()),
+            image: self.image.clone(),
             command: self.command.clone(),
             build: self.build.clone(),
             node: self.node.clone(),
@@ -389,6 +410,7 @@ pub(crate) fn images_of(binary: &Binary) -> Vec<ImageRef> {
         size: binary.size,
         file_name: binary.file_name.clone(),
         release: None,
+        container: None,
     };
     binary.platforms.iter().map(image).collect()
 }

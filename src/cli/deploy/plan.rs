@@ -38,7 +38,8 @@ impl Plan {
             return Self { changes: Vec::new(), replaces: false, is_new: true, at_once };
         };
         let mut changes = spec.changes_since(&before);
-        let binaries = binaries(&current.images, images);
+        let binaries: Vec<Change> =
+            binaries(&current.images, images).into_iter().chain(container(&current.images, images)).collect();
         let replaces = !current.stopped && (spec.replaces(&before) || !binaries.is_empty());
         changes.extend(binaries);
         // Starting a stopped service also sets `changed`.
@@ -71,6 +72,19 @@ impl Plan {
     }
 }
 
+/// The digests of the container image, if its content changed.
+fn container(before: &[ImageRef], after: &[ImageRef]) -> Option<Change> {
+    let content = |images: &[ImageRef]| -> Vec<String> {
+        images.iter().filter_map(|image| Some(image.container.as_ref()?.index.hash.clone())).collect()
+    };
+    let digest = |images: &[ImageRef]| Some(json!(words::digest(&images.first()?.container.as_ref()?.digest)));
+    (content(before) != content(after)).then(|| Change {
+        field: "digest".to_owned(),
+        before: digest(before),
+        after: digest(after),
+    })
+}
+
 /// The platforms whose binary changed.
 fn binaries(before: &[ImageRef], after: &[ImageRef]) -> Vec<Change> {
     let platform = |image: &ImageRef| match image.release {
@@ -78,11 +92,14 @@ fn binaries(before: &[ImageRef], after: &[ImageRef]) -> Vec<Change> {
         None => format!("binary[{}/{}]", image.os, image.arch),
     };
     let digest = |images: &[ImageRef], name: &str| {
-        let image = images.iter().find(|image| platform(image) == name)?;
+        let image = images
+            .iter()
+            .find(|image| platform(image) == name && (image.release.is_some() || image.container.is_none()))?;
         let source = image.release.as_ref().and_then(|release| Some(&release.built.as_ref()?.source.hash));
         Some(json!(format!("blake3:{}", words::short(source.unwrap_or(&image.hash)))))
     };
-    let mut names: Vec<String> = before.iter().chain(after).map(platform).collect();
+    let has_program = |image: &&ImageRef| image.release.is_some() || image.container.is_none();
+    let mut names: Vec<String> = before.iter().chain(after).filter(has_program).map(platform).collect();
     names.sort_unstable();
     names.dedup();
     let change = |field: String| Change { before: digest(before, &field), after: digest(after, &field), field };

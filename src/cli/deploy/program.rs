@@ -1,4 +1,4 @@
-//! What a deploy runs: binaries, a folder, or a program of the hosts. Wiring.
+//! What a deploy runs: binaries, a folder, or a program of the hosts or of a container image. Wiring.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,8 +20,9 @@ pub(crate) struct Program {
     binaries: Vec<Binary>,
     pub(crate) folder: Option<Folder>,
     is_uploaded: bool,
-    /// The results of builds, by their command and privileges, and then by platform. The services of an app share them.
-    built: BTreeMap<(String, Privileges), BTreeMap<String, ImageRef>>,
+    /// The results of builds, by their command, privileges and container images, and then by platform. The services of
+    /// an app share them.
+    built: BTreeMap<(String, Privileges, Vec<String>), BTreeMap<String, ImageRef>>,
 }
 
 impl Program {
@@ -62,16 +63,30 @@ impl Program {
     }
 
     /// The images for a dry run. A folder stands in for the result of its build, unless the current revision has that.
-    pub(crate) fn images(&self, spec: &ServiceSpec, history: &[Revision]) -> Vec<ImageRef> {
+    /// `pulled` is the specification's container image.
+    pub(crate) fn images(&self, spec: &ServiceSpec, history: &[Revision], pulled: &[ImageRef]) -> Vec<ImageRef> {
         let Some(source) = self.folder.as_ref().map(Folder::image) else {
-            return self.binaries.iter().flat_map(images_of).collect();
+            return match self.binaries.is_empty() {
+                true => pulled.to_vec(),
+                false => self.binaries.iter().flat_map(images_of).collect(),
+            };
         };
         let is_result = |image: &ImageRef| {
             let built = image.release.as_ref().and_then(|release| release.built.as_ref());
-            built.is_some_and(|it| it.source.hash == source.hash && Some(&it.command) == spec.release.build.as_ref())
+            let is_in_same = match pulled {
+                [] => image.container.is_none(),
+                _ => pulled.iter().any(|one| one.container == image.container),
+            };
+            is_in_same
+                && built
+                    .is_some_and(|it| it.source.hash == source.hash && Some(&it.command) == spec.release.build.as_ref())
         };
         let current = current_images(history);
-        if current.iter().any(is_result) { current.to_vec() } else { vec![source] }
+        match pulled {
+            _ if current.iter().any(is_result) => current.to_vec(),
+            [] => vec![source],
+            _ => pulled.iter().map(|image| source.inside(image)).collect(),
+        }
     }
 
     /// Uploads the program, runs its build if it has one, and returns the images for the deploy.
@@ -80,6 +95,7 @@ impl Program {
         client: &Client,
         spec: &ServiceSpec,
         history: &[Revision],
+        pulled: &[ImageRef],
     ) -> Result<Vec<ImageRef>, Failure> {
         if !std::mem::replace(&mut self.is_uploaded, true) {
             for binary in &self.binaries {
@@ -90,9 +106,10 @@ impl Program {
             }
         }
         let (Some(folder), Some(command)) = (&self.folder, &spec.release.build) else {
-            return Ok(self.images(spec, history));
+            return Ok(self.images(spec, history, pulled));
         };
-        build(client, spec, folder.image(), self.built.entry((command.clone(), spec.privileges())).or_default()).await
+        let key = (command.clone(), spec.privileges(), pulled.iter().map(|image| image.hash.clone()).collect());
+        build(client, spec, (folder.image(), pulled), self.built.entry(key).or_default()).await
     }
 }
 

@@ -14,6 +14,7 @@ use narun_api::data::image_names;
 use narun_client::Client;
 use narun_client::wire::jobs::{NewJob, Submitted};
 use narun_core::ids::{BlobHash, NAME_LEN_MAX};
+use narun_core::oci::Reference;
 use narun_core::platform::Platform;
 use narun_core::terminal::Size;
 use narun_spec::ServiceSpec;
@@ -24,7 +25,7 @@ use crate::console::own_terminal;
 use crate::data::files;
 use crate::deploy::binaries::{self, Binary};
 use crate::deploy::spec::{indented, text_of};
-use crate::deploy::{given_files, images_of};
+use crate::deploy::{container, given_files, images_of};
 use crate::local::env_files;
 
 /// The size limit of a script on standard input, in bytes. Larger programs must be files.
@@ -41,7 +42,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
     /// Run the stored program of a service or schedule, with COMMAND as its arguments; NAME is the service's name, or
-    /// a name or digest from `narun list-images`
+    /// a name or digest from `narun list-images`. `docker://NAME` is a container image, whose CMD is COMMAND
     #[arg(long, value_name = "NAME", conflicts_with = "script")]
     image: Option<String>,
     /// Job specification file, in YAML or JSON; other options override it
@@ -197,7 +198,19 @@ impl Options {
         // A resubmitted job's program is already stored.
         let is_same =
             self.command.is_empty() && self.script.is_none() && self.image.is_none() && !new.images.is_empty();
+        let container = self.image.as_deref().and_then(Reference::prefixed).transpose().map_err(Failure::usage)?;
+        if let Some(reference) = &container {
+            fields.insert("image".to_owned(), json!(reference.to_string()));
+            new.images.clear();
+        } else if self.image.is_some() {
+            fields.remove("image");
+        }
+        let in_image = fields.get("image").and_then(Value::as_str).and_then(|name| name.parse::<Reference>().ok());
         let program = if is_same {
+            None
+        } else if let Some(reference) = in_image.filter(|_| self.script.is_none()) {
+            self.put_args(&mut fields);
+            name_after(&mut fields, reference.repository());
             None
         } else if let Some(name) = &self.image {
             let images = image_names::named(client.images().await?, name);
@@ -217,6 +230,9 @@ impl Options {
         let mut given = given_files(&self.file, &mut spec)?;
         for (_, content) in &mut given {
             content.prepare(client).await?;
+        }
+        if new.images.is_empty() {
+            new.images = container::pull(client, &spec, false).await?;
         }
         if let Some(program) = &program {
             program.upload(client).await?;

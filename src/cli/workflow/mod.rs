@@ -85,6 +85,9 @@ pub(crate) struct Deploy {
     /// Same as the FILE argument
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Ask the registries for the container images even if the workflow has digests for their tags
+    #[arg(long)]
+    pull: bool,
     /// Validate the workflow, including against the cluster, without deploying it
     #[arg(long)]
     dry_run: bool,
@@ -356,8 +359,12 @@ impl Deploy {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let file = self.config.or(self.file).unwrap_or_default();
         let (parsed, spec) = of_file(&file)?;
-        let deployed =
-            client.deploy_workflow(&NewWorkflow { spec, dry_run: self.dry_run, ..NewWorkflow::default() }).await?;
+        let mut images = Vec::new();
+        for reference in narun_engine::blobs::containers::of_steps(&parsed) {
+            images.extend(crate::deploy::container::pull_for(client, &reference, &parsed.name, self.pull).await?);
+        }
+        let new = NewWorkflow { spec, images, dry_run: self.dry_run, ..NewWorkflow::default() };
+        let deployed = client.deploy_workflow(&new).await?;
         if let Some(warning) = &deployed.warning {
             note(format!("warning: the workflow cannot currently run: {warning}"));
         }

@@ -213,6 +213,10 @@ impl DryRunOptions {
                         let text = format!("the step `{}` uses `{workflow}`, which requires a cluster", step.name);
                         return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
                     }
+                    Work::Job { spec, .. } if let Some(image) = &spec.container.image => {
+                        let text = format!("the step `{}` runs in `{image}`, which requires a cluster", step.name);
+                        return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
+                    }
                     Work::Job { recipe, .. } if !recipe.image.is_empty() => {
                         let text =
                             format!("the step `{}` runs `{}`, which is stored in a cluster", step.name, recipe.image);

@@ -43,7 +43,11 @@ impl ImageRef {
     /// The hash and size of every blob that belongs to the image.
     pub fn blobs(&self) -> impl Iterator<Item = (&String, u64)> {
         let rest = self.release.iter().flat_map(|it| it.parts.iter().chain(it.built.as_ref().map(|it| &it.source)));
-        std::iter::once((&self.hash, self.size)).chain(rest.map(|blob| (&blob.hash, blob.size)))
+        let index = self.container.iter().map(|it| &it.index).filter(|index| index.hash != self.hash);
+        let layers = self.container.iter().flat_map(|it| &it.layers).map(|layer| (&layer.hash, layer.size));
+        std::iter::once((&self.hash, self.size))
+            .chain(rest.chain(index).map(|blob| (&blob.hash, blob.size)))
+            .chain(layers)
     }
 }
 
@@ -56,6 +60,9 @@ pub struct NewBuild {
     pub spec: String,
     /// The folder, which must have been uploaded before.
     pub source: ImageRef,
+    /// The specification's `image`, as a pull has returned it. If it is left out, the node pulls it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ImageRef>,
     /// The platforms for which the client already has a result, such as `linux/amd64`. They get no job and no image.
     #[serde(default)]
     pub except: Vec<String>,

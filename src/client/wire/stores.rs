@@ -57,7 +57,8 @@ pub struct BlobFetch {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct BlobReference {
-    /// `current`, `running`, `rollback` or `restore` for a revision; `file`; or `job`, also for workflow runs.
+    /// `current`, `running`, `rollback` or `restore` for a revision; `file`; `workflow`; `image` for the stored name
+    /// of a container image; or `job`, also for workflow runs.
     pub kind: String,
     /// The service or the shared file.
     pub name: Option<String>,

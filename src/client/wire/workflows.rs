@@ -24,6 +24,9 @@ pub struct NewWorkflow {
     /// accepted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
+    /// The container images of the steps, as pulls have returned them. The node pulls those that are left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<super::ImageRef>,
 }
 
 /// The token that deployed a workflow, with the limits that the workflow inherits.
@@ -84,6 +87,9 @@ pub struct Workflow {
     pub steps: Vec<String>,
     /// The last run, if it is retained.
     pub last_run: Option<LastRun>,
+    /// The container images that the current revision pins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<super::ImageRef>,
     /// The workflow file. Omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<String>,

@@ -1,0 +1,73 @@
+//! Converts container images to and from JSON. Pure.
+
+use narun_client::wire::containers::{self as wire, ContainerCheck, ContainerConfig, ContainerLayer, ContainerPort};
+use narun_client::wire::releases::ReleaseBlob;
+use narun_core::oci::{Config, Container, ExposedPort, Healthcheck, Layer};
+use narun_core::refusal::Refusal;
+use narun_core::release::Blob;
+
+use crate::server::error::invalid;
+
+pub(crate) fn container_of(asked: &wire::Container) -> Result<Container, Refusal> {
+    // The index is computed, so that it cannot differ from the rest.
+    let wire::Container { reference, digest, index: _, layers, config } = asked.clone();
+    let layer = |ContainerLayer { hash, size, diff_id }| -> Result<Layer, Refusal> {
+        Ok(Layer {
+            blob: Blob { hash: hash.parse().map_err(invalid)?, size },
+            diff_id: diff_id.parse().map_err(invalid)?,
+        })
+    };
+    let layers = layers.into_iter().map(layer).collect::<Result<_, _>>()?;
+    let ContainerConfig { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck } =
+        config;
+    let exposed_ports =
+        exposed_ports.into_iter().map(|ContainerPort { port, udp }| ExposedPort { port, is_udp: udp }).collect();
+    let check = |ContainerCheck { command, interval_ms, timeout_ms, start_period_ms, retries }| Healthcheck {
+        command,
+        interval_ms,
+        timeout_ms,
+        start_period_ms,
+        retries,
+    };
+    let is_sound = |check: &Healthcheck| {
+        !check.command.is_empty() && check.interval_ms > 0 && check.timeout_ms > 0 && check.retries > 0
+    };
+    let healthcheck = healthcheck.map(check).filter(is_sound);
+    let [user, working_dir, stop_signal] =
+        [user, working_dir, stop_signal].map(|text| text.filter(|text| !text.is_empty()));
+    let config = Config { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck };
+    Container::new(reference.parse().map_err(invalid)?, digest.parse().map_err(invalid)?, layers, config)
+        .map_err(invalid)
+}
+
+pub(crate) fn container_ref(container: &Container) -> wire::Container {
+    let Container { reference, digest, index, layers, config } = container.clone();
+    let layer = |Layer { blob, diff_id }| ContainerLayer {
+        hash: blob.hash.to_string(),
+        size: blob.size,
+        diff_id: diff_id.to_string(),
+    };
+    let Config { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck } = config;
+    let exposed_ports =
+        exposed_ports.into_iter().map(|ExposedPort { port, is_udp }| ContainerPort { port, udp: is_udp }).collect();
+    let healthcheck = healthcheck.map(|Healthcheck { command, interval_ms, timeout_ms, start_period_ms, retries }| {
+        ContainerCheck { command, interval_ms, timeout_ms, start_period_ms, retries }
+    });
+    wire::Container {
+        reference: reference.to_string(),
+        digest: digest.to_string(),
+        index: ReleaseBlob { hash: index.hash.to_string(), size: index.size },
+        layers: layers.into_iter().map(layer).collect(),
+        config: ContainerConfig {
+            entrypoint,
+            cmd,
+            env,
+            user,
+            working_dir,
+            stop_signal,
+            exposed_ports,
+            volumes,
+            healthcheck,
+        },
+    }
+}

@@ -1,0 +1,255 @@
+//! Gets the image for a name: from the cluster, from this node's recent arrivals, or from its registry. Wiring.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+
+use narun_blobs::limits::BLOB_LEN_MAX;
+use narun_client::wire::containers::RegistryLogin;
+use narun_core::ids::{SecretName, ServiceName};
+use narun_core::image::Image;
+use narun_core::oci::{Digest, Reference};
+use narun_core::platform::Platform;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::release::Blob;
+use narun_engine::blobs::containers::{self, ImageRequest, ImageResponse, LOGIN_PREFIX, Login};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::NodeStatus;
+use narun_oci::registry::{Access, Progress, Repository};
+use narun_oci::{Content, Limits, Store};
+use narun_spec::ServiceSpec;
+use narun_spec::workflow::Workflow;
+
+use crate::ApiState;
+use crate::server::error::invalid;
+use crate::services::images::expect_image;
+use crate::services::unexpected;
+
+/// A layer is one blob. The total is above the largest common images, those with CUDA.
+pub(super) const LIMITS: Limits = Limits { layer_len_max: BLOB_LEN_MAX, total_len_max: 32 << 30 };
+
+/// How often, and at what interval, a login is looked for while another node shares it: for 15 seconds.
+const LOGIN_LOOKS: u32 = 150;
+const LOGIN_LOOK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) async fn ask(state: &ApiState, request: ImageRequest) -> Result<ImageResponse, Refusal> {
+    match state.node.request(Request::Images(Box::new(request))).await? {
+        Response::Images(response) => Ok(response),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn other(response: ImageResponse) -> Refusal {
+    unexpected(&Response::Images(response))
+}
+
+/// The platforms that images are needed for. Fails if the caller or the cluster cannot use images.
+pub(super) async fn platforms(state: &ApiState) -> Result<BTreeSet<Platform>, Refusal> {
+    match ask(state, ImageRequest::Platforms).await? {
+        ImageResponse::Platforms(platforms) => Ok(platforms),
+        response => Err(other(response)),
+    }
+}
+
+async fn resolve(state: &ApiState, reference: &Reference, user: &ServiceName) -> Result<Vec<Image>, Refusal> {
+    let wanted = Wanted { reference: reference.clone(), user: Some(user.clone()), platforms: platforms(state).await? };
+    wanted.resolve(state, false, &Arc::default()).await
+}
+
+/// Adds the specification's `image` to a request that has left it out.
+pub(crate) async fn with_container(
+    state: &ApiState,
+    spec: &ServiceSpec,
+    sent: Vec<Image>,
+) -> Result<Vec<Image>, Refusal> {
+    let is_left_out = sent.iter().all(|image| image.release.is_some() && image.container.is_none());
+    let Some(reference) = spec.container.image.as_ref().filter(|_| is_left_out) else { return Ok(sent) };
+    let images = resolve(state, reference, &spec.name).await?;
+    if sent.is_empty() {
+        return Ok(images);
+    }
+    let folders: Vec<Image> = images.iter().filter_map(|image| sent.iter().find_map(|it| it.inside(image))).collect();
+    match folders.is_empty() {
+        true => Err(invalid(format!("`{reference}` is not for the platform of the folder"))),
+        false => Ok(folders),
+    }
+}
+
+/// The images of all steps of a workflow, in the order of their names. Those that were not sent are pulled.
+pub(crate) async fn of_workflow(state: &ApiState, workflow: &Workflow, sent: &[Image]) -> Result<Vec<Image>, Refusal> {
+    let mut all = Vec::new();
+    for reference in containers::of_steps(workflow) {
+        let images: Vec<Image> = sent.iter().filter_map(|image| image.container_named(&reference)).collect();
+        for image in &images {
+            expect_image(state, image).await?;
+        }
+        all.extend(if images.is_empty() { resolve(state, &reference, &workflow.name).await? } else { images });
+    }
+    Ok(all)
+}
+
+/// An image that a request needs.
+pub(super) struct Wanted {
+    pub(super) reference: Reference,
+    pub(super) user: Option<ServiceName>,
+    pub(super) platforms: BTreeSet<Platform>,
+}
+
+impl Wanted {
+    /// The image that the name stands for, stored on this node.
+    pub(super) async fn resolve(
+        &self,
+        state: &ApiState,
+        refresh: bool,
+        progress: &Arc<Progress>,
+    ) -> Result<Vec<Image>, Refusal> {
+        let Self { reference, user, .. } = self;
+        // A token's scope covers a part of an app only once it exists, and it has no digest before that.
+        let user = user.clone().filter(|user| state.access.covers(user.as_str()));
+        let found = match ask(state, ImageRequest::Find { reference: reference.clone(), user, refresh }).await? {
+            ImageResponse::Found(found) => found,
+            response => return Err(other(response)),
+        };
+        if !found.is_empty() {
+            for image in &found {
+                expect_image(state, image).await?;
+            }
+            return Ok(found);
+        }
+        let loaded =
+            reference.digest().map(|digest| state.uploads.images.find(reference, digest, None)).unwrap_or_default();
+        if is_stored(state, &loaded).await? { Ok(loaded) } else { self.pull(state, progress).await }
+    }
+
+    /// The image that the registry has under the name.
+    pub(super) async fn pull(&self, state: &ApiState, progress: &Arc<Progress>) -> Result<Vec<Image>, Refusal> {
+        let named = |refusal: Refusal| Refusal {
+            message: format!("cannot pull `{}`: {}", self.reference, refusal.message),
+            ..refusal
+        };
+        let (access, withheld) = match self.login(state).await {
+            Ok(access) => (access, None),
+            // Public images need no login.
+            Err(refusal) if refusal.code == RefusalCode::NotAllowed => (Access::default(), Some(refusal.message)),
+            Err(refusal) => return Err(named(refusal)),
+        };
+        self.pull_with(state, &access, progress).await.map_err(named).map_err(|refusal| match withheld {
+            Some(why) => {
+                refusal.hint(format!("the stored login was not used: {why}; see `narun registry login --for`"))
+            }
+            None => refusal,
+        })
+    }
+
+    async fn pull_with(
+        &self,
+        state: &ApiState,
+        access: &Access,
+        progress: &Arc<Progress>,
+    ) -> Result<Vec<Image>, Refusal> {
+        let (Self { reference, platforms, .. }, arrivals) = (self, &state.uploads.images);
+        let repository = Repository::open(reference, access).await?;
+        let digest = repository.resolve().await?;
+        let _alone = arrivals.alone_with(digest).await;
+        let recent = arrivals.find(reference, digest, Some(platforms));
+        if is_stored(state, &recent).await? {
+            return Ok(recent);
+        }
+        let _turn = arrivals.turn().await;
+        let mut known = match ask(state, ImageRequest::Layers).await? {
+            ImageResponse::Layers(known) => known,
+            response => return Err(other(response)),
+        };
+        for (diff_id, blob) in arrivals.layers() {
+            known.entry(diff_id).or_insert(blob);
+        }
+        let store: Arc<dyn Store> = Arc::new(Layers { state: state.clone(), known });
+        let images = repository.pull(digest, platforms, (store, LIMITS), progress).await?;
+        store_indexes(state, &images).await?;
+        arrivals.remember(images.clone(), Some(platforms.clone()));
+        state.note("pull-image", reference.to_string(), digest.to_string()).await;
+        Ok(images)
+    }
+
+    async fn login(&self, state: &ApiState) -> Result<Access, Refusal> {
+        let Ok(secret) = SecretName::new(&format!("{LOGIN_PREFIX}{}", self.reference.registry())) else {
+            return Ok(Access::default());
+        };
+        let unreadable =
+            |why: &str| Refusal::new(RefusalCode::Unavailable, format!("cannot read the login `{secret}`: {why}"));
+        for _ in 0..LOGIN_LOOKS {
+            match ask(state, ImageRequest::Login { secret: secret.clone(), user: self.user.clone() }).await? {
+                ImageResponse::Login(Login::Absent) => return Ok(Access::default()),
+                ImageResponse::Login(Login::Awaited) => tokio::time::sleep(LOGIN_LOOK_EVERY).await,
+                ImageResponse::Login(Login::Sealed { version, sealed }) => {
+                    let value = state
+                        .vault
+                        .open(secret.as_str(), version, &sealed)
+                        .map_err(|why| unreadable(&why.to_string()))?;
+                    // The parser's message could quote the value.
+                    let RegistryLogin { username, password, plain_http } = serde_json::from_slice(value.expose())
+                        .map_err(|_| {
+                            unreadable("its value is not a login").hint("store it with `narun registry login`")
+                        })?;
+                    let account = username.zip(password.map(|password| password.expose().to_owned()));
+                    return Ok(Access { account, is_plain_http: plain_http });
+                }
+                response => return Err(other(response)),
+            }
+        }
+        Err(unreadable("no node that can decrypt it has responded"))
+    }
+}
+
+/// Whether there are images, and this node still has all their blobs.
+async fn is_stored(state: &ApiState, images: &[Image]) -> Result<bool, Refusal> {
+    for blob in images.iter().flat_map(Image::blobs).collect::<Vec<_>>() {
+        if state.blobs.size(blob.hash).await?.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(!images.is_empty())
+}
+
+pub(super) async fn store_indexes(state: &ApiState, images: &[Image]) -> Result<(), Refusal> {
+    for index in images.iter().filter_map(|image| Some(image.container.as_ref()?.encode_index())).collect::<Vec<_>>() {
+        state.blobs.import(futures::stream::iter([Ok(index.into())]).boxed()).await?;
+    }
+    Ok(())
+}
+
+/// The node's blob store, with the layers that the cluster is said to have.
+pub(super) struct Layers {
+    state: ApiState,
+    known: BTreeMap<Digest, Blob>,
+}
+
+impl Layers {
+    pub(super) fn none(state: &ApiState) -> Self {
+        Self { state: state.clone(), known: BTreeMap::new() }
+    }
+}
+
+impl Store for Layers {
+    fn import(&self, content: Content) -> BoxFuture<'_, Result<Blob, Refusal>> {
+        Box::pin(async move { self.state.blobs.import(content).await.map(|(hash, size)| Blob { hash, size }) })
+    }
+
+    fn find(&self, diff_id: Digest) -> BoxFuture<'_, Option<(Blob, Content)>> {
+        Box::pin(async move {
+            let (blob, view) = (*self.known.get(&diff_id)?, self.state.node.view());
+            let names = view.copies.of(&blob.hash);
+            let holders =
+                view.nodes.iter().filter(|node| names.contains(&node.name) && node.status != NodeStatus::Down);
+            let holders: Vec<_> = holders.map(|node| node.key).filter(|key| *key != view.me.key).collect();
+            if holders.is_empty() {
+                self.state.blobs.size(blob.hash).await.ok()??;
+            }
+            Some((blob, self.state.blobs.read(blob.hash, blob.size, holders).await.ok()?))
+        })
+    }
+}
