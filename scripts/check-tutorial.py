@@ -50,6 +50,7 @@ CLUSTER: Expected = {
 APP: Expected = {
     "Bring the shop up": [
         (r"^shop-(web|worker|stats|db|redis) +service +v1 +ready ", 5),
+        (r"^(stats\.)?shop\.localhost .* active ", 2),
         (r'^{"order": 1}$', 1),
         (r'^{"shipped":1}$', 1),
         (r"dumps/\w+\.dump", 1),

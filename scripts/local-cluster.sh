@@ -28,9 +28,10 @@ usage() {
 A cluster of real nodes on this machine.
 
   scripts/local-cluster.sh demo       build, bring up three nodes, deploy, kill a host, watch; leaves the cluster up
-  scripts/local-cluster.sh up [N] [--namespaces]
+  scripts/local-cluster.sh up [N] [--namespaces] [--ingress=ADDRESS]
                                       build, bring up N nodes (3), named n1 to nN; with --namespaces (as root) each
-                                      with an address of its own, so that the network between them can be cut
+                                      with an address of its own, so that the network between them can be cut;
+                                      with --ingress, n1 serves routes over plain HTTP at that address
   scripts/local-cluster.sh status     the processes, and what the cluster says about itself
   scripts/local-cluster.sh env K      shell commands that point the CLI at node K:
                                       eval "$(scripts/local-cluster.sh env 2)"; narun node list
@@ -248,10 +249,11 @@ program() {
 }
 
 up() {
-    local size=3 namespaces='' word bin ticket k
+    local size=3 namespaces='' ingress=() word bin ticket k
     for word in "$@"; do
         case $word in
         --namespaces) namespaces=yes ;;
+        --ingress=*) ingress=(--ingress-http "${word#*=}" --ingress-https off) ;;
         *) size=$word ;;
         esac
     done
@@ -272,7 +274,7 @@ up() {
     [[ -z $namespaces ]] || make_namespaces "$size"
 
     prepare_node 1
-    launch 1 start --name n1 --listen "$(listen 1)" --http "$LISTEN"
+    launch 1 start --name n1 --listen "$(listen 1)" --http "$LISTEN" "${ingress[@]}"
     wait_until "$READY_SECONDS" "n1 serves" is_up 1
     if ((size > 1)); then
         ticket=$(ask 1 ticket create --uses $((size - 1)))

@@ -5,7 +5,7 @@ from rq import Queue
 
 from shop.models import Order
 
-redis = Redis(os.environ["REDIS_HOST"], int(os.environ["REDIS_PORT"]), password=os.environ["REDIS_PASSWORD"])
+redis = Redis.from_url(f"redis://{os.environ['NARUN_CONNECT_REDIS_ADDRESS']}", password=os.environ["REDIS_PASSWORD"])
 queue = Queue(connection=redis)
 
 

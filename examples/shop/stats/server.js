@@ -1,9 +1,9 @@
 import express from "express";
 import { createClient } from "redis";
 
-const { PORT, REDIS_HOST, REDIS_PORT, REDIS_PASSWORD } = process.env;
+const { PORT, NARUN_CONNECT_REDIS_ADDRESS, REDIS_PASSWORD } = process.env;
 
-const redis = createClient({ url: `redis://${REDIS_HOST}:${REDIS_PORT}`, password: REDIS_PASSWORD });
+const redis = createClient({ url: `redis://${NARUN_CONNECT_REDIS_ADDRESS}`, password: REDIS_PASSWORD });
 // Without a listener, a lost connection would stop the process. With one, the client reconnects.
 redis.on("error", console.error);
 await redis.connect();
