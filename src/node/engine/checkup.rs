@@ -97,8 +97,7 @@ impl Engine {
     /// Searches now, and returns all problems.
     pub(crate) fn problems_now(&mut self) -> Vec<Problem> {
         self.search_problems();
-        let view = self.view();
-        self.problems(&view.nodes, &view.services, &view.instances)
+        self.problems(&self.view())
     }
 
     pub(crate) fn search_problems(&mut self) {
@@ -254,7 +253,8 @@ impl Engine {
     }
 
     fn secret_problems(&self) -> impl Iterator<Item = Problem> {
-        let secrets = self.secrets.all().iter();
+        // Internal secrets are replaced.
+        let secrets = self.secrets.all().iter().filter(|(name, _)| name.area().is_none());
         let lost = secrets.filter(|(_, secret)| secret.readers.iter().all(|reader| self.is_gone(&reader.node)));
         lost.map(|(name, _)| {
             let text = "no member can decrypt this secret: the nodes that could have left the cluster".to_owned();

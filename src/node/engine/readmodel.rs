@@ -53,6 +53,8 @@ impl ReadModel {
             services: new.services,
             apps: keep(&old.apps, new.apps),
             instances: keep(&old.instances, new.instances),
+            routes: keep(&old.routes, new.routes),
+            certificates: new.certificates,
             files: keep(&old.files, new.files),
             secrets: keep(&old.secrets, new.secrets),
             volumes: keep(&old.volumes, new.volumes),
@@ -72,6 +74,8 @@ impl ReadModel {
             && Arc::ptr_eq(&old.services, &view.services)
             && Arc::ptr_eq(&old.apps, &view.apps)
             && Arc::ptr_eq(&old.instances, &view.instances)
+            && Arc::ptr_eq(&old.routes, &view.routes)
+            && Arc::ptr_eq(&old.certificates, &view.certificates)
             && Arc::ptr_eq(&old.files, &view.files)
             && Arc::ptr_eq(&old.secrets, &view.secrets)
             && Arc::ptr_eq(&old.volumes, &view.volumes)
@@ -109,6 +113,7 @@ fn shows(row: &NodeView, member: &Admission, facts: Option<&Facts>) -> bool {
         && row.zones == facts.zones
         && row.clock_ahead_ms == facts.clock_ahead_ms
         && row.programs == facts.programs
+        && row.proxy == facts.proxy
 }
 
 /// A node's HTTPS address: the one that it is bound to, or else the host at which other nodes reach it. An address that
@@ -148,11 +153,13 @@ impl Engine {
         let mut view = View::clone(&self.read_model.view);
         view.overlooked = self.overlooked;
         view.apps = self.apps.view.clone();
+        view.certificates = self.certificates.view();
         if some_instances {
             view.instances = Arc::new(self.instance_views());
         }
         if some_nodes {
             view.nodes = self.node_views(&view.nodes, &view.instances);
+            view.routes = Arc::new(self.route_views());
         }
         if some_files {
             view.files = Arc::new(self.files.views());
@@ -185,7 +192,7 @@ impl Engine {
         if some_audit_entries {
             view.audit_entries = Arc::new(self.known.audit_entries().clone());
         }
-        view.problems = Arc::new(self.problems(&view.nodes, &view.services, &view.instances));
+        view.problems = Arc::new(self.problems(&view));
         self.read_model.update(view)
     }
 
@@ -250,6 +257,7 @@ impl Engine {
                 clock_ahead_ms: facts.and_then(|facts| facts.clock_ahead_ms),
                 programs: facts.map_or_else(BTreeMap::new, |facts| facts.programs.clone()),
                 http: facts.and_then(|facts| http_of(facts, self.settings.addresses(key))),
+                proxy: facts.and_then(|facts| facts.proxy),
             };
             rows.push(same.cloned().unwrap_or_else(|| Arc::new(view())));
         }
@@ -388,12 +396,8 @@ impl Engine {
         CopiesView { wanted: u32::try_from(members.min(COPIES)).unwrap_or(u32::MAX), holders }
     }
 
-    pub(crate) fn problems(
-        &self,
-        nodes: &[Arc<NodeView>],
-        services: &[Arc<ServiceView>],
-        instances: &[InstanceView],
-    ) -> Vec<Problem> {
+    pub(crate) fn problems(&self, view: &View) -> Vec<Problem> {
+        let (nodes, services, instances) = (&view.nodes[..], &view.services[..], &view.instances[..]);
         let mut problems = Vec::new();
         let mut tell = |subject: &dyn std::fmt::Display, code: ProblemCode, message: String, hint: &str| {
             problems.push(Problem { subject: subject.to_string(), code, message, hint: hint.to_owned() });
@@ -560,6 +564,8 @@ impl Engine {
         }
         problems.extend(self.memory_problems());
         problems.extend(self.app_problems());
+        problems.extend_from_slice(self.certificates.problems());
+        problems.extend(self.traffic_problems(&view.routes));
         problems.extend_from_slice(self.checkup.problems());
         problems
     }

@@ -10,6 +10,7 @@ use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId};
 use narun_core::image::Image;
 use narun_core::ports::GivenPort;
+use narun_core::proxy::ProxyFacts;
 use narun_core::reason::Reason;
 use narun_core::time::Wall;
 use narun_crdt::access::{Token, TokenRule};
@@ -24,6 +25,8 @@ use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::triggers::status::StatusTarget;
 
 use crate::apps::view::AppsView;
+use crate::certificates::view::CertificatesView;
+use crate::traffic::view::RouteView;
 
 /// A snapshot of everything that can be read from a node.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +39,9 @@ pub struct View {
     pub apps: Arc<AppsView>,
     /// All reported or desired instances, by service, index and node.
     pub instances: Arc<Vec<InstanceView>>,
+    /// All routes, by host and path.
+    pub routes: Arc<Vec<RouteView>>,
+    pub certificates: Arc<CertificatesView>,
     /// All shared files, by name.
     pub files: Arc<Vec<FileView>>,
     /// All secrets, by name.
@@ -177,6 +183,8 @@ pub struct NodeView {
     pub programs: BTreeMap<String, bool>,
     /// Where the member serves the API to other hosts over HTTPS, as `HOST:PORT`.
     pub http: Option<String>,
+    /// `None` from older versions.
+    pub proxy: Option<ProxyFacts>,
 }
 
 /// Describes a clock skew.
@@ -595,6 +603,10 @@ pub enum ProblemCode {
     /// Jobs are held after a restore.
     JobsHeld,
     RunRestored,
+    /// A host gets no certificate.
+    CertificateFailing,
+    /// A host's certificate expires soon, or has expired.
+    CertificateExpiring,
     /// No member can decrypt a secret.
     SecretUnreadable,
     /// No member has a current binary or a shared file.
@@ -603,6 +615,14 @@ pub enum ProblemCode {
     TooFewCopies,
     /// Unfinished work has nearly used up a limit of the ledger.
     LedgerFull,
+    /// A route has lost its host and path to an earlier claim.
+    RouteConflict,
+    /// No node has ingress for a route.
+    NoIngress,
+    /// This node has ingress, but its proxy cannot reach its API.
+    ApiNotRouted,
+    /// A service or port in `connect` does not exist.
+    NoConnectTarget,
 }
 
 impl ProblemCode {
@@ -628,6 +648,10 @@ impl ProblemCode {
             Self::NotEnoughMemory => ("not-enough-memory", "service"),
             Self::MissingProgram => ("missing-program", "service"),
             Self::UnknownNode => ("unknown-node", "service"),
+            Self::RouteConflict => ("route-conflict", "service"),
+            Self::NoIngress => ("no-ingress", "service"),
+            Self::NoConnectTarget => ("no-connect-target", "service"),
+            Self::ApiNotRouted => ("api-not-routed", "node"),
             Self::Retried => ("retrying", "instance"),
             Self::CrashLoop => ("crash-loop", "instance"),
             Self::Finished => ("failed", "instance"),
@@ -644,6 +668,8 @@ impl ProblemCode {
             Self::RunRestored => ("run-restored", "workflow"),
             Self::JobsHeld => ("jobs-held", "job"),
             Self::SecretUnreadable => ("secret-unreadable", "secret"),
+            Self::CertificateFailing => ("certificate-failing", "certificate"),
+            Self::CertificateExpiring => ("certificate-expiring", "certificate"),
             Self::BlobLost => ("blob-lost", "blob"),
             Self::TooFewCopies => ("too-few-copies", "blob"),
             Self::DiskRolledBack => ("disk-rolled-back", "ledger"),

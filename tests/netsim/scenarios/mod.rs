@@ -15,6 +15,7 @@ mod later_versions;
 mod numbers;
 mod partitions;
 mod placement;
+mod routes;
 mod scale;
 mod secrets;
 mod slots;

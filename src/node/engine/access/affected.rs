@@ -1,17 +1,20 @@
 //! Lists everything that a request names, replaces or feeds. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{FileName, SecretName, ServiceName, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
+use narun_crdt::traffic::DEFAULT_PAGE;
 use narun_ledger::survey::{Survey, Work};
+use narun_spec::traffic::Tls;
 use narun_spec::workflow::{self, Workflow};
 use narun_spec::{QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use super::{Affected, Intent, Object};
 use crate::Engine;
 use crate::apps::{AppRollback, Up};
+use crate::blobs::containers::ImageRequest;
 use crate::blobs::names::can_select;
 use crate::impact::Operation;
 use crate::input::{NewFile, NewSecret, Request};
@@ -129,6 +132,7 @@ impl List<'_> {
             }
             Request::PutWorkflow { text, .. } | Request::CheckWorkflow { text } | Request::Authorize(Intent::DeployWorkflow(text)) => self.new_workflow(text),
             Request::DeleteWorkflow { name } => self.replaced_workflow(name),
+            Request::Images(request) => self.image_request(request),
             Request::RetryWorkflow { before, .. } => {
                 let (name, text) = (&before.new.workflow, &before.new.text);
                 self.name("workflow", name);
@@ -142,6 +146,15 @@ impl List<'_> {
                 self.items.push(Affected::Action(Action::ImageDelete));
                 self.items.push(Affected::Data("binaries".to_owned()));
             }
+            Request::SetMaintenance { service, page } => {
+                self.name("service", service);
+                // A page runs in the browsers of the service's users, like the service's own code.
+                if page.as_ref().is_some_and(|page| page != DEFAULT_PAGE) {
+                    self.items.push(Affected::Action(Action::ServiceDeploy));
+                    self.service(service, None);
+                }
+            }
+            Request::SetApiRoute(_) => self.items.push(Affected::Reserved("the API's route".to_owned())),
             // These give no program any input, or only inputs that its deployer declared.
             Request::Scale { service, .. }
             | Request::Stop { service }
@@ -153,6 +166,10 @@ impl List<'_> {
             Request::Rebalance { services, .. } => services.iter().for_each(|name| self.name("service", name)),
             Request::RestartInstance(instance) => self.name("service", &instance.service),
             Request::RenewSecret { name } => self.name("secret", name),
+            Request::RenewCertificate { host } => match engine.services_of_certificate(host) {
+                [] => self.items.push(Affected::Reserved("renewing a certificate that no service uses".to_owned())),
+                services => services.iter().for_each(|service| self.name("service", service)),
+            },
             Request::StartWorkflow(start) => self.name("workflow", &start.name),
             Request::PauseWorkflow { name, .. } => self.name("workflow", name),
             Request::Impact(operation) => self.impact(operation),
@@ -164,6 +181,7 @@ impl List<'_> {
             Request::RevokeToken { id } if id == self.token_id => {}
             Request::AskForSecret { .. }
             | Request::AddressNode { .. }
+            | Request::ChangeAcme(_)
             | Request::RemoveNode { .. }
             | Request::Leave(_)
             | Request::CreateTicket { .. }
@@ -183,6 +201,29 @@ impl List<'_> {
             | Request::PublishAudit(_)
             | Request::Admit(_)
             | Request::MembershipProof { .. } => self.items.push(Affected::Reserved("this request".to_owned())),
+        }
+    }
+
+    fn image_request(&mut self, request: &ImageRequest) {
+        match request {
+            // This precedes every pull. A token that runs no programs must not make the node send requests either.
+            ImageRequest::Platforms => self.items.push(Affected::Data("container images".to_owned())),
+            ImageRequest::Find { user, .. } => user.iter().for_each(|user| self.name("service", user)),
+            ImageRequest::Login { secret, user } => {
+                let Some(known) = self.engine.secrets.all().get(secret) else { return };
+                match user.as_ref().and_then(|user| self.engine.login_user(secret, user)) {
+                    Some(user) => {
+                        self.name("service", user);
+                        self.named_user(user, &Object::new("secret", secret));
+                    }
+                    None if known.services.is_empty() => self.name("secret", secret),
+                    None => self.items.push(Affected::Reserved(format!("using `{secret}` for another name"))),
+                }
+            }
+            // The name selects the program of everyone's next deploy.
+            ImageRequest::Name { .. } => self.items.push(Affected::Reserved("naming an image".to_owned())),
+            // The API does not pass on the layers, and removes what is out of scope from the list.
+            ImageRequest::Layers | ImageRequest::List => {}
         }
     }
 
@@ -301,6 +342,7 @@ impl List<'_> {
         self.service(&spec.name, None);
         self.deleted_service(&spec.name, false);
         self.users_of_programs(spec, images);
+        self.traffic(spec);
         let Some(service) = self.engine.services.get(&spec.name) else { return };
         let has = |spec: &ServiceSpec, name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);
         for name in spec.volumes.iter().map(|volume| &volume.name).filter(|name| !has(&service.current.spec, name)) {
@@ -308,6 +350,40 @@ impl List<'_> {
             if let Some(rev) = service.history.iter().find(is_owner) {
                 self.program(Object::new("service", &spec.name), Some(&Object::new("volume", name)), &rev.spec);
             }
+        }
+    }
+
+    /// The services that a new revision shares a host with or connects to, and the secrets of its certificates. What
+    /// the service already has does not count, because its deployer has accepted that.
+    fn traffic(&mut self, spec: &ServiceSpec) {
+        let (engine, name) = (self.engine, &spec.name);
+        let routes = spec.traffic.routes.iter().filter(|route| !engine.traffic.serves(name, route));
+        for (host, tls) in routes.map(|route| (&route.host, &route.tls)).collect::<BTreeMap<_, _>>() {
+            // A host takes its requests from the wildcard that matches it.
+            let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
+            for other in [host, &wildcard].into_iter().flat_map(|host| engine.traffic.host_services(host)) {
+                self.service(other, Some(&Object::new("host", host)));
+            }
+            if let Tls::Secret(secret) = tls {
+                self.read(Object::new("secret", secret), engine.secrets.all().get(secret).map(|it| &it.services), name);
+            }
+        }
+        let before = engine.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
+        for entry in spec.traffic.connect.iter().filter(|entry| !before.contains(entry)) {
+            self.name("service", &entry.service);
+            self.service(&entry.service, None);
+        }
+    }
+
+    /// The services whose routes use a secret as their certificate.
+    fn users_of_certificate(&mut self, name: &SecretName) {
+        let (engine, tls) = (self.engine, Tls::Secret(name.clone()));
+        let users = engine.traffic.declared().filter(|(_, route)| route.tls == tls).map(|(spec, _)| &spec.name);
+        for user in users.collect::<BTreeSet<_>>() {
+            self.service(user, Some(&Object::new("secret", name)));
+        }
+        if engine.traffic.api_tls() == Some(&tls) {
+            self.items.push(Affected::Reserved("changing the certificate of the API's route".to_owned()));
         }
     }
 
@@ -493,6 +569,7 @@ impl List<'_> {
         let (engine, through) = (self.engine, Object::new("secret", name));
         let used = Used::Secret(name.clone());
         self.users(&through, &used, |spec| spec.uses_secret(name), |outline| outline.secrets.contains_key(name));
+        self.users_of_certificate(name);
         // Jobs and steps get the value that a secret has when they start.
         for (work, body) in &self.survey.unstarted {
             match engine.rev_of_job(body) {

@@ -298,7 +298,14 @@ mod tests {
         world
             .ask(
                 Some(8),
-                Request::PutWorkflow { name: name("a1"), text, by: "ci".into(), is_paused: None, imported: None },
+                Request::PutWorkflow {
+                    name: name("a1"),
+                    text,
+                    by: "ci".into(),
+                    images: Vec::new(),
+                    is_paused: None,
+                    imported: None,
+                },
             )
             .unwrap();
         assert!(!world.is_suspended() && world.attempt("a1").is_some());

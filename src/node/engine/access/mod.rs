@@ -19,6 +19,8 @@ mod manual_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
+mod traffic_tests;
+#[cfg(test)]
 mod webhook_tests;
 
 use std::fmt;

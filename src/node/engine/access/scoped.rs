@@ -6,6 +6,7 @@ use std::sync::Arc;
 use narun_crdt::access::Grant;
 
 use crate::apps::view::AppsView;
+use crate::certificates::view::{CertificateView, CertificatesView};
 use crate::view::{DrainView, NodeView, Problem, View};
 
 impl View {
@@ -15,6 +16,8 @@ impl View {
             services,
             apps,
             instances,
+            routes,
+            certificates,
             files,
             secrets,
             volumes,
@@ -41,6 +44,8 @@ impl View {
         Self {
             services: covered(services, grant, |service| service.name.as_str()),
             instances: covered(instances, grant, |instance| instance.service.as_str()),
+            routes: only(routes, |route| route.service.as_ref().is_some_and(|name| grant.covers(name.as_str()))),
+            certificates: Arc::new(certificates_within(certificates, grant)),
             files: covered(files, grant, |file| file.name.as_str()),
             secrets: covered(secrets, grant, |secret| secret.name.as_str()),
             volumes: covered(volumes, grant, |volume| volume.id.instance.service.as_str()),
@@ -79,6 +84,15 @@ fn only<T: Clone>(all: &Arc<Vec<T>>, is_kept: impl Fn(&T) -> bool) -> Arc<Vec<T>
         true => all.clone(),
         false => Arc::new(all.iter().filter(|one| is_kept(one)).cloned().collect()),
     }
+}
+
+/// The hosts on which a service in scope has a route.
+fn certificates_within(all: &CertificatesView, grant: &Grant) -> CertificatesView {
+    let within = |row: &CertificateView| {
+        let services: Vec<_> = row.services.iter().filter(|name| grant.covers(name.as_str())).cloned().collect();
+        (!services.is_empty()).then(|| CertificateView { services, ..row.clone() })
+    };
+    CertificatesView { settings: all.settings.clone(), hosts: all.hosts.iter().filter_map(within).collect() }
 }
 
 fn node_within(node: &Arc<NodeView>, grant: &Grant) -> Arc<NodeView> {

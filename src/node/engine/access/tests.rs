@@ -114,6 +114,7 @@ impl World {
             size: 1,
             file_name: "app".into(),
             release: None,
+            container: None,
         }
     }
 
@@ -167,7 +168,17 @@ impl World {
 
     pub(super) fn put_workflow(&mut self, by: By, workflow: &str, steps: &str) -> Answer {
         let text = format!("{{name: {workflow}, description: {}, steps: [{steps}]}}", mark(by));
-        self.ask(by, Request::PutWorkflow { name: name(workflow), text, by: mark(by), is_paused: None, imported: None })
+        self.ask(
+            by,
+            Request::PutWorkflow {
+                name: name(workflow),
+                text,
+                by: mark(by),
+                images: Vec::new(),
+                is_paused: None,
+                imported: None,
+            },
+        )
     }
 
     pub(super) fn start(&mut self, by: By, workflow: &str) -> Answer {

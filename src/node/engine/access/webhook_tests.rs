@@ -12,7 +12,14 @@ const SCOPED: By = Some(2);
 fn is_allowed(world: &mut World, by: By, (signing, token): (&str, &str), step: &str) -> bool {
     let webhook = format!("{{secret: {signing}, status: {{url: 'https://h/repos/a/b', secret: {token}}}}}");
     let text = format!("{{name: a1, on: {{webhook: {webhook}}}, steps: [{step}]}}");
-    let request = Request::PutWorkflow { name: name("a1"), text, by: String::new(), is_paused: None, imported: None };
+    let request = Request::PutWorkflow {
+        name: name("a1"),
+        text,
+        by: String::new(),
+        images: Vec::new(),
+        is_paused: None,
+        imported: None,
+    };
     world.ask(by, request).inspect_err(|refusal| assert_eq!(refusal.code, RefusalCode::NotAllowed)).is_ok()
 }
 

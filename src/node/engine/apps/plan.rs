@@ -119,6 +119,8 @@ impl Engine {
         dry_run: bool,
         out: &mut Out,
     ) -> Answer {
+        let revised = plan.parts.iter().filter(|planned| planned.draft.is_some()).map(|planned| &planned.spec);
+        self.check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
         let same = self.apps.get(&plan.app).map(|app| &app.current).filter(|current| plan.repeats(&current.revision));
         let (same, parts) = (same.map(|current| current.id), plan.revised());
         let unconfirmed = plan.removed.iter().filter(|service| !confirmed.contains(service));

@@ -133,7 +133,16 @@ impl Engine {
             Operation::Remove(name) => self.impact_on_node(self.member(name)?, NodeOperation::Remove, survey),
             Operation::DeleteService(name) => self.impact_of_service(name),
             Operation::DeleteApp(name) => {
-                self.live_parts(name).iter().flat_map(|part| self.impact_of_service(part)).collect()
+                let parts = self.live_parts(name);
+                let of_part = |part: &ServiceName| {
+                    let is_other_part =
+                        |name: &str| name != part.as_str() && parts.iter().any(|it| it.as_str() == name);
+                    // A part that connects to another one is deleted too.
+                    let mut consequences = self.impact_of_service(part);
+                    consequences.retain(|one| one.kind != Kind::Service || !is_other_part(&one.subject));
+                    consequences
+                };
+                parts.iter().flat_map(of_part).collect()
             }
             Operation::DeleteWorkflow(name) => self.impact_of_workflow(name),
             Operation::DeleteSecret(name) => self.impact_of_secret(name, survey),

@@ -76,11 +76,31 @@ impl Engine {
         consequences
             .extend(deleted.map(|held| self.of_volume(Fate::Lost, (&node, held), "cannot be undeleted any more")));
         consequences.extend(self.records_on(member));
+        consequences.extend(self.routes_through(member));
         if self.runs.voters().contains(&node) {
             let text = format!("the ledger vote of `{}` is handed over or given up", member.name);
             consequences.push(Consequence::new(Fate::Moves, Kind::Vote, &member.name, text));
         }
         consequences
+    }
+
+    /// What happens to the clients of a departing member with ingress, once for each service with routes.
+    fn routes_through(&self, member: &Admission) -> Vec<Consequence> {
+        let has_ingress =
+            |node: &NodeKey| self.known.facts(node).and_then(|it| it.proxy).is_some_and(|it| it.is_ingress());
+        if !has_ingress(&member.key) {
+            return Vec::new();
+        }
+        let (fate, what) = match self.cluster.members().keys().any(|node| *node != member.key && has_ingress(node)) {
+            true => (Fate::Moves, "remove it from their DNS records or load balancer"),
+            false => (Fate::Stops, "no other node has ingress"),
+        };
+        let services: BTreeSet<_> = self.traffic.declared().map(|(spec, _)| &spec.name).collect();
+        let of = |name| {
+            let text = format!("`{}` stops serving the routes of `{name}`: {what}", member.name);
+            Consequence::new(fate, Kind::Service, name, text)
+        };
+        services.into_iter().map(of).collect()
     }
 
     /// Whether a member other than `node` can run a service now.

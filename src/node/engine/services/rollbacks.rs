@@ -36,6 +36,7 @@ impl Engine {
         let earlier = earlier.clone();
         self.check_secrets(&earlier.spec)?;
         self.check_named_nodes(&earlier.spec)?;
+        self.check_claims(&[&*earlier.spec], &[])?;
         Ok(self.revise_like(&earlier, None, out))
     }
 

@@ -1,0 +1,152 @@
+//! Derives the table of this node's proxy, and whether the node needs a proxy. Pure.
+//!
+//! The table keeps the runs of members that seem to be down, because a proxy and its instances outlive their node. The
+//! heartbeats between proxies decide which of those runs get requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use narun_core::confinement::Protocol;
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName};
+use narun_core::ports::GivenPort;
+use narun_core::traffic::{Action, Backend, Ingress, LocalPorts, Peer, Place, Route, Table, Upstream};
+use narun_crdt::roster::{InstanceReport, State};
+use narun_spec::traffic::{self as declared, Target, Tls};
+use narun_spec::{Placement, ServiceSpec};
+
+use crate::Engine;
+use crate::services::Service;
+
+/// A ready or draining run on this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LocalRun {
+    pub(crate) instance: InstanceId,
+    pub(crate) run: RunId,
+    pub(crate) launch_hash: BlobHash,
+    pub(crate) ports: Vec<GivenPort>,
+    /// The address of a run with its own network.
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) is_draining: bool,
+}
+
+impl Engine {
+    /// Whether proxies may send requests or connections to a service.
+    pub(crate) fn is_proxied(&self, name: &ServiceName) -> bool {
+        let mut routes = self.traffic.routed.get(name).into_iter().flat_map(|spec| &spec.traffic.routes);
+        routes.any(|route| matches!(route.target, Target::Forward { .. }))
+            || self.callers_of(name).next().is_some()
+            || self.is_named(name)
+    }
+
+    /// Whether this node has ingress, or runs a program that is reached or connects through a proxy.
+    pub(crate) fn needs_proxy(&self) -> bool {
+        self.config.proxy.facts.is_ingress()
+            || self.connects_here().next().is_some()
+            || self.instances.services().any(|name| self.is_proxied(name))
+    }
+
+    /// The table without the node's settings for ingress.
+    pub(crate) fn proxy_table(&self) -> Table {
+        let routes = if self.config.proxy.facts.is_ingress() { self.routes() } else { Vec::new() };
+        let (addresses, names) = (self.addresses_here(), self.named_services());
+        let forwards = routes.iter().filter(|route| matches!(route.action, Action::Forward { .. }));
+        let called: BTreeSet<&ServiceName> = (forwards.filter_map(|route| route.service.as_ref()))
+            .chain(addresses.values().map(|address| &address.service))
+            .chain(names.values())
+            .collect();
+        let served = self.instances.services().filter(|name| !called.contains(name) && self.is_proxied(name));
+        let upstream = |name: &ServiceName| Some((name.clone(), self.upstream(name, called.contains(name))?));
+        let services = called.iter().copied().chain(served).filter_map(upstream).collect();
+        let pages = if routes.is_empty() { BTreeMap::new() } else { self.traffic.pages.clone() };
+        Table { routes, services, peers: self.proxy_peers(), addresses, names, pages, ingress: Ingress::default() }
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        let api = self.traffic.api.as_ref().zip(self.config.proxy.api).map(|((host, tls), address)| Route {
+            host: host.clone(),
+            path: "/".to_owned(),
+            methods: Vec::new(),
+            tls: *tls != Tls::Off,
+            service: None,
+            action: Action::Api(address),
+            body_bytes_max: None,
+            // Terminals and waits are silent for a long time, and the API has its own limits.
+            idle_seconds: 0,
+        });
+        self.traffic.winning().filter_map(|(spec, route)| self.route(spec, route)).chain(api).collect()
+    }
+
+    fn route(&self, spec: &ServiceSpec, route: &declared::Route) -> Option<Route> {
+        let declared::Route { host, path, methods, target, tls, body_bytes_max, idle_seconds } = route.clone();
+        let action = match (target, self.traffic.pages.get(&spec.name)) {
+            (Target::Redirect { to, status }, _) => Action::Redirect { to, status },
+            (Target::Forward { .. }, Some(_)) => Action::Maintenance,
+            (Target::Forward { port, strips_prefix, protocol }, None) => {
+                Action::Forward { port: port.or_else(|| spec.default_port())?, strips_prefix, protocol }
+            }
+        };
+        let (tls, service) = (tls != Tls::Off, Some(spec.name.clone()));
+        Some(Route { host, path, methods, tls, service, action, body_bytes_max, idle_seconds })
+    }
+
+    /// The local runs of a service and, if this node calls the service, those on other nodes.
+    fn upstream(&self, name: &ServiceName, is_called: bool) -> Option<Upstream> {
+        let service = self.services.get(name)?;
+        let local = |one: LocalRun| {
+            let rev = service.history.iter().find(|rev| rev.launch_hash == one.launch_hash);
+            let place = Place::Local(local_ports(&one, &rev.unwrap_or(&service.current).spec));
+            Backend { instance: one.instance, run: one.run, place, is_draining: one.is_draining }
+        };
+        let mut backends: Vec<Backend> = self.instances.backends(name).map(local).collect();
+        if is_called {
+            backends.extend(self.remote_backends(service));
+        }
+        // No instance of a stopped service is worth waiting for.
+        let hold_seconds = if service.wants_instances() { service.current.spec.traffic.hold_seconds } else { 0 };
+        Some(Upstream { backends, hold_seconds })
+    }
+
+    fn remote_backends(&self, service: &Service) -> Vec<Backend> {
+        let reported = self.known.reports(&service.name);
+        let reported = reported.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
+        let ready: Vec<(&NodeKey, &InstanceReport)> =
+            reported.filter(|(_, one)| one.ready && one.state() == State::Running).collect();
+        // Under any other placement, each node has its own indices.
+        let can_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
+        let up: BTreeSet<u32> = ready.iter().filter(|(node, _)| self.is_up(node)).map(|(_, one)| one.index).collect();
+        let backend = |(node, one): (&NodeKey, &InstanceReport)| {
+            let is_replaced = can_move && !self.is_up(node) && up.contains(&one.index);
+            let name = self.name_of(node).filter(|_| *node != self.me && !is_replaced)?;
+            let instance = InstanceId { service: service.name.clone(), index: one.index };
+            Some(Backend { instance, run: one.run?, place: Place::Remote(name.clone()), is_draining: false })
+        };
+        ready.into_iter().filter_map(backend).collect()
+    }
+
+    /// The proxies of all other members. A proxy that is missing here is refused.
+    fn proxy_peers(&self) -> BTreeMap<NodeName, Peer> {
+        let peer = |member: &narun_crdt::admission::Peer| {
+            let facts = self.known.facts(&member.key)?.proxy?;
+            let mut addresses: Vec<String> = Vec::new();
+            for (host, _) in member.addresses.iter().filter_map(|address| address.rsplit_once(':')) {
+                addresses.extend(Some(format!("{host}:{}", facts.tunnel_port)).filter(|it| !addresses.contains(it)));
+            }
+            Some((self.name_of(&member.key)?.clone(), Peer { key: facts.key, addresses }))
+        };
+        self.peers.iter().filter_map(|member| peer(member)).collect()
+    }
+}
+
+/// The TCP ports that belong to a run. The proxy connects to no other port of the host.
+fn local_ports(run: &LocalRun, spec: &ServiceSpec) -> LocalPorts {
+    let (own_network, loopback) = (run.address.map(IpAddr::V4), IpAddr::V4(Ipv4Addr::LOCALHOST));
+    let ports = spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp).filter_map(|port| {
+        let given = run.ports.iter().find(|given| given.name == port.name)?;
+        Some((port.name.clone(), SocketAddr::new(own_network.unwrap_or(loopback), given.inner()?)))
+    });
+    let sockets = spec.sockets.iter().filter(|socket| socket.protocol == Protocol::Tcp).map(|socket| {
+        let ip = Some(socket.address.ip()).filter(|ip| !ip.is_unspecified());
+        (socket.name.clone(), SocketAddr::new(ip.unwrap_or(loopback), socket.address.port()))
+    });
+    LocalPorts { named: sockets.chain(ports).collect(), own_network }
+}
