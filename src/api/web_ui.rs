@@ -48,7 +48,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-static FILES: [File; 35] = files![
+static FILES: [File; 36] = files![
     "index.html" HTML,
     "access.js" JS,
     "ansi.js" JS,
@@ -75,6 +75,7 @@ static FILES: [File; 35] = files![
     "parts.js" JS,
     "rebalance.js" JS,
     "revisions.js" JS,
+    "routes.js" JS,
     "run.js" JS,
     "schedules.js" JS,
     "service.js" JS,
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     /// Size budget of the compressed web UI, in bytes.
-    const SIZE_MAX: usize = 102_000;
+    const SIZE_MAX: usize = 106_000;
 
     #[test]
     fn the_whole_page_is_there_and_small() {

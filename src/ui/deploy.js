@@ -65,6 +65,14 @@ const variables = (text) =>
       return { name: line.slice(0, at).trim(), value: line.slice(at + 1) };
     });
 
+/** The programs that a new specification keeps. The node pulls a container image that has changed. @param {Service | undefined} service @param {string} text */
+function kept(service, text) {
+  const { images = [], spec = "" } = service?.revision ?? {};
+  const imageOf = (/** @type {string} */ text) => /^image:(.*)$/m.exec(text)?.[1].trim();
+  if (imageOf(text) === imageOf(spec)) return images;
+  return images.filter((one) => one.release || !one.container).map((one) => ({ ...one, container: undefined }));
+}
+
 /** @param {{ service?: Service, files?: File[], isCron?: boolean }} [given] */
 export function deploy({ service: given, files = [], isCron = false } = {}) {
   /** What is deployed once more. */
@@ -121,7 +129,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
     const revised = await act(async () =>
       call("POST", "v1/services", {
         spec: wish.text || specification(),
-        images: images.length > 0 ? images : (service?.revision.images ?? []),
+        images: images.length > 0 ? images : kept(service, wish.text),
         ...(!wish.text && { given: { nodes: !!wish.node, replicas: !!wish.replicas, mode: true, complete: true } }),
       }),
     );
@@ -214,6 +222,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
   const invitation = () => {
     if (sent.length > 0) return "Add a program for another platform";
     if (service?.revision.images[0]?.release) return "The deployed folder is kept, unless you drop a program here";
+    if (service?.revision.images[0]?.container) return "The container image is kept, unless you change its name below";
     if (service) return "Drop a new program here, or keep the current one";
     return "Drop a program, a script or a specification here, or choose a file";
   };

@@ -12,7 +12,7 @@ import { clock, count, size } from "./words.js";
 /**
  * What is to be shown: everything that is given must hold.
  *
- * @typedef {{ title: string, app?: string, instance?: string, run?: string, node?: string, instances?: string[], isOver?: boolean }} Wanted
+ * @typedef {{ title: string, app?: string, access?: boolean, instance?: string, run?: string, node?: string, instances?: string[], isOver?: boolean }} Wanted
  */
 
 /** Most lines in the page, and most of the past of each instance. */
@@ -128,8 +128,8 @@ class Output {
   }
 
   question() {
-    const { app, instance, run, node } = this.wanted;
-    return { app, run, node, instance: this.instance || instance, grep: this.text };
+    const { app, access, instance, run, node } = this.wanted;
+    return { app, access, run, node, instance: this.instance || instance, grep: this.text };
   }
 
   open() {

@@ -11,10 +11,11 @@ import { look, lookIf } from "./live.js";
 import { output } from "./output.js";
 import { advice, condition, fact, health, linkTo, mark, may, mayAffect, spark, table, told, waiting } from "./parts.js";
 import { revisions, shortCommit } from "./revisions.js";
+import { routes } from "./routes.js";
 import { CHANGES, percent, usage } from "./services.js";
 import { watchStatus } from "./status.js";
 import { terminal } from "./terminal.js";
-import { ago, ahead, count, exact, size } from "./words.js";
+import { ago, ahead, count, exact, short, size } from "./words.js";
 
 /**
  * @typedef {import("./types").Service} Service
@@ -252,6 +253,7 @@ export function detail(name) {
   }
   const [kind, word] = health(service);
   const { revision } = service;
+  const { container, release } = revision.images[0] ?? {};
   const mayDeploy = !app && mayAffect("service.deploy", revision.spec);
   const used = revision.stopped ? null : usage(name).value;
   const chart = (/** @type {string} */ title, /** @type {"cpu" | "memory"} */ key, /** @type {string} */ now) =>
@@ -293,10 +295,12 @@ export function detail(name) {
         null,
         used && used.used !== null && chart("CPU", "cpu", percent(used.used)),
         used && chart("Memory", "memory", size(used.memory)),
-        fact(revision.images[0]?.release ? "Folder" : "Binaries", revision.images.map(program).join(", ")),
+        container && fact("Image", `${container.reference} (${short(container.digest.slice(7))})`, container.digest),
+        (release || !container) && fact(release ? "Folder" : "Binaries", revision.images.map(program).join(", ")),
         fact("Commit", shortCommit(revision.commit), revision.commit ?? ""),
       ),
       instances(service, used),
+      routes(service),
       may("logs.read") &&
         h(
           "section",

@@ -136,6 +136,37 @@ export interface ImageRef {
   file_name: string;
   /** Present if a folder was deployed. A deploy that keeps the folder must send the image back unchanged. */
   release?: { built: object | null };
+  /** Present if the program runs in a container image. */
+  container?: { reference: string; digest: string };
+}
+export interface Route {
+  host: string;
+  path: string;
+  methods: string[];
+  service: string | null;
+  port: string | null;
+  redirect: string | null;
+  tls: string;
+  state: string;
+}
+export interface RouteTraffic {
+  host: string;
+  path: string;
+  requests: number;
+  server_errors: number;
+  latency_mean_ms: number | null;
+  latency_p99_ms: number | null;
+  failures: { cause: string; at: string; detail: string }[];
+}
+export interface Certificate {
+  host: string;
+  services: string[];
+  source: string;
+  secret: string | null;
+  state: string;
+  issuer: string | null;
+  not_after: string | null;
+  error: string | null;
 }
 export interface RevisionFailure {
   /** Null for `preDeploy`. */

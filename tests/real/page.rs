@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::api::Beside;
 use crate::cluster::{Cluster, free_port, program};
 use crate::skip::skip;
+use crate::traffic::fixture::deploy_backend;
 
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
@@ -98,6 +99,15 @@ fn everything_can_be_done_on_the_page() {
     let tick = cluster.script("tick", "echo ticked");
     cluster[0].ok(&["deploy", "--name", "tick", "--tag", "v1", "--cron-schedule", "@every 2s", &tick]);
     drive(&mut cluster, "actions.mjs", json!({ "user": "nobody" }));
+}
+
+#[test]
+fn routes_are_shown_and_put_into_maintenance_on_the_page() {
+    let port = free_port();
+    let address = &*format!("127.0.0.1:{port}").leak();
+    let mut cluster = Cluster::start_with(1, &["--ingress-http", address, "--ingress-https", "off"]);
+    deploy_backend(&cluster, "web", "routes: [{host: shop.test, tls: off}, {host: secure.test}]").done();
+    drive(&mut cluster, "routes.mjs", json!({ "port": port }));
 }
 
 #[test]
