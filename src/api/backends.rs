@@ -19,6 +19,7 @@ use narun_blobs::part::Part;
 use narun_client::Content;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::traffic::RouteStatistics;
 use narun_exec::usage::Usage;
 use narun_gossip::transport::{AddressFailure, ReachabilityHint, Transport};
 use narun_ledger::question::{Answer, LedgerStatus, Question};
@@ -27,8 +28,8 @@ use narun_node::backup::{BackupError, Original};
 use narun_node::logs::gather::Gather;
 use narun_node::logs::{LogItem, LogQuery};
 use narun_node::stores::StoreReport;
-use narun_node::usage::ServiceUsage;
 use narun_node::usage::gather::UsageGather;
+use narun_node::usage::{ServiceRequests, ServiceUsage};
 
 /// The blob store, as used by the API.
 pub trait BlobBackend: Send + Sync {
@@ -98,6 +99,14 @@ pub trait UsageBackend: Send + Sync {
     fn own(&self) -> BoxFuture<'_, Vec<(InstanceId, Usage)>> {
         Box::pin(std::future::ready(Vec::new()))
     }
+    /// The requests for one service's routes, from all ingress nodes.
+    fn requests<'a>(&'a self, _service: &'a ServiceName) -> BoxFuture<'a, ServiceRequests> {
+        Box::pin(std::future::ready(ServiceRequests::default()))
+    }
+    /// The requests that this node's proxy has served.
+    fn own_requests(&self) -> BoxFuture<'_, Vec<RouteStatistics>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
 }
 
 impl UsageBackend for UsageGather {
@@ -107,6 +116,14 @@ impl UsageBackend for UsageGather {
 
     fn own(&self) -> BoxFuture<'_, Vec<(InstanceId, Usage)>> {
         Box::pin(UsageGather::own(self))
+    }
+
+    fn requests<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceRequests> {
+        Box::pin(UsageGather::requests(self, service))
+    }
+
+    fn own_requests(&self) -> BoxFuture<'_, Vec<RouteStatistics>> {
+        Box::pin(UsageGather::own_requests(self))
     }
 }
 

@@ -22,6 +22,7 @@ pub mod cron;
 mod jobs;
 mod ledger_client;
 pub mod services;
+mod traffic;
 mod web_ui;
 pub mod workflows;
 

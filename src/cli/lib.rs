@@ -19,6 +19,7 @@ mod deploy;
 mod job;
 pub(crate) mod local;
 pub(crate) mod monitoring;
+mod route;
 mod service;
 pub(crate) mod syntax;
 mod workflow;
@@ -30,6 +31,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use narun_core::traffic::PROXY_COMMAND;
 use narun_spec::workflow::STEP_COMMAND;
 use narun_workflow::run_step;
 
@@ -38,7 +40,7 @@ use cluster::{keeper, ledger, node, remove, start, stop, ticket};
 use connection::Connection;
 use console::failure::Failure;
 use console::output::Output;
-use data::{backup, export, files, image, import, secret, volume};
+use data::{backup, certificate, export, files, image, import, secret, volume};
 use deploy::spec;
 use job::queue;
 use monitoring::{events, status, why};
@@ -112,6 +114,12 @@ enum Command {
     #[command(subcommand)]
     Service(service::Service),
     Rebalance(service::rebalance::Rebalance),
+    /// List the routes from host names to services
+    #[command(subcommand, alias = "routes")]
+    Route(route::Route),
+    /// List and renew the certificates of routes, and choose their CA
+    #[command(subcommand, alias = "certificates")]
+    Certificate(certificate::Certificate),
     /// Manage schedules: due times, runs and history
     #[command(subcommand)]
     Cron(cron::Cron),
@@ -129,7 +137,10 @@ enum Command {
     Ledger(ledger::Ledger),
     #[command(name = "list-images")]
     ListImages(image::List),
-    /// Inspect and clean up stored binaries
+    /// Manage the logins for registries of container images
+    #[command(subcommand, alias = "registries")]
+    Registry(data::registry::Registry),
+    /// Load, inspect and clean up stored binaries and container images
     #[command(subcommand, alias = "images")]
     Image(image::Image),
     /// Manage shared files and directories for programs
@@ -166,6 +177,11 @@ pub fn main() -> ExitCode {
     // This runs for every workflow step, so skip clap to start faster. Only `run_step` parses the remaining arguments.
     if words.get(1).is_some_and(|word| word == STEP_COMMAND) {
         return ExitCode::from(run_step(&words[2..]));
+    }
+    if let [_, command, socket] = &words[..]
+        && command == PROXY_COMMAND
+    {
+        return narun_proxy::main(socket.as_ref());
     }
     let mut output = Output::standard();
     let done = match parse(words) {
@@ -251,12 +267,15 @@ impl Cli {
             Command::Deploy(deploy) => deploy.run(connection, output).await,
             Command::Service(service) => service.run(connection, output).await,
             Command::Rebalance(rebalance) => rebalance.run(connection, output).await,
+            Command::Route(route) => route.run(connection, output).await,
+            Command::Certificate(certificate) => certificate.run(connection, output).await,
             Command::Cron(cron) => cron.run(connection, output).await,
             Command::Job(job) => job.run(connection, output).await,
             Command::Queue(queue) => queue.run(connection, output).await,
             Command::Workflow(workflow) => workflow.run(connection, output).await,
             Command::ListImages(list) => image::Image::List(list).run(connection, output).await,
             Command::Image(image) => image.run(connection, output).await,
+            Command::Registry(registry) => registry.run(connection, output).await,
             Command::Files(files) => files.run(connection, output).await,
             Command::Secret(secret) => secret.run(connection, output).await,
             Command::Volume(volume) => volume.run(connection, output).await,

@@ -7,6 +7,8 @@
 
 mod access;
 mod apps;
+mod certificates;
+mod containers;
 mod cron;
 mod events;
 mod export;
@@ -15,6 +17,7 @@ pub mod proof;
 mod proxy;
 mod releases;
 pub mod remote;
+mod routes;
 pub mod sessions;
 mod stores;
 mod volumes;
@@ -458,6 +461,8 @@ impl Client {
         let numbers = [("since_ns", query.since_ns), ("until_ns", query.until_ns), ("tail", query.tail)];
         pairs.extend(numbers.into_iter().filter_map(|(key, value)| Some((key, value?.to_string()))));
         pairs.push(("follow", query.follow.to_string()));
+        // Earlier versions refuse the key.
+        pairs.extend(query.access.then(|| ("access", true.to_string())));
         let query = query_text(&pairs.iter().map(|(key, value)| (*key, value)).collect::<Vec<_>>());
         let path = format!("/v1/logs?{query}");
         let asked = self.respond(Method::GET, &path, empty());

@@ -94,11 +94,12 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     // A request for a whole blob in iroh's format: request kind, hash, ranges.
     let blob = [&[0][..], &[9; 32], &[2, 0, 1, 0, 1, 0]].concat();
 
-    let usage_question = usage_wire::Question { service: ServiceName::new("web").unwrap() };
+    let usage_question = usage_wire::Question { service: ServiceName::new("web").unwrap(), is_for_routes: true };
     let usage =
         Usage { memory: Some(1 << 30), pids: Some(3), cpu_pressure: Some(Pressure::default()), ..Usage::default() };
     let one = InstanceUsage { index: 1, run: RunId([7; 16]), usage: Some(usage), disk: None };
     let usage_answer = usage_wire::Answer {
+        routes: vec![Default::default()],
         instances: vec![one],
         volumes: Vec::new(),
         past: vec![Sample { minute: 1, memory: 2, cpu_us: 3 }],

@@ -2,7 +2,7 @@
 //!
 //! A node reports only its own activity, so sums over all nodes are correct. Cluster-wide values, such as a service's
 //! desired instances, are reported by every node; aggregate them with `max`. Label values are names of services,
-//! schedules, queues and nodes, so their cardinality is bounded.
+//! schedules, queues, nodes and routes, so their cardinality is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -24,6 +24,7 @@ use narun_client::wire::Problem;
 use narun_client::wire::events::Event;
 use narun_core::ids::{InstanceId, ServiceName};
 use narun_core::time::Wall;
+use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{InstanceState, View};
 use narun_exec::usage::Usage;
 use narun_ledger::job::{JobState, QueueCounts};
@@ -42,7 +43,7 @@ const LEDGER_WITHIN: Duration = Duration::from_secs(1);
 /// Histogram buckets for the start delay of runs, in seconds.
 const DELAYS: [f64; 9] = [0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0];
 
-type Labels = Vec<(&'static str, String)>;
+pub(super) type Labels = Vec<(&'static str, String)>;
 type Totals = Family<Labels, Counter<u64>>;
 
 /// The counters that persist between scrapes.
@@ -101,7 +102,8 @@ pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) ->
         _ => Vec::new(),
     };
     let problems = crate::cluster::status::now(&state).await.problems;
-    let text = text(&state, &view, &problems, &queues, &state.usage.own().await);
+    let (used, routes) = tokio::join!(state.usage.own(), state.usage.own_requests());
+    let text = text(&state, &view, &problems, &queues, &used, routes);
     let text = match state.access.scope() {
         Some(scope) => {
             text.split_inclusive('\n').filter(|line| names_in(line).all(|name| scope.covers(name))).collect()
@@ -146,11 +148,14 @@ fn text(
     problems: &[Problem],
     queues: &[QueueCounts],
     used: &[(InstanceId, Usage)],
+    routes: Vec<RouteStatistics>,
 ) -> String {
     let mut registry = Registry::with_prefix("narun");
     of_cluster(&mut registry, state, view, problems);
     of_queues(&mut registry, queues);
+    of_certificates(&mut registry, view);
     of_instances(&mut registry, view, used);
+    super::routes::register(&mut registry, routes);
     state.metrics.register(&mut registry);
     let mut text = String::new();
     // Writing into memory cannot fail.
@@ -159,12 +164,12 @@ fn text(
 }
 
 #[expect(clippy::cast_precision_loss, reason = "no count is that large")]
-fn float(number: impl TryInto<u64>) -> f64 {
+pub(super) fn float(number: impl TryInto<u64>) -> f64 {
     number.try_into().unwrap_or_default() as f64
 }
 
 /// Escapes a name that users have chosen freely. The encoder writes label values as they are.
-fn label_value(text: &str) -> String {
+pub(super) fn label_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
@@ -176,7 +181,7 @@ fn gauge(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterato
     registry.register(name, help, family);
 }
 
-fn counter(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
+pub(super) fn counter(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
     let family = Family::<Labels, Counter<f64, AtomicU64>>::default();
     for (labels, value) in rows {
         family.get_or_create(&labels).inc_by(value);
@@ -251,6 +256,16 @@ fn own_usage() -> Option<(f64, f64)> {
     let ticks = unit(nix::unistd::SysconfVar::CLK_TCK)?;
     let page = unit(nix::unistd::SysconfVar::PAGE_SIZE)?;
     Some((float(number(11)? + number(12)?) / float(ticks), float(number(21)? * page)))
+}
+
+/// One sample for each service on a host, so that a token with a scope gets its own.
+fn of_certificates(registry: &mut Registry, view: &View) {
+    let hosts = view.certificates.hosts.iter().filter_map(|row| Some((row, row.description.as_ref()?.not_after)));
+    let rows = hosts.flat_map(|(row, not_after)| {
+        let services = row.services.iter().map(ToString::to_string).chain(row.services.is_empty().then(String::new));
+        services.map(move |it| (vec![("host", label_value(&row.host)), ("service", it)], float(not_after.0 / 1_000)))
+    });
+    gauge(registry, "certificate_expiry_timestamp_seconds", "Unix time at which a host's certificate expires", rows);
 }
 
 fn of_queues(registry: &mut Registry, queues: &[QueueCounts]) {

@@ -3,4 +3,5 @@
 pub mod events;
 pub(crate) mod metrics;
 pub(crate) mod programs;
+mod routes;
 pub(crate) mod targets;

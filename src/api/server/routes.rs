@@ -14,12 +14,12 @@ use narun_crdt::access::Action::{self, *};
 use super::description;
 use crate::access::{HOOK, audit, exchange, identity, sign_in, tokens};
 use crate::cluster::{impact, ledger, nodes, status, tickets};
-use crate::data::{blobs, export, files, images, secrets, stores, uploads, volumes};
+use crate::data::{blobs, certificates, export, files, images, secrets, stores, uploads, volumes};
 use crate::explain::why;
 use crate::jobs::{legacy, sessions};
 use crate::monitoring::{events, metrics, programs, targets};
 use crate::services::{builds, contents, endpoints, instances, logs, usage};
-use crate::{apps, cron, jobs, services, web_ui, workflows};
+use crate::{apps, cron, jobs, services, traffic, web_ui, workflows};
 
 /// A path and method, with their handler.
 pub(crate) struct Route {
@@ -58,6 +58,8 @@ type Actions = &'static [Action];
 const ANY_TOKEN: Actions = &[];
 
 const UPLOADING: Actions = &[ServiceDeploy, JobRun, FileWrite];
+
+const PULLING: Actions = &[ServiceDeploy, JobRun, WorkflowDeploy];
 
 /// The rules by method and path.
 pub(crate) type Rules = BTreeMap<(&'static str, &'static str), Rule>;
@@ -201,6 +203,16 @@ pub(crate) fn routes() -> Vec<Route> {
         get(&[ServiceRead], "list-endpoints", "/v1/services/{name}/endpoints", endpoints::list).on("service"),
         post(&[ServiceControl], "restart-instance", "/v1/instances/{instance}/restart", instances::restart)
             .on("instance"),
+        get(&[ServiceRead], "list-routes", "/v1/routes", traffic::list),
+        post(&[NodeManage], "set-api-route", "/v1/routes/api", traffic::set_api_route),
+        delete(&[NodeManage], "delete-api-route", "/v1/routes/api", traffic::delete_api_route),
+        get(&[ServiceRead], "list-certificates", "/v1/certificates", certificates::list),
+        post(&[ServiceControl], "renew-certificate", "/v1/certificates/{name}/renew", certificates::renew),
+        get(&[ClusterRead, ServiceRead, NodeManage], "show-acme-settings", "/v1/acme", certificates::settings),
+        post(&[NodeManage], "change-acme-settings", "/v1/acme", certificates::change_settings),
+        get(&[ServiceRead], "show-traffic", "/v1/services/{name}/traffic", traffic::show).on("service"),
+        post(&[ServiceControl], "set-maintenance", "/v1/services/{name}/maintenance", traffic::set_maintenance)
+            .on("service"),
         get(&[ServiceRead], "explain", "/v1/why/{thing}", why::explain),
         get(&[ServiceRead], "list-schedules", "/v1/cron", cron::list),
         get(&[ServiceRead, ScheduleRun], "list-slots", "/v1/cron/{name}/history", cron::history).on("schedule"),
@@ -260,6 +272,8 @@ pub(crate) fn routes() -> Vec<Route> {
         get(&[ServiceRead, JobRun], "list-images", "/v1/images", images::list),
         get(&[ServiceRead], "show-image", "/v1/images/{name}", stores::info),
         delete(&[ImageDelete], "delete-image", "/v1/images/{name}", stores::delete),
+        post(PULLING, "pull-image", "/v1/image-pulls", crate::data::containers::pull).unnoted(),
+        post(PULLING, "load-images", "/v1/image-archives", crate::data::containers::load),
         get(&[ClusterRead], "list-stores", "/v1/stores", stores::list),
         post(&[ImageDelete], "collect-garbage", "/v1/stores/gc", stores::collect),
         post(UPLOADING, "begin-upload", "/v1/uploads", uploads::begin).unnoted(),

@@ -10,9 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use narun_client::wire::{self, LogEvent, LogLine};
 use narun_core::ids::{NodeName, ServiceName, job_digits, job_service};
+use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
 use narun_core::refusal::Refusal;
 use narun_engine::access::{Affected, Object, authorize};
-use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance};
+use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, requested_service};
 
 use super::runs::{self, Seen};
 use crate::access::State;
@@ -39,7 +40,7 @@ pub(crate) async fn query(
         (query.since_ns, query.tail) = (Some(last.saturating_sub(MARGIN_NS)), None);
     }
     let (access, is_visible) = (state.access.clone(), visible(&state, &query).await?);
-    let unknown = query.service.clone().or_else(|| query.instance.as_ref().map(|instance| instance.service.clone()));
+    let unknown = named(&query).next().cloned();
     let unknown =
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
     // Logs outlive their service, so an unknown service gets a notice and not an error.
@@ -72,11 +73,17 @@ pub(crate) async fn query(
     Ok(form.answer(pieces, (ending, access), |message| LogEvent::Notice { message }))
 }
 
+/// The services that a query names, except the proxy.
+fn named(query: &LogQuery) -> impl Iterator<Item = &ServiceName> {
+    let names = query.service.iter().chain(query.instance.iter().map(|instance| &instance.service));
+    names.filter(|name| name.as_str() != PROXY_SERVICE).chain(&query.requests_of)
+}
+
 /// Checks that what a query names is in the caller's scope, and returns the filter for its results.
 async fn visible(state: &ApiState, query: &LogQuery) -> Result<impl Fn(&LogItem) -> bool + use<>, Refusal> {
     let (access, mut jobs) = (state.access.clone(), Vec::new());
     if let Some(scope) = access.scope() {
-        for name in query.service.iter().chain(query.instance.iter().map(|instance| &instance.service)) {
+        for name in named(query) {
             match job_digits(name) {
                 Some(digits) => jobs.push(job_service(crate::jobs::find(state, digits).await?.run.id)),
                 None => authorize(scope, [Affected::Name(Object::new("service", name))])?,
@@ -87,11 +94,17 @@ async fn visible(state: &ApiState, query: &LogQuery) -> Result<impl Fn(&LogItem)
         }
     }
     // The log of a job is named after its ID.
+    let scope = access.clone();
     let covers = move |name: &ServiceName| match job_digits(name) {
         Some(_) => access.scope().is_none() || jobs.contains(name),
         None => access.covers(name.as_str()),
     };
     Ok(move |item: &LogItem| match item {
+        LogItem::Line(LogRecord { instance, line, .. }) | LogItem::Piece(LogRecord { instance, line, .. })
+            if instance.service.as_str() == PROXY_SERVICE =>
+        {
+            scope.scope().is_none() || requested_service(&line.bytes).is_some_and(|name| scope.covers(name))
+        }
         LogItem::Line(LogRecord { instance, .. })
         | LogItem::Piece(LogRecord { instance, .. })
         | LogItem::Missed(_, instance, _)
@@ -124,12 +137,18 @@ fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
     if asked.grep.as_ref().is_some_and(|text| text.len() > GREP_LEN_MAX) {
         return Err(invalid(format!("the search string is too long: the limit is {GREP_LEN_MAX} bytes")));
     }
+    if asked.access && (instance.is_some() || run.is_some() || stream.is_some()) {
+        return Err(invalid("the access log cannot be filtered by instance, run or stream"));
+    }
+    let service = asked.app.as_deref().map(ServiceName::new).transpose().map_err(invalid)?;
+    let (service, requests_of) = if asked.access { (Some(proxy_instance().service), service) } else { (service, None) };
     Ok(LogQuery {
-        service: asked.app.as_deref().map(ServiceName::new).transpose().map_err(invalid)?,
+        service,
+        requests_of,
         node: asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
         instance: instance.transpose()?,
         run: run.transpose()?,
-        stream: stream.transpose()?,
+        stream: stream.transpose()?.or(asked.access.then_some(Stream::Stdout)),
         since_ns: asked.since_ns,
         until_ns: asked.until_ns,
         tail: asked.tail,

@@ -367,6 +367,7 @@ pub fn node(text: &str, status: NodeStatus) -> NodeView {
         zones: None,
         clock_ahead_ms: None,
         programs: [].into(),
+        proxy: None,
         http: None,
     }
 }
@@ -383,6 +384,7 @@ pub fn image() -> Image {
         size: 3,
         file_name: "web".into(),
         release: None,
+        container: None,
     }
 }
 
@@ -447,6 +449,8 @@ pub fn view() -> View {
     let stray = InstanceView { wanted: false, ..instance(5, "n2", InstanceState::Running) };
     View {
         apps: Arc::default(),
+        routes: Arc::default(),
+        certificates: Arc::default(),
         former: Arc::default(),
         is_ledger_upgraded: true,
         are_members_upgraded: true,
@@ -508,8 +512,11 @@ pub fn settled() -> View {
     view
 }
 
-pub fn revised(_: &Request) -> Result<Response, Refusal> {
-    Ok(Response::Revised { revision: 2, changed: true })
+pub fn revised(request: &Request) -> Result<Response, Refusal> {
+    Ok(match request {
+        Request::Images(_) => Response::Images(narun_engine::blobs::containers::ImageResponse::Listed(Vec::new())),
+        _ => Response::Revised { revision: 2, changed: true },
+    })
 }
 
 #[track_caller]

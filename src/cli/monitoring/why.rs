@@ -4,6 +4,7 @@ use clap::Args;
 
 use narun_api::explain::why::{Finding, Known, failure, findings, meant, of_parts};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
+use narun_client::wire::routes::Route;
 use narun_client::wire::states::ServiceMode;
 use narun_client::{Client, ClientError};
 
@@ -15,13 +16,13 @@ use crate::service::failure_text::quoted;
 
 /// Explain why something is not running as specified, and how to fix it
 ///
-/// THING is a service, a schedule, an app, an instance such as `web-0`, or a node. JSON is an array of objects with the
-/// keys subject, kind (service, cron, instance or node), state, well, message, hint and lines (the last lines of a
-/// failed process).
+/// THING is a service, a schedule, an app, an instance such as `web-0`, a node, or the host of a route. JSON is an
+/// array of objects with the keys subject, kind (service, cron, instance, node or route), state, well, message, hint
+/// and lines (the last lines of a failed process).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun why web\n  narun why nightly\n  narun why web-0\n  narun why n1")]
 pub(crate) struct Why {
-    /// A service, a schedule, an app, an instance or a node
+    /// A service, a schedule, an app, an instance, a node or a host
     thing: String,
 }
 
@@ -43,6 +44,15 @@ impl Why {
             && let Ok(app) = client.app(&self.thing).await
         {
             findings = of_parts(app.parts.iter().map(|part| part.service.as_str()), &status, &services);
+        }
+        // Only the node can query the proxies. A node of an earlier version has no routes to list.
+        let is_meant = |route: &Route| {
+            let is_subject = |service: &String| findings.iter().any(|finding| finding.subject == *service);
+            route.host.eq_ignore_ascii_case(&self.thing) || route.service.as_ref().is_some_and(is_subject)
+        };
+        if client.routes().await.is_ok_and(|routes| routes.iter().any(is_meant)) {
+            let findings: Vec<Finding> = client.why(&self.thing).await?;
+            return output.answer(&findings, || text(&findings));
         }
         if findings.is_empty() {
             let refusal = Failure::failed(format!("no service, instance or node `{}`", self.thing));

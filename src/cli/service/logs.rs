@@ -11,6 +11,7 @@ use futures::{FutureExt, StreamExt};
 use narun_client::Client;
 use narun_client::wire::{self, LogEvent, LogLine};
 use narun_core::ids::{ServiceName, job_digits};
+use narun_core::proxy::PROXY_SERVICE;
 use narun_node::logs::{TAIL_MAX, parse_instance};
 
 use crate::connection::Connection;
@@ -36,6 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 Examples:
   narun logs web --since 10m
   narun logs web --stream stderr --grep panic --tail 50 -f
+  narun logs web --access --grep status=50 -f
   narun logs --run 3fa9c1d2e0
   narun logs --node n2 --raw | jq -r .message")]
 pub(crate) struct Logs {
@@ -69,6 +71,9 @@ pub(crate) struct Logs {
     /// Show only lines that contain this text
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     grep: Option<String>,
+    /// Show the requests for the service's routes, or for all routes, instead of the output of instances
+    #[arg(long, conflicts_with_all = ["instance", "run", "stream"])]
+    access: bool,
     /// Follow the output
     #[arg(short, long)]
     follow: bool,
@@ -143,6 +148,7 @@ impl Logs {
             until_ns: moment("--until", &self.until)?,
             tail: self.tail,
             grep: self.grep.clone(),
+            access: self.access,
             follow: self.follow,
         })
     }
@@ -152,7 +158,10 @@ impl Logs {
 async fn check_service(client: &Client, query: &wire::Logs) -> Result<(), Failure> {
     let service = query.app.as_deref().and_then(|name| ServiceName::new(name).ok());
     let service = service.or_else(|| Some(parse_instance(query.instance.as_deref()?)?.service));
-    let Some(service) = service.filter(|service| job_digits(service).is_none()) else { return Ok(()) };
+    let Some(service) = service.filter(|service| job_digits(service).is_none() && service.as_str() != PROXY_SERVICE)
+    else {
+        return Ok(());
+    };
     let unknown = match client.service(service.as_str()).await {
         Err(error) if error.is_not_found() => error,
         _ => return Ok(()),

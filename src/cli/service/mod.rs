@@ -3,6 +3,7 @@
 pub(crate) mod exec;
 pub(crate) mod failure_text;
 pub(crate) mod logs;
+mod maintenance;
 pub(crate) mod rebalance;
 pub(crate) mod text;
 pub(crate) mod usage_text;
@@ -44,6 +45,7 @@ pub(crate) enum Service {
     Restart(Restart),
     Reload(Reload),
     Scale(Scale),
+    Maintenance(maintenance::Maintenance),
 }
 
 /// List services and where they run
@@ -254,6 +256,7 @@ impl Service {
                 }
                 output.answer(&endpoints, || text::endpoints(&endpoints))
             }
+            Self::Maintenance(maintenance) => maintenance.run(&client, output).await,
             Self::Delete(delete) => delete.run(&client, output).await,
             Self::Restore(Restore { name, revision, wait }) => {
                 let revised = client.restore_service(&name, Restoration { revision }).await?;

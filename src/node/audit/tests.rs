@@ -53,6 +53,7 @@ fn member(key: NodeKey, me: NodeKey) -> Arc<NodeView> {
         zones: None,
         clock_ahead_ms: None,
         programs: BTreeMap::new(),
+        proxy: None,
         http: None,
     })
 }

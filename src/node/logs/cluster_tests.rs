@@ -97,6 +97,7 @@ fn member(index: usize, status: NodeStatus) -> NodeView {
         zones: None,
         clock_ahead_ms: None,
         programs: [].into(),
+        proxy: None,
         http: None,
     }
 }

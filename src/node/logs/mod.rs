@@ -22,6 +22,7 @@ use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, RunId, ServiceName, job_digits};
+use narun_core::proxy::PROXY_SERVICE;
 
 /// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few
 /// enough that lines of maximum length take only a few megabytes.
@@ -96,6 +97,9 @@ pub struct LogQuery {
     /// Whether to continue with new lines as they are written.
     #[n(9)]
     pub follow: bool,
+    /// Only lines of the proxy's access log that are about this service.
+    #[n(10)]
+    pub requests_of: Option<ServiceName>,
 }
 
 impl LogQuery {
@@ -104,6 +108,10 @@ impl LogQuery {
         // There may be thousands of jobs, so their output is shown only when requested explicitly.
         if let (Some(digits), None, None) = (job_digits(&instance.service), &self.service, &self.instance) {
             return self.run.as_ref().is_some_and(|run| run.starts_with(digits) || digits.starts_with(run.as_str()));
+        }
+        // Neither is the access log, which has a line for each request.
+        if instance.service.as_str() == PROXY_SERVICE && self.service.is_none() && self.instance.is_none() {
+            return false;
         }
         self.service.as_ref().is_none_or(|service| *service == instance.service)
             && self.instance.as_ref().is_none_or(|wanted| wanted == instance)
@@ -115,6 +123,7 @@ impl LogQuery {
             && self.since_ns.is_none_or(|since| line.at_ns >= since)
             && self.until_ns.is_none_or(|until| line.at_ns < until)
             && self.run.as_ref().is_none_or(|digits| is_of_run(line.run, digits))
+            && self.requests_of.as_ref().is_none_or(|name| requested_service(&line.bytes) == Some(name.as_str()))
             && self.grep.as_ref().is_none_or(|text| holds(&line.bytes, text.as_bytes()))
     }
 
@@ -123,6 +132,7 @@ impl LogQuery {
         self.stream.is_some()
             || self.run.is_some()
             || self.grep.is_some()
+            || self.requests_of.is_some()
             || self.since_ns.is_some()
             || self.until_ns.is_some()
     }
@@ -136,6 +146,11 @@ const RUN_DIGITS: usize = 24;
 pub fn is_of_run(run: RunId, digits: &str) -> bool {
     let digits = digits.get(..RUN_DIGITS).unwrap_or(digits);
     run.to_string().starts_with(digits)
+}
+
+/// The service that a line of the access log is about.
+pub fn requested_service(line: &[u8]) -> Option<&str> {
+    std::str::from_utf8(line.strip_prefix(b"service=")?.split(|byte| *byte == b' ').next()?).ok()
 }
 
 fn holds(line: &[u8], text: &[u8]) -> bool {

@@ -86,6 +86,7 @@ fn view(of: u8) -> View {
         zones: None,
         clock_ahead_ms: None,
         programs: [].into(),
+        proxy: None,
         http: None,
     };
     let instance = |index| InstanceView {
@@ -121,7 +122,7 @@ fn view(of: u8) -> View {
 /// An empty disk and history.
 fn known() -> Known {
     let disk = { DiskUse::new(Layout::new("/nowhere")) };
-    Known { disk, past: Past::default() }
+    Known { disk, past: Past::default(), proxy: Default::default() }
 }
 
 fn handle(of: u8) -> NodeHandle {

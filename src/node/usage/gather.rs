@@ -13,12 +13,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{NodeStatus, View};
 use narun_exec::usage::Usage;
 
 use super::past::merged;
 use super::wire::{Answer, Question};
-use super::{Known, ServiceUsage, UsagePeers, local};
+use super::{Known, ServiceRequests, ServiceUsage, UsagePeers, local};
 use crate::handle::NodeHandle;
 use crate::logs::serve::read_frame;
 use crate::logs::wire::encode;
@@ -36,7 +37,7 @@ pub struct UsageGather {
     known: Known,
 }
 
-/// A member with instances or volumes of the service.
+/// A member that is queried.
 struct Holder {
     key: NodeKey,
     name: NodeName,
@@ -52,13 +53,11 @@ impl UsageGather {
     /// What the instances of a service use, wherever they run.
     pub async fn query(&self, service: &ServiceName) -> ServiceUsage {
         let view = self.node.view();
-        let deadline = Instant::now() + ANSWERS_WITHIN;
-        let asked = holders(&view, service).into_iter().map(|holder| self.answer_of(holder, &view, service, deadline));
-        let mut answers = futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
+        let question = Question { service: service.clone(), is_for_routes: false };
         let mut found = ServiceUsage::default();
-        while let Some((name, answer)) = answers.next().await {
+        for (name, answer) in self.answers(holders(&view, service), &view, &question).await {
             match answer {
-                Ok(Answer { instances, volumes, past }) => {
+                Ok(Answer { instances, volumes, past, .. }) => {
                     found.past.extend(past);
                     found.instances.extend(instances.into_iter().map(|one| (name.clone(), one)));
                     found.volumes.extend(volumes.into_iter().map(|one| (name.clone(), one)));
@@ -77,25 +76,64 @@ impl UsageGather {
         local::all(&self.node.view()).await
     }
 
+    /// The requests for a service's routes, on all ingress nodes.
+    pub async fn requests(&self, service: &ServiceName) -> ServiceRequests {
+        let view = self.node.view();
+        let ingress = view.nodes.iter().filter(|node| node.proxy.is_some_and(|proxy| proxy.is_ingress()));
+        let holders = ingress.map(|node| Holder {
+            key: node.key,
+            name: node.name.clone(),
+            is_me: node.is_me,
+            is_down: node.status == NodeStatus::Down,
+        });
+        let holders: Vec<Holder> = holders.collect();
+        let question = Question { service: service.clone(), is_for_routes: true };
+        let mut found = ServiceRequests::default();
+        for (name, answer) in self.answers(holders, &view, &question).await {
+            match answer {
+                Ok(answer) => found.routes.extend(answer.routes.into_iter().map(|route| (name.clone(), route))),
+                Err(reason) => found.silent.push((name, reason)),
+            }
+        }
+        found.silent.sort();
+        found
+    }
+
+    /// The requests that this node's proxy has served.
+    pub async fn own_requests(&self) -> Vec<RouteStatistics> {
+        self.known.proxy.statistics().await
+    }
+
+    async fn answers(
+        &self,
+        holders: Vec<Holder>,
+        view: &View,
+        question: &Question,
+    ) -> Vec<(NodeName, Result<Answer, String>)> {
+        let deadline = Instant::now() + ANSWERS_WITHIN;
+        let asked = holders.into_iter().map(|holder| self.answer_of(holder, view, question, deadline));
+        futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await
+    }
+
     async fn answer_of(
         &self,
         holder: Holder,
         view: &View,
-        service: &ServiceName,
+        question: &Question,
         deadline: Instant,
     ) -> (NodeName, Result<Answer, String>) {
         let answer: BoxFuture<'_, _> = match holder {
             Holder { is_down: true, .. } => return (holder.name, Err("it is down".to_owned())),
-            Holder { is_me: true, .. } => Box::pin(local::own(view, service, &self.known)),
-            Holder { key, .. } => Box::pin(self.ask(key, service)),
+            Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known)),
+            Holder { key, .. } => Box::pin(self.ask(key, question)),
         };
         let late = || Err(format!("no answer within {} s", ANSWERS_WITHIN.as_secs()));
         (holder.name, timeout_at(deadline, answer).await.unwrap_or_else(|_| late()))
     }
 
-    async fn ask(&self, peer: NodeKey, service: &ServiceName) -> Result<Answer, String> {
+    async fn ask(&self, peer: NodeKey, question: &Question) -> Result<Answer, String> {
         let mut stream = self.peers.open(peer).await?;
-        let question = encode(&Question { service: service.clone() });
+        let question = encode(question);
         let sent = async {
             stream.write_all(&question).await?;
             stream.flush().await

@@ -6,11 +6,21 @@ use narun_exec::cgroup::Reader;
 use narun_exec::usage::Usage;
 
 use super::disk::DiskItem;
-use super::wire::{Answer, INSTANCES_MAX, VOLUMES_MAX};
+use super::wire::{Answer, INSTANCES_MAX, Question, VOLUMES_MAX};
 use super::{InstanceUsage, Known, VolumeUsage};
 
+/// This node's response to a question.
+pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> Result<Answer, String> {
+    if !question.is_for_routes {
+        return own(view, &question.service, known).await;
+    }
+    let mut routes = known.proxy.statistics().await;
+    routes.retain(|route| route.service.as_ref() == Some(&question.service));
+    Ok(Answer { routes, ..Answer::default() })
+}
+
 /// Reads the usage of a service's instances and volumes on this node. Fails if none can be read.
-pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer, String> {
+async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer, String> {
     let disk = &known.disk;
     let running = running(view, service);
     let volumes = volumes(view, service);
@@ -46,7 +56,8 @@ pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Re
         let used = quota.map(|quota| quota.used).or_else(|| space.get(&DiskItem::Volume(id.clone())).copied());
         VolumeUsage { id, used, limit: quota.map(|quota| quota.limit) }
     };
-    Ok(Answer { instances, volumes: volumes.into_iter().map(volume).collect(), past: known.past.of(service) })
+    let volumes = volumes.into_iter().map(volume).collect();
+    Ok(Answer { instances, volumes, past: known.past.of(service), routes: Vec::new() })
 }
 
 fn volumes(view: &View, service: &ServiceName) -> Vec<VolumeId> {

@@ -3,7 +3,7 @@
 //!
 //! The figures are the kernel's counters, read on request (`local`), and the disk usage, which is measured rarely
 //! (`disk`). Nothing goes through the roster. `gather` queries this node and every other member that runs an instance
-//! (where `serve` responds, in the frames of `wire`).
+//! (where `serve` responds, in the frames of `wire`). The statistics of routes come from the ingress nodes likewise.
 
 pub mod disk;
 pub mod gather;
@@ -18,9 +18,11 @@ mod cluster_tests;
 use futures::future::BoxFuture;
 
 use narun_core::ids::{NodeKey, NodeName, RunId, VolumeId};
+use narun_core::traffic::RouteStatistics;
 use narun_exec::usage::Usage;
 
 use crate::logs::Duplex;
+use crate::proxy_shell::ProxyShell;
 use disk::DiskUse;
 use past::{Past, Sample};
 
@@ -61,6 +63,8 @@ pub struct Known {
     pub disk: DiskUse,
     /// The last hour.
     pub past: Past,
+    /// The source of the statistics of routes.
+    pub proxy: ProxyShell,
 }
 
 /// What all instances of a service use.
@@ -73,6 +77,15 @@ pub struct ServiceUsage {
     /// The totals for the last hour, oldest minute first.
     pub past: Vec<Sample>,
     /// The nodes with instances or volumes that did not respond, each with the reason.
+    pub silent: Vec<(NodeName, String)>,
+}
+
+/// The requests for a service's routes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ServiceRequests {
+    /// The statistics of each ingress node.
+    pub routes: Vec<(NodeName, RouteStatistics)>,
+    /// The ingress nodes that did not respond, each with the reason.
     pub silent: Vec<(NodeName, String)>,
 }
 

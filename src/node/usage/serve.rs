@@ -45,7 +45,7 @@ async fn answer(
     mut stream: impl AsyncRead + AsyncWrite + Send + Unpin,
 ) -> Result<(), StreamError> {
     let question: Question = read_frame(&mut stream).await?;
-    let answer = local::own(&node.view(), &question.service, known).await;
+    let answer = local::answer(&node.view(), &question, known).await;
     let answer = answer.map_err(|reason| StreamError::Broken(std::io::Error::other(reason)))?;
     stream.write_all(&encode(&answer)).await?;
     stream.shutdown().await?;

@@ -3,6 +3,7 @@
 //! Framed like the log protocol: a length (four bytes, big-endian) and a CBOR value.
 
 use narun_core::ids::ServiceName;
+use narun_core::traffic::RouteStatistics;
 
 use super::past::Sample;
 use super::{InstanceUsage, VolumeUsage};
@@ -20,6 +21,9 @@ pub const INSTANCES_MAX: usize = 4096;
 pub struct Question {
     #[n(0)]
     pub service: ServiceName,
+    /// Requests the statistics of the service's routes instead of its usage. Only nodes with a proxy are asked.
+    #[cbor(n(1), default)]
+    pub is_for_routes: bool,
 }
 
 /// The maximum number of volumes in a response, so that it still fits in a frame.
@@ -40,6 +44,8 @@ pub struct Answer {
     #[n(2)]
     #[cbor(default)]
     pub past: Vec<Sample>,
+    #[cbor(n(3), default)]
+    pub routes: Vec<RouteStatistics>,
 }
 
 #[cfg(test)]
@@ -75,7 +81,8 @@ mod tests {
         let id = VolumeId { instance, origin: u32::MAX, name: VolumeName::new(&name).unwrap() };
         let volume = VolumeUsage { id, used: most, limit: most };
         let past = vec![Sample { minute: u64::MAX, memory: u64::MAX, cpu_us: u64::MAX }; 60];
-        let answer = Answer { instances: vec![one; INSTANCES_MAX], volumes: vec![volume; VOLUMES_MAX], past };
+        let answer =
+            Answer { instances: vec![one; INSTANCES_MAX], volumes: vec![volume; VOLUMES_MAX], past, routes: vec![] };
         let len = encode(&answer).len() - 4;
         assert!(len <= FRAME_LEN_MAX, "{len}");
     }

@@ -5,10 +5,11 @@
 
 mod cron;
 pub mod failure;
+mod routes;
 
 use axum::Json;
 use axum::extract::Path;
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::states::{InstanceState, NodeStatus, ServiceMode};
@@ -26,7 +27,7 @@ use crate::services::{nearest, service_of};
 
 pub use cron::{only, outcome};
 
-/// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance or a node
+/// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance, a node or a host
 pub(crate) async fn explain(
     State(state): State<ApiState>,
     Path(thing): Path<String>,
@@ -46,8 +47,14 @@ pub(crate) async fn explain(
         };
     let own = findings(&thing, &Known { status: &status, services: &services, history });
     let app = view.apps.all.values().find(|app| app.name.as_str() == thing && own.is_empty());
-    let parts = app.map(|app| app.current.revision.parts.iter().map(|part| part.service.as_str()));
-    match parts.map_or(own, |parts| of_parts(parts, &status, &services)) {
+    let named: Vec<&str> = match app {
+        Some(app) => app.current.revision.parts.iter().map(|part| part.service.as_str()).collect(),
+        None if own.is_empty() => routes::services_on(&view, &thing),
+        None => vec![&thing],
+    };
+    let of_routes = futures::future::join_all(named.iter().map(|name| routes::findings(&state, &view, name))).await;
+    let own = if own.is_empty() { of_parts(named.iter().copied(), &status, &services) } else { own };
+    match [own, of_routes.concat()].concat() {
         findings if findings.is_empty() => {
             let refusal = Refusal::new(RefusalCode::NotFound, format!("no service, instance or node `{thing}`"));
             Err(meant(&thing, &status, &services)
@@ -80,12 +87,13 @@ pub fn meant<'a>(thing: &str, status: &'a Status, services: &'a [Service]) -> Op
 
 /// One finding about a service, cron spec, instance or node.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The name of the object.
     pub subject: String,
-    /// `service`, `cron`, `instance` or `node`; `problem` for any other object.
-    pub(crate) kind: &'static str,
+    /// `service`, `cron`, `instance`, `node` or `route`; `problem` for any other object.
+    #[serde(deserialize_with = "kind")]
+    pub(crate) kind: Kind,
     /// A short state label.
     pub(crate) state: String,
     /// Whether this is the desired state.
@@ -96,6 +104,14 @@ pub struct Finding {
     pub hint: Option<String>,
     /// The last lines of the process that failed, if the finding is about one.
     pub lines: Vec<String>,
+}
+
+/// Without an alias, serde would try to borrow the text from its input.
+type Kind = &'static str;
+
+fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
+    let word = String::deserialize(deserializer)?;
+    Ok(["service", "cron", "instance", "node", "route"].into_iter().find(|kind| *kind == word).unwrap_or("problem"))
 }
 
 /// The cluster state that findings are derived from.

@@ -14,6 +14,8 @@ use narun_client::wire::access::{
     Session, Token, TokenExchange, TokenRule, TokenRuleStored,
 };
 use narun_client::wire::apps::{App, AppDeleted, AppRevised, AppRevision, AppRollback, AppWait, Up};
+use narun_client::wire::certificates::{AcmeSettings, Certificate, RenewalRequested};
+use narun_client::wire::containers::{Load, Pull, PullEvent, StoredImage};
 use narun_client::wire::cron::{Cron, CronHistory, CronsWanted, HistoryWanted, Ledger, RunAsked, RunNow};
 use narun_client::wire::events::{EventLine, Events};
 use narun_client::wire::export::{SecretsExport, SecretsExported};
@@ -22,6 +24,7 @@ use narun_client::wire::legacy_jobs::{Command, NewCommand, Version as CommandVer
 use narun_client::wire::metrics::Targets;
 use narun_client::wire::rebalance::{Rebalance, Rebalanced};
 use narun_client::wire::releases::{Build, FilesWanted, NewBuild, RevisionFile};
+use narun_client::wire::routes::{self as traffic, RoutesSet, ServiceTraffic};
 use narun_client::wire::sessions::{JobEvent, JobEvents};
 use narun_client::wire::stores::*;
 use narun_client::wire::volumes::{
@@ -147,6 +150,11 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "reload-service": gives<Revised>;
         "restore-service": takes<Restoration> gives<Revised>;
         "roll-back-service": takes<Rollback> gives<Revised>;
+        "list-routes": gives<Vec<traffic::Route>>;
+        "set-api-route": takes<traffic::ApiRoute> gives<RoutesSet>;
+        "delete-api-route": gives<RoutesSet>;
+        "show-traffic": gives<ServiceTraffic>;
+        "set-maintenance": takes<traffic::Maintenance> gives<RoutesSet>;
         "list-endpoints": gives<Vec<Endpoint>>;
         "list-slots": query<HistoryWanted> gives<CronHistory>;
         "run-schedule": takes<RunNow> gives<RunAsked>;
@@ -192,6 +200,8 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "list-images": gives<Vec<Image>>;
         "show-image": gives<Vec<StoredBlob>>;
         "delete-image": query<ImageDeletion> gives<Cleaned>;
+        "pull-image": takes<Pull> lines<PullEvent>;
+        "load-images": query<Load> upload gives<Vec<StoredImage>>;
         "list-stores": gives<Vec<Store>>;
         "collect-garbage": takes<Collection> gives<Cleaned>;
         "begin-upload": upload gives<Upload>;
@@ -209,6 +219,10 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "export-secrets": takes<SecretsExport> gives<SecretsExported>;
         "delete-secret": query<SecretDeletion> gives<SecretDeleted>;
         "rotate-secret": gives<SecretRenewed>;
+        "list-certificates": gives<Vec<Certificate>>;
+        "renew-certificate": gives<RenewalRequested>;
+        "show-acme-settings": gives<AcmeSettings>;
+        "change-acme-settings": takes<AcmeSettings> gives<AcmeSettings>;
         "list-volumes": query<VolumesWanted> gives<Vec<Volume>>;
         "undelete-volume": takes<VolumeUndeletion> gives<VolumesUndeleted>;
         "delete-volume": query<VolumeDeletion> gives<VolumesDeleted>;
@@ -381,10 +395,14 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
             let revised = narun_engine::apps::AppRevised { revision: 1, id: None, changed: true, parts: Vec::new() };
             Response::AppRevised(Box::new(revised))
         }
+        Request::SetMaintenance { .. } | Request::SetApiRoute(_) => Response::TrafficSet { changed: true },
         Request::Impact(_) => Response::Impact(Vec::new()),
+        Request::Images(_) => crate::testing::revised(request)?,
         Request::PutFile(_) => Response::FileStored { changed: true },
         Request::ChangeSecret(_) => Response::SecretStored { version: 1 },
         Request::RenewSecret { .. } => Response::SecretRenewed { sealing: 1 },
+        Request::ChangeAcme(_) => Response::AcmeSettings(Box::default()),
+        Request::RenewCertificate { .. } => Response::RenewalRequested,
         Request::LabelNode { .. } => Response::Labelled { labels: [].into(), changed: true },
         Request::AddressNode { .. } | Request::DrainNode { .. } | Request::UncordonNode { .. } => {
             Response::NodeSet { changed: true }
@@ -407,6 +425,8 @@ fn body(name: &str) -> Value {
     match name {
         "deploy" => json!({ "spec": "name: web\ntag: v1\ncommand: /bin/true", "images": [] }),
         "deploy-app" => json!({ "app": "web", "tag": "v1", "parts": [] }),
+        "set-api-route" => json!({ "host": "narun.test" }),
+        "set-maintenance" => json!({ "on": true }),
         "scale-service" => json!({ "replicas": 2 }),
         "create-token" => json!({ "holder": "ci", "role": "read" }),
         "create-ticket" => json!({ "ttl_seconds": 60, "uses": 1 }),
