@@ -278,6 +278,18 @@ given_name!(
     SecretName
 );
 
+impl SecretName {
+    /// The name of a secret that narun keeps for itself. No request or specification can name it: it has a slash.
+    pub fn internal(area: &str, name: &str) -> Self {
+        Self(format!("{area}/{name}"))
+    }
+
+    /// The area of an [internal](Self::internal) secret.
+    pub fn area(&self) -> Option<&str> {
+        self.0.split_once('/').map(|(area, _)| area)
+    }
+}
+
 /// One replica of a service on one node: `<service>-<index>`. Within the cluster, (service, node, index) identifies it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]

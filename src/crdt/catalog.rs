@@ -9,7 +9,7 @@ use std::fmt;
 
 use automerge::ChangeHash;
 
-use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, FileName, NodeKey, SecretName, ServiceName};
 use narun_core::time::Wall;
 
 use crate::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
@@ -56,9 +56,44 @@ impl DocKey {
         Self(format!("file/{name}"))
     }
 
-    /// The document of a secret.
+    /// The document of a secret. Internal secrets have their own kind, which older versions only relay.
     pub fn secret(name: &SecretName) -> Self {
-        Self(format!("secret/{name}"))
+        Self(format!("{}/{name}", if name.area().is_some() { "key" } else { "secret" }))
+    }
+
+    /// The document of a host's certificate, by its [ID](crate::certificate::id_of).
+    pub fn certificate(id: &str) -> Self {
+        Self(format!("certificate/{id}"))
+    }
+
+    /// The document whose revisions request the renewal of a host's certificate.
+    pub fn renewal(id: &str) -> Self {
+        Self(format!("renewal/{id}"))
+    }
+
+    /// The document of the ACME settings.
+    pub fn acme_settings() -> Self {
+        Self("setting/acme".into())
+    }
+
+    /// The host's ID, if this is the key of a certificate.
+    pub fn as_certificate(&self) -> Option<&str> {
+        self.0.strip_prefix("certificate/")
+    }
+
+    /// The host's ID, if this is the key of the requests for a renewal.
+    pub fn as_renewal(&self) -> Option<&str> {
+        self.0.strip_prefix("renewal/")
+    }
+
+    /// The document of a container image.
+    pub fn image(hash: &BlobHash) -> Self {
+        Self(format!("image/{hash}"))
+    }
+
+    /// Whether this is the key of a container image.
+    pub fn is_image(&self) -> bool {
+        self.0.starts_with("image/")
     }
 
     /// The document of an API token.
@@ -74,6 +109,26 @@ impl DocKey {
     /// The document of a workflow.
     pub fn workflow(name: &ServiceName) -> Self {
         Self(format!("workflow/{name}"))
+    }
+
+    /// The document that exists while a service is in maintenance.
+    pub fn maintenance(name: &ServiceName) -> Self {
+        Self(format!("maintenance/{name}"))
+    }
+
+    /// The service name, if this is the key of a maintenance mode.
+    pub fn as_maintenance(&self) -> Option<ServiceName> {
+        ServiceName::new(self.0.strip_prefix("maintenance/")?).ok()
+    }
+
+    /// The document of the API's route.
+    pub fn api_route() -> Self {
+        Self("setting/api-route".into())
+    }
+
+    /// Whether this is the key of a maintenance mode or of the API's route.
+    pub fn is_traffic_setting(&self) -> bool {
+        self.as_maintenance().is_some() || *self == Self::api_route()
     }
 
     /// The document of an app.
@@ -118,7 +173,11 @@ impl DocKey {
 
     /// The secret name, if this is a secret key.
     pub fn as_secret(&self) -> Option<SecretName> {
-        SecretName::new(self.0.strip_prefix("secret/")?).ok()
+        match self.0.split_once('/')? {
+            ("secret", name) => SecretName::new(name).ok(),
+            ("key", name) => name.split_once('/').map(|(area, name)| SecretName::internal(area, name)),
+            _ => None,
+        }
     }
 
     /// The token ID, if this is a token key.

@@ -66,3 +66,12 @@ impl Files for SimFiles {
         self.list_volumes();
     }
 }
+
+/// Simulated routes have no TLS. The engine's own tests simulate a CA.
+pub(crate) struct NoAuthority;
+
+impl narun_node::shells::Certificates for NoAuthority {
+    fn start(&mut self, _: u64, task: narun_crdt::certificate::task::Task) {
+        unreachable!("a simulated node has started {task:?}");
+    }
+}

@@ -131,6 +131,8 @@ fn bare_of(program: &Path) -> Command {
     for name in ["NARUN_API", "NARUN_DATA_DIR", "NARUN_TOKEN", "NARUN_LOG"] {
         command.env_remove(name);
     }
+    // No test may contact a public CA.
+    command.env("NARUN_ACME_LOOPBACK_ONLY", "1");
     command
 }
 

@@ -53,3 +53,7 @@ groups:
           and max by (queue) (narun_queue_jobs{state="running"}) == 0
         for: 15m
         annotations: { summary: "Queue {{ $labels.queue }} has waiting jobs, but none is running" }
+      - alert: NarunCertificateProblem
+        expr: max by (subject, code) (narun_problem{kind="certificate"}) > 0
+        for: 15m
+        annotations: { summary: "{{ $labels.subject }}: {{ $labels.code }}; see `narun certificate list`" }

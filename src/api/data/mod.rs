@@ -1,6 +1,8 @@
 //! Routes for stored data: blobs, images, shared files, secrets and volumes.
 
 pub(crate) mod blobs;
+pub(crate) mod certificates;
+pub(crate) mod containers;
 pub(crate) mod export;
 pub(crate) mod files;
 pub mod image_names;

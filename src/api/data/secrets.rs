@@ -81,6 +81,7 @@ pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretS
                 false => Ok(stored(state, &new.name, version, false)),
             };
         }
+        super::certificates::check_value(&state.node.view(), &new.name, &value)?;
         let sealed = sealed(new.clone(), version, value.clone(), readers).await?;
         match state.node.request(Request::PutSecret(Box::new(sealed))).await {
             Ok(effect::Response::SecretStored { version }) => {
@@ -188,7 +189,9 @@ fn new_secret(asked: &NewSecret) -> Result<input::NewSecret, Refusal> {
 }
 
 fn told(view: &View, secret: &SecretView, access: &Access) -> Secret {
-    let has_it = |service: &&Arc<ServiceView>| service.current.spec.secrets().contains(&secret.name);
+    let routed: Vec<_> = super::certificates::using(view, &secret.name).flat_map(|host| &host.services).collect();
+    let has_it =
+        |it: &&Arc<ServiceView>| it.current.spec.secrets().contains(&secret.name) || routed.contains(&&it.name);
     Secret {
         name: secret.name.to_string(),
         description: secret.description.clone(),

@@ -82,6 +82,7 @@ impl Export {
             secrets: self.secrets(&client).await?,
             workflows: workflows(&client).await?,
             apps: apps(&client).await?,
+            acme: super::certificate::changed_settings(&client).await?,
         };
         let values = match catalog.secrets.is_empty() || self.no_secrets {
             true => None,
@@ -159,7 +160,13 @@ async fn workflows(client: &Client) -> Result<Vec<ExportedWorkflow>, Failure> {
     let mut workflows = Vec::new();
     for one in client.workflows().await? {
         let spec = client.workflow(&one.workflow).await?.spec.unwrap_or_default();
-        workflows.push(ExportedWorkflow { name: one.workflow, spec, paused: one.paused, deployer: one.deployer });
+        workflows.push(ExportedWorkflow {
+            name: one.workflow,
+            spec,
+            paused: one.paused,
+            deployer: one.deployer,
+            images: one.images,
+        });
     }
     Ok(workflows)
 }
@@ -236,6 +243,7 @@ async fn write(
     }
     // Write each blob once. Binaries are fetched by hash, shared files by name.
     let images = catalog.services.iter().flat_map(|service| &service.images);
+    let images = images.chain(catalog.workflows.iter().flat_map(|workflow| &workflow.images));
     let mut blobs: BTreeMap<&str, (u64, Option<&str>)> =
         images.flat_map(|image| image.blobs()).map(|(hash, size)| (hash.as_str(), (size, None))).collect();
     blobs.extend(catalog.files.iter().map(|file| (file.hash.as_str(), (file.size, Some(file.name.as_str())))));
@@ -270,11 +278,15 @@ async fn write(
     Ok(size)
 }
 
-/// The names of the services that use a binary.
+/// The names of the services and workflows that use a blob.
 fn users(catalog: &Catalog, hash: &str) -> String {
     let uses =
         |service: &&ExportedService| service.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
-    let names = catalog.services.iter().filter(uses).map(|service| format!("`{}`", service.name));
+    let steps_use =
+        |it: &&ExportedWorkflow| it.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
+    let workflows = catalog.workflows.iter().filter(steps_use).map(|workflow| &workflow.name);
+    let names = catalog.services.iter().filter(uses).map(|service| &service.name).chain(workflows);
+    let names = names.map(|name| format!("`{name}`"));
     names.collect::<Vec<_>>().join(", ")
 }
 

@@ -40,6 +40,9 @@ pub(crate) struct Catalog {
     /// Their parts are among `services`. Versions without apps import those as plain services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) apps: Vec<ExportedApp>,
+    /// Absent if they are the defaults. The certificates are not exported: each cluster orders its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acme: Option<narun_client::wire::certificates::AcmeSettings>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -68,6 +71,9 @@ pub(crate) struct ExportedWorkflow {
     /// The limited token that deployed the workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deployer: Option<WorkflowDeployer>,
+    /// The container images of its steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) images: Vec<ImageRef>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]

@@ -205,7 +205,14 @@ impl Import {
         };
         let files = catalog.files.iter().map(file);
         let plain = catalog.services.iter().filter(|service| !catalog.is_part(service)).map(service);
-        let others = files.chain(catalog.secrets.iter().map(secret)).chain(plain).chain(catalog.apps.iter().map(app));
+        // After the secret that they may name, and before the routes that would order from the wrong CA.
+        let mut settings = None;
+        if catalog.acme.is_some() {
+            let there = super::certificate::changed_settings(client).await?;
+            settings = Some(of("settings", &"acme".to_owned(), there.is_some(), there == catalog.acme));
+        }
+        let others = files.chain(catalog.secrets.iter().map(secret)).chain(settings);
+        let others = others.chain(plain).chain(catalog.apps.iter().map(app));
         Ok(others.chain(catalog.workflows.iter().map(workflow)).collect())
     }
 
@@ -280,6 +287,10 @@ impl Import {
                     }
                     stored.map(drop)
                 }
+                "settings" => {
+                    let settings = catalog.acme.clone().expect("they were listed").replacing();
+                    client.change_acme_settings(&settings).await.map(drop).map_err(Failure::from)
+                }
                 "workflow" => {
                     let workflow = catalog.workflows.iter().find(|one| one.name == change.name).expect("it was listed");
                     // An existing workflow keeps its paused state.
@@ -288,8 +299,9 @@ impl Import {
                     // Only where it is needed, because earlier nodes reject the field.
                     let stored =
                         Workflow::parse_new(&workflow.spec).is_err() && Workflow::parse(&workflow.spec).is_ok();
-                    let new = NewWorkflow { spec: workflow.spec.clone(), dry_run: false, paused, deployer, stored };
-                    client.deploy_workflow(&new).await.map(drop).map_err(Failure::from)
+                    let (spec, images) = (workflow.spec.clone(), workflow.images.clone());
+                    let new = NewWorkflow { spec, dry_run: false, paused, deployer, stored, images };
+                    deploy_workflow(client, package, &new).await
                 }
                 "app" => {
                     let app = catalog.apps.iter().find(|one| one.name == change.name).expect("it was listed");
@@ -352,6 +364,14 @@ async fn deploy_app(
     Ok(())
 }
 
+async fn deploy_workflow(client: &Client, package: &mut Package, new: &NewWorkflow) -> Result<(), Failure> {
+    for (hash, _) in new.images.iter().flat_map(|image| image.blobs()) {
+        package.upload(client, hash).await?;
+    }
+    client.deploy_workflow(new).await?;
+    Ok(())
+}
+
 async fn deploy_all(client: &Client, package: &mut Package, deploy: &Deploy) -> Result<(), Failure> {
     upload_all(client, package, deploy).await?;
     client.deploy(deploy).await?;
@@ -385,7 +405,7 @@ fn is_same_file(file: &ExportedFile, there: &SharedFile) -> bool {
 fn is_same_service(service: &ExportedService, there: &Service) -> bool {
     let there = ExportedService::from(there);
     let hashes = |service: &ExportedService| -> BTreeSet<String> {
-        service.images.iter().map(|image| image.hash.clone()).collect()
+        service.images.iter().flat_map(|image| image.blobs()).map(|(hash, _)| hash.clone()).collect()
     };
     service.spec == there.spec && hashes(service) == hashes(&there)
 }
@@ -511,6 +531,7 @@ impl Package {
             .services
             .iter()
             .flat_map(|service| &service.images)
+            .chain(catalog.workflows.iter().flat_map(|workflow| &workflow.images))
             .flat_map(|image| image.blobs())
             .map(|(hash, _)| hash);
         if !images.chain(catalog.files.iter().map(|file| &file.hash)).all(|hash| blobs.contains_key(hash)) {

@@ -95,11 +95,7 @@ impl Engine {
                 Err(Refusal::new(RefusalCode::Invalid, "a request has only one sender"))
             }
             Request::Authorize(_) => Ok(Response::Authorized),
-            Request::End => {
-                self.is_ending = true;
-                self.instances.end(self.now);
-                Ok(Response::NodeSet { changed: true })
-            }
+            Request::End => return self.end_with_instances(id),
             Request::DrainForShutdown => return self.drain_for_shutdown(id),
             Request::Deploy(deploy) => match self.deploy(id, *deploy, out) {
                 Some(answer) => answer,
@@ -126,6 +122,8 @@ impl Engine {
             Request::PutSecret(sealed) => self.put_secret(*sealed, out),
             Request::ChangeSecret(new) => self.change_secret(*new, out),
             Request::RenewSecret { name } => self.renew_secret(&name, out),
+            Request::ChangeAcme(change) => self.change_acme(*change, out),
+            Request::RenewCertificate { host } => self.renew_certificate(&host, out),
             Request::AskForSecret { name } => self.ask_for_secret(&name, out),
             Request::DeleteSecret { name, force } => self.delete_secret(&name, force, survey, out),
             Request::Delete { service, keep_data } => Ok(self.delete(&service, keep_data, out)),
@@ -146,6 +144,8 @@ impl Engine {
             Request::Suspend { service, suspended } => self.suspend(&service, suspended, out),
             Request::LabelNode { node, set, remove } => self.label_node(&node, set, &remove, out),
             Request::AddressNode { node, addresses } => self.address_node(&node, addresses, out),
+            Request::SetMaintenance { service, page } => self.set_maintenance(&service, page, out),
+            Request::SetApiRoute(route) => self.set_api_route(route, out),
             Request::DrainNode { node } => self.drain_node(&node, out),
             Request::UncordonNode { node } => self.uncordon_node(&node, out),
             Request::CreateTicket { ttl, uses, role, secret } => {
@@ -157,9 +157,10 @@ impl Engine {
             }
             Request::CreateToken(new) => self.create_token(*new, out),
             Request::RevokeToken { id } => self.revoke_token(&id, out),
-            Request::PutWorkflow { name, text, by, is_paused, imported } => {
+            Request::Images(request) => self.image_request(*request, out),
+            Request::PutWorkflow { name, text, by, images, is_paused, imported } => {
                 let deployer = deployer.or(imported.map(|imported| *imported));
-                self.put_workflow(&name, (text, is_paused), (by, deployer), out)
+                self.put_workflow(&name, (text, images, is_paused), (by, deployer), out)
             }
             Request::PauseWorkflow { name, is_paused } => self.pause_workflow(&name, is_paused, out),
             Request::PutTokenRule { name, rule } => self.put_token_rule(&name, *rule, out),
@@ -201,7 +202,7 @@ impl Engine {
         if rules.must_be_new && is_taken {
             return Some(Err(name_is_taken(&spec.name)));
         }
-        if let Err(refusal) = self.check_standalone(&spec.name) {
+        if let Err(refusal) = self.check_standalone(&spec.name).and_then(|()| self.check_claims(&[&spec], &[])) {
             return Some(Err(refusal));
         }
         let mut notes = match (rules.given, self.services.get(&spec.name)) {
@@ -209,6 +210,7 @@ impl Engine {
             _ => Vec::new(),
         };
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(crate::blobs::containers::volume_note(&spec, &images));
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,
             Err(refusal) => return Some(Err(refusal)),
@@ -317,6 +319,7 @@ impl Engine {
         new.iter().try_for_each(|new| self.check_file(new, dry_run))?;
         let files = self.pinned(spec, new)?;
         self.check_secrets(spec)?;
+        self.check_certificates(spec)?;
         self.check_volumes(spec)?;
         for (field, since) in spec.gated_fields() {
             self.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
@@ -456,6 +459,7 @@ impl Engine {
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         self.forget_unused_files(name, out);
+        self.forget_maintenance(name, out);
         Response::Deleted { existed: true }
     }
 
@@ -630,6 +634,7 @@ impl Engine {
             outcomes: self.new_outcomes(service),
             pre_deployed: self.newly_pre_deployed(service, draft.like),
             failure: self.new_failure(service),
+            claimed: self.traffic.claimed(spec, self.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
         });
         let revision = Revision { observed, app, by: self.requester.clone(), ..self.revision(spec, draft, parent) };
@@ -757,7 +762,8 @@ pub(crate) fn reloads(service: &Service) -> u32 {
 
 pub(crate) fn same_images(one: &[Image], other: &[Image]) -> bool {
     let content = |images: &[Image]| {
-        let mut content: Vec<_> = images.iter().map(|image| (image.platform.clone(), image.hash)).collect();
+        let mut content: Vec<_> =
+            images.iter().map(|image| (image.platform.clone(), image.hash, image.container_hash())).collect();
         content.sort();
         content
     };

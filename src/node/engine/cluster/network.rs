@@ -353,6 +353,7 @@ impl Engine {
                 }
             }
             About::AuditEntries => self.dirty.audit_entries = true,
+            About::Certificates => self.certificates.look(),
             About::Catalog | About::Unknown => {}
         }
     }
@@ -465,6 +466,8 @@ impl Engine {
     fn desired_changed(&mut self, key: &DocKey) {
         if let Some(name) = key.as_service() {
             self.service_changed(&name);
+        } else if key.is_traffic_setting() {
+            self.traffic_setting_changed(key);
         } else if let Some(app) = key.as_app() {
             self.app_changed(&app);
         } else if let Some(node) = key.as_node() {
@@ -477,8 +480,12 @@ impl Engine {
             self.workflow_changed(&workflow);
         } else if let Some(token) = key.as_token() {
             self.token_changed(token);
+        } else if key.is_image() {
+            self.image_changed(key);
         } else if let Some(rule) = key.as_token_rule() {
             self.token_rule_changed(&rule);
+        } else {
+            self.certificate_changed(key);
         }
     }
 
@@ -490,6 +497,7 @@ impl Engine {
     pub(crate) fn service_changed(&mut self, name: &ServiceName) {
         let entry = self.catalog.get(&DocKey::service(name));
         self.services.update(name, entry.map(|entry| entry.content()), &self.files, &self.secrets);
+        self.index_traffic(name);
         self.note_owner(name);
         self.runs.set_spec(self.now.wall, name, self.services.get(name));
         let current = self.services.get(name).map(|service| &service.current);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_crdt::certificate::{OwnCertificates, ReadyOrders};
 use narun_crdt::failure::Failure;
 use narun_crdt::roster::{
     AuditEntries, AuditEntry, CatalogReport, Facts, HashPart, HeldVolume, Holdings, InstanceReport, Links, Record,
@@ -23,6 +24,8 @@ pub(crate) struct Reports {
     holders: BTreeMap<BlobHash, BTreeSet<NodeKey>>,
     catalogs: BTreeMap<NodeKey, CatalogReport>,
     links: BTreeMap<NodeKey, Links>,
+    ready_orders: BTreeMap<NodeKey, ReadyOrders>,
+    own_certificates: BTreeMap<NodeKey, OwnCertificates>,
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     deleted_volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     audit_entries: BTreeMap<NodeKey, Vec<AuditEntry>>,
@@ -45,6 +48,7 @@ pub(crate) enum About {
     Holdings(Vec<BlobHash>),
     Catalog,
     Links,
+    Certificates,
     /// The volumes of these services.
     Volumes(BTreeSet<ServiceName>),
     AuditEntries,
@@ -76,6 +80,12 @@ impl Reports {
         } else if record.subject == Subject::links() {
             set(&mut self.links, node, decode::<Links>(record));
             About::Links
+        } else if record.subject == Subject::ready_orders() {
+            set(&mut self.ready_orders, node, decode(record));
+            About::Certificates
+        } else if record.subject == Subject::own_certificates() {
+            set(&mut self.own_certificates, node, decode(record));
+            About::Certificates
         } else if record.subject == Subject::volumes() {
             let Volumes { volumes, deleted } = decode::<Volumes>(record).unwrap_or_default();
             set(&mut self.deleted_volumes, node, Some(deleted).filter(|deleted| !deleted.is_empty()));
@@ -122,6 +132,8 @@ impl Reports {
         }
         self.catalogs.remove(node);
         self.links.remove(node);
+        self.ready_orders.remove(node);
+        self.own_certificates.remove(node);
         self.take_volumes(*node, Vec::new());
         self.deleted_volumes.remove(node);
         self.audit_entries.remove(node);
@@ -186,6 +198,16 @@ impl Reports {
     /// The nodes' reports on their connections.
     pub(crate) fn links(&self) -> &BTreeMap<NodeKey, Links> {
         &self.links
+    }
+
+    /// The orders of certificates that a node is ready for.
+    pub(crate) fn ready_orders(&self, node: &NodeKey) -> Option<&ReadyOrders> {
+        self.ready_orders.get(node)
+    }
+
+    /// What a node has found in the secrets with users' own certificates.
+    pub(crate) fn own_certificates(&self, node: &NodeKey) -> Option<&OwnCertificates> {
+        self.own_certificates.get(node)
     }
 
     /// The volumes of a node.

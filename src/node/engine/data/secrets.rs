@@ -4,6 +4,8 @@
 //! that run such a service can read it too. Every node computes this set of readers. If a reader cannot decrypt the
 //! secret yet, the first node that can re-encrypts it for all of them. That node also gives the winner of two
 //! concurrent values a new version, so that instances with the other value see a change.
+//!
+//! The keys of certificates are internal secrets. Users cannot name or list them, and all ingress nodes can read them.
 
 #[cfg(test)]
 mod conflict_tests;
@@ -17,6 +19,7 @@ use narun_core::reason::Reason;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::task::Sealed;
 use narun_crdt::document::Content as Document;
 use narun_crdt::secret::{Reader, Sealing, Secret};
 use narun_ledger::survey::Survey;
@@ -66,6 +69,15 @@ struct SealingJob {
     readers: Vec<Reader>,
 }
 
+/// Whether this node can decrypt a secret.
+pub(crate) enum Readability {
+    Readable(Sealed),
+    /// A live node can, and encrypts the secret for this node if this node needs it.
+    Coming,
+    /// The secret does not exist, is closed to this node, or has no live reader.
+    Missing,
+}
+
 /// The nodes that could be readers of secrets.
 struct Audience {
     /// Members that run services and have a known key.
@@ -102,6 +114,11 @@ impl Secrets {
     /// All secrets, by name.
     pub(crate) fn all(&self) -> &BTreeMap<SecretName, Secret> {
         &self.of
+    }
+
+    /// The [internal](SecretName::internal) secrets of an area.
+    pub(crate) fn internal(&self, area: &str) -> impl Iterator<Item = (&SecretName, &Secret)> {
+        self.of.range(SecretName::internal(area, "")..).take_while(move |(name, _)| name.area() == Some(area))
     }
 
     /// Why this node cannot start a service for lack of its secrets, if so.
@@ -156,8 +173,26 @@ impl Secrets {
 }
 
 impl Engine {
-    /// Returns the nodes for which a new value must be encrypted, and its version.
+    pub(crate) fn readability(&self, name: &SecretName) -> Readability {
+        match self.secrets.of.get(name).filter(|secret| secret.nodes.is_empty() || secret.nodes.contains(&self.me)) {
+            Some(secret) if secret.readers.contains(&self.secrets.me) => Readability::Readable(Sealed {
+                name: name.clone(),
+                version: secret.version,
+                bytes: secret.sealed.clone(),
+            }),
+            Some(secret) if self.sealer_of(name, secret, |_| true).is_some() => Readability::Coming,
+            _ => Readability::Missing,
+        }
+    }
+
     pub(crate) fn seal_for(&self, new: &NewSecret) -> Answer {
+        let (version, readers) = self.next_sealing(new)?;
+        let current = self.secrets.of.get(&new.name).filter(|secret| secret.readers.contains(&self.secrets.me));
+        Ok(Response::ToSeal { version, readers, current: current.map(|it| (it.version, it.sealed.clone())) })
+    }
+
+    /// Returns the version of a new value, and the nodes for which it must be encrypted.
+    pub(crate) fn next_sealing(&self, new: &NewSecret) -> Result<(u32, Vec<(Reader, String)>), Refusal> {
         self.all_know("secrets", Feature::Secrets)?;
         if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
@@ -182,9 +217,7 @@ impl Engine {
                 )),
             };
         }
-        let current = before.filter(|secret| secret.readers.contains(&self.secrets.me));
-        let current = current.map(|secret| (secret.version, secret.sealed.clone()));
-        Ok(Response::ToSeal { version: self.next_version(&new.name), readers, current })
+        Ok((self.next_version(&new.name), readers))
     }
 
     /// Refuses oversized settings, and a list of allowed services that excludes one which uses the secret.
@@ -202,7 +235,10 @@ impl Engine {
             .outlines()
             .filter(|(_, outline)| outline.secrets.get(&new.name).is_some_and(|names| !names.is_subset(services)));
         let workflows = workflows.map(|(name, _)| format!("the workflow `{name}`"));
-        let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).chain(workflows).collect();
+        let hosts = self.certificates.hosts_using(&new.name);
+        let hosts = hosts.filter(|(_, routed)| !routed.is_empty() && routed.iter().all(|it| !services.contains(it)));
+        let routes = hosts.map(|(host, _)| format!("the route of `{host}`"));
+        let users: Vec<String> = users.map(|it| format!("`{}`", it.name)).chain(workflows).chain(routes).collect();
         if users.is_empty() {
             return Ok(());
         }
@@ -354,17 +390,20 @@ impl Engine {
         if !names.is_empty() {
             self.all_know("secrets", Feature::Secrets)?;
         }
-        for name in names {
-            let Some(secret) = self.secrets.of.get(name) else {
-                let hint = format!("create it with `narun secret set '{name}'`");
-                return Err(Refusal::new(RefusalCode::Invalid, format!("there is no secret `{name}`")).hint(hint));
-            };
-            if !secret.is_for(&spec.name) {
-                // The names may be outside the caller's scope.
-                let text = format!("the secret `{name}` is restricted to other services than `{}`", spec.name);
-                return Err(Refusal::new(RefusalCode::NotAllowed, text)
-                    .hint("`narun secret list -o json` shows them, and `narun secret set --for` changes them"));
-            }
+        names.into_iter().try_for_each(|name| self.check_secret(name, &spec.name))
+    }
+
+    /// Refuses a secret that does not exist or is not for this service.
+    pub(crate) fn check_secret(&self, name: &SecretName, service: &ServiceName) -> Result<(), Refusal> {
+        let Some(secret) = self.secrets.of.get(name) else {
+            let hint = format!("create it with `narun secret set '{name}'`");
+            return Err(Refusal::new(RefusalCode::Invalid, format!("there is no secret `{name}`")).hint(hint));
+        };
+        if !secret.is_for(service) {
+            // The names may be outside the caller's scope.
+            let text = format!("the secret `{name}` is restricted to other services than `{service}`");
+            return Err(Refusal::new(RefusalCode::NotAllowed, text)
+                .hint("`narun secret list -o json` shows them, and `narun secret set --for` changes them"));
         }
         Ok(())
     }
@@ -386,7 +425,10 @@ impl Engine {
             }
         }
         self.dirty.secret_readers.insert(name.clone());
-        self.dirty.secret_rows.insert(name.clone());
+        self.dirty.secret_rows.extend(name.area().is_none().then(|| name.clone()));
+        if self.certificates.readers_of(name).is_some() {
+            self.certificates.look();
+        }
     }
 
     /// The possible readers of the secrets that `is_relevant` selects.
@@ -435,8 +477,11 @@ impl Engine {
         nodes: &BTreeSet<NodeKey>,
         before: &[Reader],
     ) -> Vec<(Reader, String)> {
+        // Earlier versions would neither find an internal secret nor encrypt it for others.
+        let able =
+            audience.able.iter().filter(|(node, _)| name.area().is_none() || self.supports(node, Feature::Traffic));
         let chosen = |is_reader: &dyn Fn(&NodeKey) -> bool| {
-            audience.able.iter().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
+            able.clone().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
         };
         if !nodes.is_empty() {
             return chosen(&|node| nodes.contains(node));
@@ -454,12 +499,12 @@ impl Engine {
                 *node,
             )
         };
-        let mut replica_nodes: Vec<_> = audience.able.iter().map(keeper).collect();
+        let mut replica_nodes: Vec<_> = able.clone().map(keeper).collect();
         replica_nodes.sort_unstable();
         let replica_nodes: BTreeSet<NodeKey> =
             replica_nodes.into_iter().take(REPLICA_NODES).map(|(.., node)| node).collect();
-        let users = audience.users.get(name);
-        let is_user = |node: &NodeKey| users.is_some_and(|users| users.contains(node)) || asked_by.contains(node);
+        let users = [audience.users.get(name), self.certificates.readers_of(name), Some(asked_by)];
+        let is_user = |node: &NodeKey| users.iter().flatten().any(|users| users.contains(node));
         chosen(&|node| replica_nodes.contains(node) || is_user(node))
     }
 
@@ -566,7 +611,8 @@ impl Engine {
     }
 
     pub(crate) fn secret_views(&self) -> Vec<Arc<SecretView>> {
-        self.secrets.of.iter().map(|(name, secret)| Arc::new(self.secret_view(name, secret))).collect()
+        let of_users = self.secrets.of.iter().filter(|(name, _)| name.area().is_none());
+        of_users.map(|(name, secret)| Arc::new(self.secret_view(name, secret))).collect()
     }
 
     /// Rebuilds only the named rows. A request changes one of up to ten thousand.

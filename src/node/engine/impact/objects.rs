@@ -22,6 +22,8 @@ pub(crate) enum User {
     Workflow(ServiceName),
     /// A job or a step that has yet to start.
     Work(Work),
+    /// The routes of a host, whose certificate is in the secret.
+    Host(String),
 }
 
 impl fmt::Display for User {
@@ -30,6 +32,7 @@ impl fmt::Display for User {
             Self::Service(name) => write!(f, "`{name}`"),
             Self::Workflow(name) => write!(f, "the workflow `{name}`"),
             Self::Work(work) => work.fmt(f),
+            Self::Host(host) => write!(f, "the route of `{host}`"),
         }
     }
 }
@@ -41,6 +44,7 @@ impl User {
             Self::Service(name) => Consequence::new(fate, Kind::Service, name, format!("{self} {what}")),
             Self::Workflow(name) => Consequence::new(fate, Kind::Workflow, name, format!("{self} {what}")),
             Self::Work(work) => Consequence::of_work(fate, work, what),
+            Self::Host(host) => Consequence::new(fate, Kind::Service, host, format!("{self} {what}")),
         };
         Consequence { needs_force: true, ..consequence }
     }
@@ -54,7 +58,8 @@ impl Engine {
         let unstarted = survey.unstarted.iter();
         let work =
             unstarted.filter(|(_, body)| self.rev_of_job(body).is_some_and(|rev| rev.spec.secrets().contains(name)));
-        let mut users: Vec<User> = services.chain(workflows).collect();
+        let hosts = self.certificates.hosts_using(name).map(|(host, _)| User::Host(host.clone()));
+        let mut users: Vec<User> = services.chain(workflows).chain(hosts).collect();
         for (work, _) in work {
             users.extend(Some(User::Work(work.clone())).filter(|user| !users.contains(user)));
         }
@@ -73,8 +78,10 @@ impl Engine {
             return Vec::new();
         }
         let users = self.secret_users(name, survey);
-        let users =
-            users.iter().map(|user| user.consequence(Fate::Stops, "uses the secret and cannot start without it"));
+        let users = users.iter().map(|user| match user {
+            User::Host(_) => user.consequence(Fate::Stops, "has its certificate in the secret, and fails without it"),
+            _ => user.consequence(Fate::Stops, "uses the secret and cannot start without it"),
+        });
         let text = format!("the secret `{name}` is deleted permanently");
         users.chain([Consequence::new(Fate::Lost, Kind::Secret, name, text)]).collect()
     }
@@ -85,7 +92,7 @@ impl Engine {
         }
         let users = self.file_users(name).into_iter().map(|user| match user {
             User::Service(_) => user.consequence(Fate::Kept, "mounts the file and keeps its current content"),
-            User::Workflow(_) | User::Work(_) => {
+            User::Workflow(_) | User::Work(_) | User::Host(_) => {
                 user.consequence(Fate::Stops, "mounts the file and cannot start without it")
             }
         });
@@ -126,6 +133,16 @@ impl Engine {
                 (node, held),
                 "is deleted after a day, unless the service is restored or keeps its data",
             )
+        }));
+        let routes = service.current.spec.traffic.routes.iter().filter(|route| self.traffic.serves(name, route));
+        let hosts: std::collections::BTreeSet<&String> = routes.map(|route| &route.host).collect();
+        consequences.extend(hosts.into_iter().map(|host| {
+            let text = format!("the routes of `{name}` on `{host}` end, and another service can claim them");
+            Consequence::new(Fate::Stops, Kind::Service, name, text)
+        }));
+        consequences.extend(self.callers_of(name).filter(|caller| *caller != name).map(|caller| {
+            let text = format!("`{caller}` connects to `{name}` and cannot reach it any more");
+            Consequence::new(Fate::Stops, Kind::Service, caller, text)
         }));
         let (with, without): (Vec<_>, Vec<_>) = self
             .stored_programs()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName};
-use narun_core::time::Mono;
+use narun_core::time::{Mono, Wall};
 use narun_ledger::command::{CronKey, LeaseKey};
 use narun_ledger::leader::{Wanted, Wants};
 use narun_ledger::time::Slot;
@@ -18,6 +18,7 @@ use narun_ledger::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
 use crate::Engine;
+use crate::certificates::ISSUER;
 use crate::cluster::Availability;
 use crate::compat::Feature;
 use crate::effect::Effect;
@@ -129,6 +130,7 @@ impl Engine {
     pub(crate) fn settle_leases(&mut self, name: &ServiceName) {
         let wanted = match self.services.get(name) {
             Some(service) => self.leases_of(service),
+            None if name.as_str() == ISSUER => self.issuer_leases(name),
             // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.services.unreadable().contains(name) => {
                 let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
@@ -170,6 +172,14 @@ impl Engine {
                 eligible.into_iter().map(|node| (cron_job(Some(node)), Wanted { nodes: vec![node], begin })).collect()
             }
         }
+    }
+
+    /// The lease of the node that orders certificates, if there is work for it.
+    fn issuer_leases(&self, name: &ServiceName) -> BTreeMap<LeaseKey, Wanted> {
+        let mut nodes = self.ranked(name, self.issuer_candidates().into_iter().map(|node| (node, false)));
+        nodes.truncate(NODES_MAX);
+        let wanted = Some(Wanted { nodes, begin: Slot::at(Wall(0)) }).filter(|wanted| !wanted.nodes.is_empty());
+        wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
     }
 
     /// The members that can run a service and accept work, the preferred lease holder first.
@@ -227,6 +237,7 @@ impl Engine {
     /// Recomputes what the ledger's leader needs to know about the members, after they have changed.
     pub(crate) fn settle_member_leases(&mut self) {
         self.leases.members_changed = true;
+        self.members_changed_for_certificates();
         let may_upgrade = self.all_support(Feature::UpgradedLedger);
         self.leases.is_changed |= std::mem::replace(&mut self.leases.may_upgrade, may_upgrade) != may_upgrade;
         for name in self.workflows.keys().cloned().collect::<Vec<_>>() {

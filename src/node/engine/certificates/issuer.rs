@@ -1,0 +1,404 @@
+//! Orders, renews and deletes certificates, on the node that holds the lease. Pure.
+//!
+//! ```text
+//! due ─▶ account ─▶ key ─▶ order placed ─▶ all ingress nodes ready ─▶ completed ─▶ issued
+//!  ▲                                                                     │
+//!  └───────────────────────────── backoff ◀──────────────────────────────┘
+//! ```
+//!
+//! Each step is derived from the host's record, and its result is stored there. The ingress nodes confirm an order
+//! before it is completed, so a certificate is never issued for an order or a key that only the issuer knows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::RngExt;
+
+use narun_core::ids::{NodeKey, SecretName};
+use narun_core::refusal::Refusal;
+use narun_core::time::{Mono, Wall};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::task::{Account, NewKey, Outcome, Task, TaskError};
+use narun_crdt::certificate::{Cause, Issued, KEY_AREA, Order, Record, id_of, one_line};
+use narun_crdt::secret::Reader;
+
+use super::{Certificates, timing};
+use crate::Engine;
+use crate::cluster::Availability;
+use crate::data::secrets::Readability;
+use crate::input::{NewSecret, SealedSecret};
+use crate::out::Out;
+
+/// How many orders are open at once, apart from those in backoff, and how many tasks run. Each task sends a few
+/// requests a second, and Let's Encrypt accepts hundreds.
+const AT_ONCE: usize = 8;
+
+/// How long an order waits for a live ingress node whose proxy does not answer its challenge. After that the proxy
+/// counts as unreachable, so that one broken node cannot let all certificates expire.
+pub(super) const READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a key that no record names is kept after its creation, because its record may still be on its way.
+const UNUSED_KEY_KEPT: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Issuer {
+    running: BTreeMap<u64, Running>,
+    /// When to request each host's renewal window again. A new issuer requests them all.
+    windows_due: BTreeMap<String, Mono>,
+}
+
+/// A task that has no outcome yet. A host has at most one.
+#[derive(Debug)]
+pub(super) struct Running {
+    /// The record when the task started.
+    record: Record,
+    directory: String,
+    purpose: Purpose,
+}
+
+#[derive(Debug)]
+enum Purpose {
+    Account(Unsealed),
+    /// The key with this internal name.
+    Key(String, Unsealed),
+    Order,
+    Window,
+}
+
+/// A new secret without its value.
+#[derive(Debug)]
+struct Unsealed {
+    name: SecretName,
+    version: u32,
+    readers: Vec<Reader>,
+}
+
+/// What to do for a host.
+enum Step {
+    /// Nothing, until this time or until something changes.
+    Wait(Option<Wall>),
+    Write(Box<Record>),
+    Register,
+    CreateKey,
+    Run(Box<Task>, Purpose),
+}
+
+impl Issuer {
+    pub(super) fn take(&mut self, id: u64) -> Option<Running> {
+        self.running.remove(&id)
+    }
+}
+
+impl Certificates {
+    fn in_force(&self) -> timing::InForce<'_> {
+        (&self.settings, self.settings_id)
+    }
+
+    /// The end of a host's backoff.
+    pub(super) fn retry_at(&self, record: &Record) -> Wall {
+        record.failure.as_ref().map(|failure| timing::retry_at(failure, self.in_force())).unwrap_or_default()
+    }
+
+    /// Until when the CA is left alone, after a failure that all hosts would have.
+    fn paused_until(&self) -> Wall {
+        let is_general = |record: &&Record| {
+            record.failure.as_ref().is_some_and(|it| matches!(it.cause, Cause::Unavailable | Cause::Registration))
+        };
+        let records = self.ordered().filter_map(|host| self.records.get(host));
+        records.filter(is_general).map(|record| self.retry_at(record)).max().unwrap_or_default()
+    }
+
+    /// The record with a user's new request for a renewal, if there is one.
+    pub(super) fn with_request(&self, record: &Record) -> Option<Record> {
+        let newest = self.requests.get(&self.hosts.get(&record.host)?.id).filter(|id| Some(**id) != record.request)?;
+        let mut record = Record { request: Some(*newest), is_requested: true, ..record.clone() };
+        if let Some(failure) = &mut record.failure {
+            failure.retry_at = failure.retry_after.unwrap_or_default();
+        }
+        Some(record)
+    }
+}
+
+impl Engine {
+    pub(super) fn settle_issuer(&mut self, out: &mut Out) {
+        self.delete_unused_certificates(out);
+        let (all, now) = (&self.certificates, self.now.wall);
+        let busy: BTreeSet<&String> = all.issuer.running.values().map(|running| &running.record.host).collect();
+        // Open orders come first, and failing hosts last, so that they delay no others.
+        let rank = |host: &String| {
+            let record = all.records.get(host);
+            let failures = record.and_then(|it| it.failure.as_ref()).map(|it| it.rejections.saturating_add(it.outages));
+            (record.is_none_or(|record| record.order.is_none()), failures, host.clone())
+        };
+        let hosts: BTreeSet<_> = all.ordered().filter(|host| all.has_https && !busy.contains(host)).map(rank).collect();
+        let is_open =
+            |host: &String| all.records.get(host).is_some_and(|it| it.order.is_some() && all.retry_at(it) <= now);
+        let mut open = hosts.iter().filter(|(.., host)| is_open(host)).count() + busy.len();
+        let paused_until = all.paused_until();
+        for (has_no_order, _, host) in hosts {
+            let blank = Record { host, ..Record::default() };
+            let record = self.certificates.records.get(&blank.host).unwrap_or(&blank);
+            let has_room = self.certificates.issuer.running.len() < AT_ONCE && (!has_no_order || open < AT_ONCE);
+            match self.next_step(record, paused_until) {
+                Step::Wait(until) => until.into_iter().for_each(|until| self.certificates.wake_at(until)),
+                Step::Write(record) => self.write_record(&record, out),
+                _ if !has_room => {}
+                step => {
+                    open += usize::from(has_no_order);
+                    self.start_step(record.clone(), step, out);
+                }
+            }
+        }
+    }
+
+    /// When a host needs a new certificate.
+    pub(super) fn order_at(&self, record: &Record) -> Wall {
+        let is_usable = |issued: &&Issued| {
+            issued.directory == self.certificates.settings.directory()
+                && !matches!(self.readability(&Record::secret_of(&issued.key)), Readability::Missing)
+        };
+        let usable = record.issued.as_ref().filter(|_| !record.is_requested).filter(is_usable);
+        usable.map(timing::renew_at).unwrap_or_default()
+    }
+
+    fn next_step(&self, record: &Record, paused_until: Wall) -> Step {
+        let (all, now) = (&self.certificates, self.now.wall);
+        if let Some(record) = all.with_request(record) {
+            return Step::Write(Box::new(record));
+        }
+        let order_at = if record.order.is_some() { now } else { self.order_at(record) };
+        let retry_at = all.retry_at(record).max(paused_until);
+        if order_at > now {
+            return self.window_step(record, order_at, paused_until);
+        } else if retry_at > now {
+            return Step::Wait(Some(retry_at));
+        }
+        let account = match self.readability(&all.settings.account()) {
+            Readability::Readable(credentials) => Account { settings: all.settings.clone(), credentials },
+            Readability::Coming => return Step::Wait(None),
+            Readability::Missing => return Step::Register,
+        };
+        let key =
+            record.next_key.as_ref().map_or(Readability::Missing, |key| self.readability(&Record::secret_of(key)));
+        let host = record.host.clone();
+        let task = match (&record.order, key) {
+            (_, Readability::Coming) => return Step::Wait(None),
+            (None, Readability::Missing) => return Step::CreateKey,
+            (None, Readability::Readable(_)) => {
+                let replaced = record.issued.as_ref().filter(|issued| issued.directory == all.settings.directory());
+                Task::Place { account, host, method: record.method, replaces: replaced.map(|it| it.chain.clone()) }
+            }
+            (Some(order), Readability::Readable(key)) if order.directory == all.settings.directory() => {
+                let (ready, unready) = self.readiness(order);
+                let patient_until = Some(order.at.plus(READY_WITHIN)).filter(|until| *until > now);
+                if ready.is_empty() || (!unready.is_empty() && patient_until.is_some()) {
+                    return Step::Wait(patient_until);
+                }
+                Task::Complete { account, host, order: order.clone(), key }
+            }
+            (Some(_), _) => return Step::Write(Box::new(Record { order: None, ..record.clone() })),
+        };
+        Step::Run(Box::new(task), Purpose::Order)
+    }
+
+    /// The step for a certificate that is not due before `order_at`.
+    fn window_step(&self, record: &Record, order_at: Wall, paused_until: Wall) -> Step {
+        let all = &self.certificates;
+        let wait = all.issuer.windows_due.get(&record.host).map(|due| due.since(self.now.mono));
+        let window_at = self.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
+        if window_at > self.now.wall {
+            return Step::Wait(Some(order_at.min(window_at)));
+        }
+        match (&record.issued, self.readability(&all.settings.account())) {
+            (Some(issued), Readability::Readable(credentials)) => {
+                let account = Account { settings: all.settings.clone(), credentials };
+                Step::Run(Box::new(Task::FetchWindow { account, chain: issued.chain.clone() }), Purpose::Window)
+            }
+            _ => Step::Wait(Some(order_at)),
+        }
+    }
+
+    /// The reachable ingress nodes that are ready for an order, and those that are not.
+    pub(super) fn readiness(&self, order: &Order) -> (Vec<NodeKey>, Vec<NodeKey>) {
+        let is_ready = |node: &NodeKey| self.known.ready_orders(node).is_some_and(|it| it.urls.contains(&order.url));
+        self.reachable_ingress().partition(is_ready)
+    }
+
+    pub(super) fn reachable_ingress(&self) -> impl Iterator<Item = NodeKey> {
+        let is_reachable = |node: &NodeKey| self.cluster.availability(self.now.mono, node) == Availability::Good;
+        self.certificates.ingress.iter().copied().filter(is_reachable)
+    }
+
+    fn start_step(&mut self, record: Record, step: Step, out: &mut Out) {
+        let started = match step {
+            Step::Wait(_) | Step::Write(_) => Ok(None),
+            Step::Run(task, purpose) => Ok(Some((*task, purpose))),
+            Step::Register => self.registration(),
+            Step::CreateKey => {
+                let name = format!("key-{:016x}", self.rng.random::<u64>());
+                let new = self.new_key(Record::secret_of(&name));
+                new.map(|(key, unsealed)| Some((Task::CreateKey(key), Purpose::Key(name, unsealed))))
+            }
+        };
+        match started {
+            Ok(Some((task, purpose))) => {
+                let all = &mut self.certificates;
+                let (id, directory) = (all.start(task, out), all.settings.directory().to_owned());
+                all.issuer.running.insert(id, Running { record, directory, purpose });
+            }
+            Ok(None) => {}
+            Err(error) => self.order_failed(record, error, out),
+        }
+    }
+
+    /// The task that creates the account. `None` while it waits, or another host's task creates the account.
+    fn registration(&self) -> Result<Option<(Task, Purpose)>, TaskError> {
+        let Certificates { issuer, settings, .. } = &self.certificates;
+        if issuer.running.values().any(|running| matches!(running.purpose, Purpose::Account(_))) {
+            return Ok(None);
+        }
+        let external_key = match settings.external_account.as_ref().map(|it| (&it.secret, self.readability(&it.secret)))
+        {
+            None => None,
+            Some((_, Readability::Readable(sealed))) => Some(sealed),
+            Some((_, Readability::Coming)) => return Ok(None),
+            Some((name, Readability::Missing)) => {
+                let message = format!("`{}` cannot read the external account's secret `{name}`", self.config.name);
+                return Err(TaskError { cause: Cause::Registration, message, retry_after: None });
+            }
+        };
+        let (key, unsealed) = self.new_key(settings.account())?;
+        Ok(Some((Task::Register { settings: settings.clone(), external_key, key }, Purpose::Account(unsealed))))
+    }
+
+    fn new_key(&self, name: SecretName) -> Result<(NewKey, Unsealed), TaskError> {
+        let (version, readers) = self.next_sealing(&plain_secret(name.clone())).map_err(unstored)?;
+        let (readers, recipients) = readers.into_iter().unzip();
+        Ok((NewKey { name: name.clone(), version, recipients }, Unsealed { name, version, readers }))
+    }
+
+    pub(super) fn task_finished(&mut self, running: Running, outcome: Outcome, out: &mut Out) {
+        let (Running { mut record, directory, purpose }, at) = (running, self.now.wall);
+        let all = &self.certificates;
+        // Another issuer may be at work. It gets the same result from the CA.
+        let is_current = all.records.get(&record.host).is_none_or(|known| *known == record);
+        if !is_current || !self.holds_issuer_lease() || directory != all.settings.directory() {
+            return;
+        }
+        match (purpose, outcome) {
+            (Purpose::Window, outcome) => return self.window_fetched(record, outcome, out),
+            (_, Outcome::Failed(error)) => return self.order_failed(record, error, out),
+            (Purpose::Account(key), Outcome::Key(sealed)) => match self.store_key(key, sealed, out) {
+                Ok(()) => return,
+                Err(error) => return self.order_failed(record, error, out),
+            },
+            (Purpose::Key(name, key), Outcome::Key(sealed)) => match self.store_key(key, sealed, out) {
+                Ok(()) => record.next_key = Some(name),
+                Err(error) => return self.order_failed(record, error, out),
+            },
+            (Purpose::Order, Outcome::Placed { url, challenge }) => {
+                record.method = challenge.as_ref().map_or(record.method, |challenge| challenge.method);
+                record.order = Some(Order { url, directory, challenge, at });
+            }
+            (Purpose::Order, Outcome::Issued { chain, description }) => {
+                let Some(key) = record.next_key.take() else { return };
+                let issued = Some(Issued { chain, key, description, directory, at, window: None });
+                record = Record { issued, order: None, failure: None, is_requested: false, ..record };
+                self.certificates.issuer.windows_due.remove(&record.host);
+            }
+            (Purpose::Account(_) | Purpose::Key(..) | Purpose::Order, _) => return,
+        }
+        self.write_record(&record, out);
+    }
+
+    /// A failure only delays the next request: the certificate is then renewed by its lifetime.
+    fn window_fetched(&mut self, mut record: Record, outcome: Outcome, out: &mut Out) {
+        let (window, wait) = match outcome {
+            Outcome::Window { window, wait } => (window, wait),
+            Outcome::Failed(error) => (None, error.retry_after),
+            _ => (None, None),
+        };
+        let due = self.now.mono + timing::window_interval(wait);
+        self.certificates.issuer.windows_due.insert(record.host.clone(), due);
+        if let Some(issued) = record.issued.as_mut().filter(|issued| window.is_some() && window != issued.window) {
+            issued.window = window;
+            self.write_record(&record, out);
+        }
+    }
+
+    fn order_failed(&mut self, mut record: Record, error: TaskError, out: &mut Out) {
+        match error.cause {
+            Cause::Unavailable | Cause::RateLimited | Cause::Registration => {}
+            Cause::Validation => (record.order, record.method) = (None, record.method.other()),
+            Cause::Rejected => record.order = None,
+            Cause::UnknownAccount => {
+                record.order = None;
+                self.delete_certificate_document(&DocKey::secret(&self.certificates.settings.account()), out);
+            }
+        }
+        record.failure = Some(timing::failure(&record, error, self.now.wall, self.certificates.in_force()));
+        self.write_record(&record, out);
+    }
+
+    fn store_key(&mut self, key: Unsealed, sealed: Vec<u8>, out: &mut Out) -> Result<(), TaskError> {
+        let Unsealed { name, version, readers } = key;
+        let stored = self.put_secret(SealedSecret { new: plain_secret(name), version, readers, sealed }, out);
+        stored.map(drop).map_err(unstored)
+    }
+
+    fn write_record(&mut self, record: &Record, out: &mut Out) {
+        self.write_certificate_document(&DocKey::certificate(&id_of(&record.host)), record.encode(), out);
+    }
+
+    pub(super) fn write_certificate_document(&mut self, key: &DocKey, body: Vec<u8>, out: &mut Out) {
+        let (_, delta) = self.catalog.put_revision(key, self.actor(), |_| body);
+        self.document_changed(key, out);
+        self.spread_document(delta, out);
+    }
+
+    fn delete_certificate_document(&mut self, key: &DocKey, out: &mut Out) {
+        if let Some(delta) = self.catalog.delete(key, self.actor(), self.now.wall) {
+            self.document_changed(key, out);
+            self.spread_document(delta, out);
+        }
+    }
+
+    /// The keys that neither a record nor the settings need, each with the time of its deletion.
+    pub(super) fn unused_keys(&self) -> Vec<(Wall, DocKey)> {
+        let all = &self.certificates;
+        let mut keys = self.secrets.internal(KEY_AREA).peekable();
+        if keys.peek().is_none() {
+            return Vec::new();
+        }
+        let used: BTreeSet<_> = all.records.values().flat_map(Record::keys).chain([all.settings.account()]).collect();
+        let unused = keys.filter(|(name, _)| !used.contains(name));
+        unused.map(|(name, key)| (key.updated.plus(UNUSED_KEY_KEPT), DocKey::secret(name))).collect()
+    }
+
+    /// A host without a route keeps its certificate and its backoff while they last, because the route may come back.
+    fn delete_unused_certificates(&mut self, out: &mut Out) {
+        let mut unused = self.unused_keys();
+        let all = &mut self.certificates;
+        for record in all.records.values().filter(|record| !all.is_ordered(&record.host)) {
+            let expires = record.issued.as_ref().map(|issued| issued.description.not_after);
+            let (until, id) = (all.retry_at(record).max(expires.unwrap_or_default()), id_of(&record.host));
+            unused.extend([(until, DocKey::certificate(&id)), (until, DocKey::renewal(&id))]);
+        }
+        all.issuer.windows_due.retain(|host, _| all.records.contains_key(host));
+        for (until, key) in unused {
+            match until <= self.now.wall {
+                true => self.delete_certificate_document(&key, out),
+                false => self.certificates.wake_at(until),
+            }
+        }
+    }
+}
+
+fn plain_secret(name: SecretName) -> NewSecret {
+    NewSecret { name, description: None, services: None, nodes: None }
+}
+
+fn unstored(refusal: Refusal) -> TaskError {
+    let message = one_line(&format!("cannot store a key: {refusal}"));
+    TaskError { cause: Cause::Unavailable, message, retry_after: None }
+}

@@ -1,0 +1,226 @@
+//! What an ingress node gives its proxy, and what it reports about that. Pure.
+//!
+//! A host keeps its certificate until there is a working replacement. That bridges a renewal whose documents arrive in
+//! any order, a change between the CA and a secret, and a mistake in a secret's new value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use narun_core::ids::SecretName;
+use narun_core::traffic::Challenge;
+use narun_crdt::certificate::task::{Inspected, Outcome, Sealed, Served, Task, covers};
+use narun_crdt::certificate::{Description, OwnCertificate, OwnCertificates, ReadyOrders, Record};
+use narun_crdt::roster::Subject;
+
+use super::{Certificates, Host, Source};
+use crate::Engine;
+use crate::data::secrets::Readability;
+use crate::out::Out;
+
+/// How many hosts with their own certificate a node reports, so that its record stays below the roster's size limit.
+/// Further hosts are served all the same.
+const REPORTED_MAX: usize = 1_000;
+
+/// The certificates and challenges of this node's proxy. The keys are encrypted.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ForProxy {
+    pub certificates: Vec<Served>,
+    pub challenges: Vec<Challenge>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Serving {
+    by_host: BTreeMap<String, Arc<Loaded>>,
+    inspections: BTreeMap<SecretName, Inspection>,
+    for_proxy: Arc<ForProxy>,
+    /// The key authorizations that the proxy answers.
+    answered: BTreeSet<String>,
+    /// Whether the checks that this node started with have finished.
+    is_loaded: bool,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+struct Loaded {
+    chain: String,
+    key: Sealed,
+    description: Description,
+}
+
+/// The check of a secret's current value.
+#[derive(Debug)]
+struct Inspection {
+    version: u32,
+    task: u64,
+    /// `None` until the task has finished.
+    result: Option<Result<Checked, String>>,
+}
+
+/// A certificate with the names that it is valid for.
+type Checked = (Arc<Loaded>, Vec<String>);
+
+/// What a host's secret means for the certificate that it is served with.
+enum Verdict {
+    Use(Arc<Loaded>),
+    Keep(Option<String>),
+    Withdraw(String),
+}
+
+impl Serving {
+    pub(super) fn inspected(&mut self, task: u64, outcome: Outcome) {
+        let Some(inspection) = self.inspections.values_mut().find(|it| it.task == task) else { return };
+        inspection.result = match outcome {
+            Outcome::Inspected(inspected) => {
+                let Inspected { chain, key, names, description } = *inspected;
+                Some(Ok((Arc::new(Loaded { chain, key, description }), names)))
+            }
+            Outcome::Failed(error) => Some(Err(error.message)),
+            _ => None,
+        };
+    }
+}
+
+impl Certificates {
+    /// The allocation changes only when the content does.
+    pub(crate) fn for_proxy(&self) -> &Arc<ForProxy> {
+        &self.serving.for_proxy
+    }
+
+    /// Whether [`Self::for_proxy`] is complete. Until then, it would take certificates away from a running proxy.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.serving.is_loaded
+    }
+
+    /// Notes the key authorizations that this node's proxy answers.
+    pub(crate) fn proxy_answers(&mut self, answered: BTreeSet<String>) {
+        self.is_dirty |= answered != self.serving.answered;
+        self.serving.answered = answered;
+    }
+}
+
+impl Engine {
+    pub(super) fn settle_serving(&mut self, out: &mut Out) {
+        let is_ingress = self.certificates.ingress.contains(&self.me);
+        let has_https = is_ingress && self.config.proxy.facts.https.is_some();
+        self.start_inspections(has_https, out);
+        let own = self.load_certificates(has_https);
+        let (challenges, ready) = if is_ingress { self.open_orders() } else { Default::default() };
+
+        let serving = &mut self.certificates.serving;
+        serving.is_loaded |= serving.inspections.values().all(|inspection| inspection.result.is_some());
+        let mut by_key: BTreeMap<&[u8], Served> = BTreeMap::new();
+        for (host, loaded) in &serving.by_host {
+            let new = || Served { hosts: Vec::new(), chain: loaded.chain.clone(), key: loaded.key.clone() };
+            by_key.entry(&loaded.key.bytes).or_insert_with(new).hosts.push(host.clone());
+        }
+        let for_proxy = ForProxy { certificates: by_key.into_values().collect(), challenges };
+        if *serving.for_proxy != for_proxy {
+            serving.for_proxy = Arc::new(for_proxy);
+        }
+        self.say(Subject::ready_orders(), Some(&ready).filter(|ready| !ready.urls.is_empty()), out);
+        self.say(Subject::own_certificates(), Some(&own).filter(|own| !own.by_host.is_empty()), out);
+    }
+
+    fn start_inspections(&mut self, has_https: bool, out: &mut Out) {
+        let all = &self.certificates;
+        let names = all.hosts.values().filter(|_| has_https).filter_map(|host| match &host.source {
+            Source::Secret(name) if self.secrets.all().contains_key(name) => Some(name.clone()),
+            _ => None,
+        });
+        let names: BTreeSet<SecretName> = names.collect();
+        self.certificates.serving.inspections.retain(|name, _| names.contains(name));
+        for name in names {
+            let Readability::Readable(sealed) = self.readability(&name) else { continue };
+            let (all, version) = (&mut self.certificates, sealed.version);
+            if all.serving.inspections.get(&name).is_none_or(|inspection| inspection.version != version) {
+                let task = all.start(Task::Inspect(sealed), out);
+                all.serving.inspections.insert(name, Inspection { version, task, result: None });
+            }
+        }
+    }
+
+    /// Chooses each host's certificate, and returns the report on those from secrets.
+    fn load_certificates(&mut self, has_https: bool) -> OwnCertificates {
+        let mut before = std::mem::take(&mut self.certificates.serving.by_host);
+        let (mut by_host, mut own) = (BTreeMap::new(), OwnCertificates::default());
+        let all = &self.certificates;
+        for (name, host) in all.hosts.iter().filter(|_| has_https) {
+            let last = before.remove(name);
+            let loaded = match &host.source {
+                Source::Impossible(_) => None,
+                Source::Acme => all.records.get(name).and_then(|it| self.load_issued(it, last.as_ref())).or(last),
+                Source::Secret(secret) => {
+                    let (loaded, error) = match self.judge(name, host, secret, last.as_deref()) {
+                        Verdict::Use(loaded) => (Some(loaded), None),
+                        Verdict::Keep(error) => (last, error),
+                        Verdict::Withdraw(error) => (None, Some(error)),
+                    };
+                    if own.by_host.len() < REPORTED_MAX {
+                        let served = loaded.as_ref().map(|loaded| loaded.description.clone());
+                        own.by_host.insert(name.clone(), OwnCertificate { secret: secret.clone(), served, error });
+                    }
+                    loaded
+                }
+            };
+            by_host.extend(loaded.map(|loaded| (name.clone(), loaded)));
+        }
+        let inspected = all.serving.inspections.values().filter_map(|it| it.result.as_ref()?.as_ref().ok());
+        let starts = inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > self.now.wall).min();
+        starts.into_iter().for_each(|at| self.certificates.wake_at(at));
+        self.certificates.serving.by_host = by_host;
+        own
+    }
+
+    fn load_issued(&self, record: &Record, last: Option<&Arc<Loaded>>) -> Option<Arc<Loaded>> {
+        let issued = record.issued.as_ref()?;
+        if let Some(same) = last.filter(|last| last.description == issued.description) {
+            return Some(same.clone());
+        }
+        let Readability::Readable(key) = self.readability(&Record::secret_of(&issued.key)) else { return None };
+        Some(Arc::new(Loaded { chain: issued.chain.clone(), key, description: issued.description.clone() }))
+    }
+
+    fn judge(&self, name: &str, host: &Host, secret: &SecretName, last: Option<&Loaded>) -> Verdict {
+        let Some(stored) = self.secrets.all().get(secret) else {
+            return Verdict::Withdraw("it does not exist".to_owned());
+        };
+        if !host.services.is_empty() && !host.services.iter().any(|service| stored.is_for(service)) {
+            return Verdict::Withdraw("it is restricted to other services".to_owned());
+        }
+        if !stored.nodes.is_empty() && !stored.nodes.contains(&self.me) {
+            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", self.config.name));
+        }
+        let inspection = self.certificates.serving.inspections.get(secret);
+        let (loaded, names) = match inspection.and_then(|inspection| inspection.result.as_ref()) {
+            None => return Verdict::Keep(None),
+            Some(Err(error)) => return Verdict::Keep(Some(error.clone())),
+            Some(Ok(inspected)) => inspected,
+        };
+        let (Description { not_before, not_after, .. }, now) = (&loaded.description, self.now.wall);
+        if !covers(names, name) {
+            Verdict::Keep(Some("the host is not among the certificate's subject alternative names".to_owned()))
+        } else if *not_before > now {
+            Verdict::Keep(Some(format!("the certificate is not valid before {not_before}")))
+        } else if *not_after <= now && last.is_some_and(|last| last.description.not_after > *not_after) {
+            Verdict::Keep(Some(format!("the certificate expired at {not_after}")))
+        } else {
+            Verdict::Use(loaded.clone())
+        }
+    }
+
+    /// The challenges of the open orders, and the orders that this node is ready for.
+    fn open_orders(&self) -> (Vec<Challenge>, ReadyOrders) {
+        let all = &self.certificates;
+        let (mut challenges, mut ready) = (Vec::new(), ReadyOrders::default());
+        for record in all.ordered().filter_map(|host| all.records.get(host)) {
+            let Some((order, key)) = record.order.as_ref().zip(record.next_key.as_ref()) else { continue };
+            let authorization = order.challenge.as_ref().map(|challenge| &challenge.key_authorization);
+            let has_key = matches!(self.readability(&Record::secret_of(key)), Readability::Readable(_));
+            if has_key && authorization.is_none_or(|it| all.serving.answered.contains(it)) {
+                ready.urls.insert(order.url.clone());
+            }
+            let challenge = |it: &String| Challenge { host: record.host.clone(), key_authorization: it.clone() };
+            challenges.extend(authorization.map(challenge));
+        }
+        (challenges, ready)
+    }
+}

@@ -1,0 +1,324 @@
+//! Tests of certificates on several engines.
+
+mod ca;
+mod world;
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use narun_core::ids::{SecretName, ServiceName};
+use narun_core::refusal::RefusalCode;
+use narun_crdt::certificate::task::{Outcome, TaskError};
+use narun_crdt::certificate::{Cause, KEY_AREA, Method};
+
+use super::SettingsChange;
+use super::view::CertificateState;
+use crate::effect::Response;
+use crate::input::{NewSecret, Request, SealedSecret};
+use crate::requests::Answer;
+use ca::error;
+use world::World;
+
+const HOST: &str = "shop.example.com";
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(86_400);
+
+impl World {
+    fn deploy(&mut self, routes: &str) -> Answer {
+        self.node().deploy(&format!("{{name: web, tag: v1, ports: [{{name: http}}], routes: [{routes}]}}"))
+    }
+
+    /// A world in which [`HOST`] has its certificate.
+    fn serving(ingress: &[bool]) -> Self {
+        let mut world = Self::new(0, ingress);
+        world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+        world.until(|world| world.serves(HOST) && world.row().state == CertificateState::Valid);
+        world
+    }
+
+    fn set_secret(&mut self, value: &str) {
+        let new = NewSecret { name: SecretName::new("own").unwrap(), description: None, services: None, nodes: None };
+        let (version, readers) = self.node().engine.next_sealing(&new).unwrap();
+        let readers = readers.into_iter().map(|(reader, _)| reader).collect();
+        let sealed = SealedSecret { new, version, readers, sealed: value.into() };
+        self.node().request(Request::PutSecret(Box::new(sealed))).unwrap();
+        self.wait(2 * SECOND);
+    }
+
+    fn renew(&mut self) -> Answer {
+        self.node().request(Request::RenewCertificate { host: HOST.to_owned() })
+    }
+
+    fn change(&mut self, change: SettingsChange) -> Answer {
+        self.node().request(Request::ChangeAcme(Box::new(change)))
+    }
+
+    fn replace_issuer(&mut self) {
+        let issuer = self.issuer().unwrap();
+        self.kill(issuer);
+        self.until(|world| world.issuer().is_some());
+        self.start(issuer);
+        self.wait(3 * SECOND);
+    }
+
+    fn keys(&mut self) -> usize {
+        self.node().engine.secrets.internal(KEY_AREA).count()
+    }
+}
+
+#[test]
+fn a_host_gets_one_certificate_whenever_the_issuer_dies() {
+    let (hosts, mut resumed) = ([HOST, "a.example.com", "b.example.com"], 0);
+    for seed in 0..30 {
+        let mut world = World::new(seed, &[true; 3]);
+        world.deploy(&hosts.map(|host| format!("{{host: {host}}}")).join(", ")).unwrap();
+        world.until(|world| world.issuer().is_some());
+        (0..seed).for_each(|_| world.step());
+        let Some(issuer) = world.issuer() else { panic!("seed {seed}: the lease has moved") };
+        world.kill(issuer);
+        let open: Vec<usize> = (0..world.ca.orders.len()).filter(|at| world.ca.orders[*at].outcome.is_none()).collect();
+        let downtime = world.rng.random_range(1..20);
+        world.wait(SECOND * downtime);
+        world.start(issuer);
+        world.until(|world| hosts.iter().all(|host| world.serves(host)));
+        world.wait(5 * SECOND);
+        for host in hosts {
+            let orders = || world.ca.orders.iter().filter(|order| order.host == host);
+            let outcomes: Vec<&Outcome> = orders().filter_map(|order| order.outcome.as_ref()).collect();
+            assert!(matches!(outcomes[..], [Outcome::Issued { .. }]), "seed {seed}, {host}: {outcomes:?}");
+            // An order is abandoned only if its issuer dies before another node has heard of it.
+            assert!(orders().count() <= 2, "seed {seed}, {host}");
+        }
+        resumed += open.iter().filter(|at| world.ca.orders[**at].outcome.is_some()).count();
+        assert_eq!(world.problems(), [""; 0], "seed {seed}");
+    }
+    assert!(resumed > 0, "no seed has killed the issuer in mid-order");
+}
+
+#[test]
+fn certificates_of_a_minute_never_expire_while_nodes_fail() {
+    for seed in 0..3 {
+        let mut world = World::new(seed, &[true; 3]);
+        world.ca.lifetime = 60 * SECOND;
+        world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+        world.until(|world| world.serves(HOST));
+        for _ in 0..6 {
+            let (victim, seconds) = (world.issuer().unwrap_or(0), world.rng.random_range(5..25));
+            world.kill(victim);
+            for second in 0..35 {
+                if second == seconds {
+                    world.start(victim);
+                }
+                world.wait(SECOND);
+                assert!(world.served(HOST).iter().all(Option::is_some), "seed {seed}");
+                assert!(world.row().description.unwrap().not_after > world.now.wall, "seed {seed}");
+            }
+        }
+        let issued = world.ca.orders.iter().filter(|order| order.outcome.is_some()).count();
+        assert!((5..=8).contains(&issued), "seed {seed}: {issued} certificates in 210 s");
+    }
+}
+
+#[test]
+fn a_challenge_waits_for_every_proxy_but_not_for_ever() {
+    let mut world = World::new(0, &[true; 3]);
+    world.hosts[1].is_stuck = true;
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.wait(50 * SECOND);
+    assert!(matches!(&world.ca.orders[..], [order] if order.outcome.is_none()));
+    world.until(|world| world.serves(HOST));
+}
+
+#[test]
+fn the_other_challenge_is_tried_and_remembered() {
+    let mut world = World::new(0, &[true]);
+    world.ca.blocked = vec![Method::Http01];
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.until(|world| world.serves(HOST));
+    world.renew().unwrap();
+    world.wait(10 * SECOND);
+    let methods: Vec<Method> = world.ca.orders.iter().map(|order| order.challenge.method).collect();
+    assert_eq!(methods, [Method::Http01, Method::TlsAlpn01, Method::TlsAlpn01]);
+    assert_eq!((world.row().state, world.problems()), (CertificateState::Valid, vec![]));
+}
+
+#[test]
+fn the_backoff_survives_the_issuer_and_a_user_can_skip_it() {
+    let mut world = World::new(0, &[true; 3]);
+    world.ca.blocked = vec![Method::Http01, Method::TlsAlpn01];
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.until(|world| !world.problems().is_empty());
+    let problem = "certificate-failing: cannot get a certificate: http-01: no response; tls-alpn-01: no response";
+    assert_eq!(world.problems(), [problem]);
+    world.replace_issuer();
+    world.until(|world| world.ca.orders.len() == 3);
+    assert!(world.ca.orders[2].at.since(world.ca.orders[1].at) >= 120 * SECOND);
+    world.wait(10 * SECOND);
+    world.ca.blocked.clear();
+    world.renew().unwrap();
+    world.until(|world| world.serves(HOST) && world.problems().is_empty());
+    assert_eq!((world.ca.orders.len(), world.keys()), (4, 2), "failed orders share their key");
+}
+
+#[test]
+fn nothing_overrides_the_retry_after_of_the_ca() {
+    let mut world = World::serving(&[true; 3]);
+    world.ca.error = Some(TaskError { retry_after: Some(DAY), ..error(Cause::RateLimited, "too many") });
+    world.renew().unwrap();
+    world.until(|world| world.problems() == ["certificate-failing: cannot get a certificate: too many"]);
+    let requests = world.ca.requests;
+    world.ca.error = None;
+    world.renew().unwrap();
+    world.change(SettingsChange { email: Some("ops@example.com".into()), ..SettingsChange::default() }).unwrap();
+    world.wait(SECOND);
+    world.replace_issuer();
+    world.skip(DAY / 2);
+    assert_eq!((world.ca.requests, world.serves(HOST)), (requests, true));
+    world.skip(DAY / 2);
+    world.until(|world| world.ca.orders.len() == 2 && world.problems().is_empty());
+}
+
+#[test]
+fn many_hosts_do_not_flood_a_ca_that_is_down() {
+    let mut world = World::new(0, &[true]);
+    world.ca.error = Some(TaskError { retry_after: Some(60 * SECOND), ..error(Cause::Unavailable, "maintenance") });
+    let hosts: Vec<String> = (0..30).map(|n| format!("h{n}.example.com")).collect();
+    world.deploy(&hosts.iter().map(|host| format!("{{host: {host}}}")).collect::<Vec<_>>().join(", ")).unwrap();
+    world.wait(50 * SECOND);
+    assert_eq!((world.ca.requests, world.problems().len()), (1, 1));
+    world.ca.error = None;
+    world.until(|world| hosts.iter().all(|host| world.serves(host)));
+    assert!(world.ca.accounts == 1 && world.ca.orders_by_host().values().all(|count| *count == 1));
+}
+
+#[test]
+fn the_window_of_the_ca_moves_the_renewal() {
+    let mut world = World::serving(&[true]);
+    let (start, end) = (world.now.wall.plus(DAY), world.now.wall.plus(2 * DAY));
+    world.ca.window = Some((start, end));
+    world.until(|world| (start..end).contains(&world.row().renew_at.unwrap()));
+    assert_eq!(world.ca.orders.len(), 1);
+    world.skip(2 * DAY);
+    world.until(|world| world.ca.orders.len() == 2);
+    world.wait(70 * SECOND);
+    assert_eq!(world.ca.orders.len(), 2, "a window that stays in the past causes no series of orders");
+}
+
+#[test]
+fn an_expiry_is_a_problem_with_the_reason() {
+    let mut world = World::serving(&[true]);
+    world.ca.error = Some(error(Cause::Rejected, "forbidden by policy"));
+    world.skip(80 * DAY);
+    world.until(|world| world.problems().len() == 2);
+    assert!(world.problems()[0].starts_with("certificate-expiring") && world.problems()[0].ends_with("by policy"));
+    world.skip(10 * DAY);
+    assert_eq!((world.row().state, world.serves(HOST)), (CertificateState::Expired, true));
+}
+
+#[test]
+fn another_ca_or_a_lost_account_gets_a_new_account() {
+    let mut world = World::serving(&[true]);
+    world.change(SettingsChange { directory: Some("https://ca.test/d".into()), ..SettingsChange::default() }).unwrap();
+    world.until(|world| world.ca.orders.len() == 2 && world.row().state == CertificateState::Valid);
+    world.wait(2 * SECOND);
+    world.ca.error = Some(error(Cause::UnknownAccount, "no such account"));
+    world.renew().unwrap();
+    world.until(|world| world.row().error.is_some());
+    world.ca.error = None;
+    world.until(|world| world.ca.orders.len() == 3);
+    assert_eq!(world.ca.accounts, 3);
+}
+
+#[test]
+fn nothing_is_ordered_without_ingress_and_a_later_node_gets_the_keys() {
+    let mut world = World::new(0, &[false; 3]);
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.wait(5 * SECOND);
+    assert_eq!((world.row().state, world.ca.requests), (CertificateState::Unavailable, 0));
+    assert!(world.wants.leases.is_empty());
+    world.add(true);
+    world.until(|world| world.serves(HOST));
+    world.add(true);
+    world.until(|world| world.serves(HOST));
+    assert_eq!(world.ca.orders.len(), 1);
+    assert!(world.engines().all(|engine| engine.view().secrets.is_empty()), "users see no keys");
+}
+
+#[test]
+fn hosts_that_the_ca_cannot_validate_are_explained() {
+    let mut world = World::new(0, &[true]);
+    world.deploy("{host: app.localhost}, {host: shop.test}").unwrap();
+    world.wait(5 * SECOND);
+    let ends = ["for `localhost`", "for a name outside the public DNS"];
+    assert!(world.problems().iter().zip(ends).all(|(problem, end)| problem.ends_with(end)));
+    assert_eq!((world.problems().len(), world.ca.requests), (2, 0));
+    assert_eq!(world.renew().unwrap_err().code, RefusalCode::NotFound);
+}
+
+#[test]
+fn an_unused_certificate_is_kept_until_it_expires() {
+    let mut world = World::serving(&[true]);
+    let delete = || Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false };
+    world.node().request(delete()).unwrap();
+    world.skip(DAY);
+    assert_eq!(world.served(HOST), [None]);
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    assert_eq!((world.serves(HOST), world.keys()), (true, 2));
+    world.node().request(delete()).unwrap();
+    world.skip(90 * DAY);
+    world.until(|world| world.wants.leases.is_empty());
+    assert!(world.node().engine.certificates.records.is_empty());
+    assert_eq!((world.ca.orders.len(), world.keys()), (1, 1), "only the account is left");
+}
+
+#[test]
+fn an_own_certificate_follows_its_secret_and_outlasts_mistakes() {
+    let mut world = World::new(0, &[false, false, false, true]);
+    let route = format!("{{host: {HOST}, tls: {{secret: own}}}}");
+    assert!(world.deploy(&route).unwrap_err().message.contains("no secret `own`"));
+    world.set_secret("*.example.com 600");
+    world.deploy(&route).unwrap();
+    world.until(|world| world.row().state == CertificateState::Valid);
+    for (value, why) in [("nonsense", "there is no certificate"), ("example.com 600", "not among")] {
+        world.set_secret(value);
+        assert!(world.problems()[0].contains(why) && world.problems()[0].ends_with("still in use"));
+        assert_eq!(world.served(HOST), [Some("*.example.com 600".to_owned())]);
+    }
+    world.set_secret("shop.example.com 600");
+    assert_eq!((world.served(HOST), world.problems()), (vec![Some("shop.example.com 600".to_owned())], vec![]));
+    world.kill(3);
+    world.start(3);
+    assert!(!world.hosts[3].node.engine.certificates.is_loaded(), "a running proxy keeps its keys meanwhile");
+    world.until(|world| world.hosts[3].node.engine.certificates.is_loaded());
+    assert!(world.serves(HOST));
+    world.skip(550 * SECOND);
+    assert_eq!(world.row().state, CertificateState::Expiring);
+    assert_eq!(world.renew().unwrap_err().code, RefusalCode::Invalid);
+
+    let users = world.node().engine.secret_users(&SecretName::new("own").unwrap(), &Default::default());
+    assert_eq!(users.iter().map(ToString::to_string).collect::<Vec<_>>(), [format!("the route of `{HOST}`")]);
+    world.node().request(Request::DeleteSecret { name: SecretName::new("own").unwrap(), force: true }).unwrap();
+    world.until(|world| world.served(HOST) == [None]);
+    assert_eq!(world.ca.requests, 0);
+}
+
+#[test]
+fn settings_are_checked_and_an_empty_value_resets_one() {
+    let mut world = World::new(0, &[false]);
+    let (none, text) = (SettingsChange::default, |text: &str| Some(text.to_owned()));
+    for wrong in [
+        SettingsChange { directory: text("http://ca.test/d"), ..none() },
+        SettingsChange { email: text("a@b.test, c@d.test"), ..none() },
+        SettingsChange { profile: text("two\nlines"), ..none() },
+        SettingsChange { external_id: text("id"), ..none() },
+        SettingsChange { external_id: text("id"), external_secret: text("absent"), ..none() },
+    ] {
+        assert_eq!(world.change(wrong.clone()).unwrap_err().code, RefusalCode::Invalid, "{wrong:?}");
+    }
+    world.change(SettingsChange { email: text(" ops@example.com\r\n"), profile: text("short"), ..none() }).unwrap();
+    let Ok(Response::AcmeSettings(now)) = world.change(SettingsChange { profile: text(""), ..none() }) else {
+        panic!()
+    };
+    assert_eq!((now.email, now.profile), (text("ops@example.com"), None));
+}
