@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Measures the proxy beside nginx, HAProxy, Caddy and Traefik: CPU time per request, also to an instance on another
-# host, and memory with 10,000 connections. Prints one JSON object per line. Takes about six minutes on an otherwise
+# host, and memory with 10,000 connections. Prints one JSON object per line. Takes about ten minutes on an otherwise
 # idle machine. Needs root, for network namespaces.
 #
 #   benches/traffic.sh [cpu] [memory]
 #
 # NARUN names the binary; without it, the release build is made first. PROXIES selects the proxies, as in "narun nginx".
-# Traefik is measured if it is in PATH (conda-forge has it).
+# CONNECTIONS changes the number of connections. Traefik is measured if it is in PATH (conda-forge has it).
 
 set -euo pipefail
 cd "$(dirname "$0")/.."

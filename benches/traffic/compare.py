@@ -28,7 +28,7 @@ from nodes import Cluster, Node, Star, until
 ENTER = ["nsenter", "--net=/run/netns/h0", "--"]
 HTTP, HTTPS = 8080, 8443
 ROUNDS, ROUND_S = 3, 2
-CONNECTIONS = 10_000
+CONNECTIONS = int(os.environ.get("CONNECTIONS", "10000"))
 # 32 requests are open at once in both cases.
 LOADS = {
     "HTTP/1.1": ("http", ["--h1", "-c32", "-H", ":authority: plain.test"]),
@@ -157,6 +157,8 @@ def measure_memory(proxy: Proxy, protocol: str) -> None:
             raise SystemExit(f"{proxy.name} did not hold {CONNECTIONS} connections")
         time.sleep(1)
         held = memory_mib(proxy.pids, "VmRSS")
+        if sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in proxy.pids) < CONNECTIONS:
+            raise SystemExit(f"{proxy.name} has closed some of the {CONNECTIONS} connections")
     say("memory", proxy=proxy.name, protocol=f"{protocol} over TLS", connections=CONNECTIONS, mib=held, **idle)
 
 

@@ -52,7 +52,7 @@ listen site
 def caddy(folder: Path, pem: Path) -> list[str]:
     routes = [{"handle": [{"handler": "reverse_proxy", "upstreams": [{"dial": f"127.0.0.1:{BACKEND}"}]}]}]
     common: dict[str, object] = {"routes": routes, "automatic_https": {"disable": True}, "protocols": ["h1", "h2"]}
-    servers = {
+    servers: dict[str, dict[str, object]] = {
         "plain": {"listen": [f"127.0.0.1:{HTTP}"], **common},
         "tls": {"listen": [f"127.0.0.1:{HTTPS}"], "tls_connection_policies": [{}], **common},
     }
@@ -64,7 +64,7 @@ def caddy(folder: Path, pem: Path) -> list[str]:
 
 def traefik(folder: Path, pem: Path) -> list[str]:
     router: dict[str, object] = {"rule": "PathPrefix(`/`)", "service": "backend"}
-    http = {
+    http: dict[str, dict[str, dict[str, object]]] = {
         "routers": {
             "plain": {"entryPoints": ["plain"], **router},
             "tls": {"entryPoints": ["tls"], "tls": {}, **router},
