@@ -321,9 +321,7 @@ impl Engine {
         self.check_secrets(spec)?;
         self.check_certificates(spec)?;
         self.check_volumes(spec)?;
-        for (field, since) in spec.gated_fields() {
-            self.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
-        }
+        self.check_fields_known(spec)?;
         if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {
             self.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
         }
