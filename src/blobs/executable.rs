@@ -162,6 +162,10 @@ impl BlobStore {
                 }
             }
         }
+        // A removal may have been interrupted.
+        if let Err(error) = self.in_thread(|store| store.layers().forget_unused()).await {
+            tracing::warn!(%error, "cannot remove unused layers");
+        }
         self.executables().extend(&verified.sound);
         Ok(verified)
     }

@@ -548,8 +548,8 @@ fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
     close_others_on_exec().map_err(|e| LaunchError::CloseOthers(e.into()))
 }
 
-/// Reopens standard input on a read-only mount, or on an image's own device. Through the host's mount, root could change
-/// the mode and owner of `/dev/null`.
+/// Reopens standard input on a read-only mount, or on an image's own device. Through the host's mount, root could
+/// change the mode and owner of `/dev/null`.
 fn reopen_null() -> Result<(), LaunchError> {
     let failed = |e: Errno| LaunchError::Descriptor { number: 0, cause: e.into() };
     // SAFETY: standard input is open. `io::stdin` would allocate a buffer, which borrowed memory does not allow.

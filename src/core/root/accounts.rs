@@ -15,9 +15,9 @@ pub struct Accounts {
 /// A name that an image does not define.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccountsError {
-    #[error("the image has no user `{}`\nhint: use a name from the image's `/etc/passwd`, or a numeric ID", .0.escape_debug())]
+    #[error("the image has no user `{}`\nhint: use a name from its `/etc/passwd`, or a number", .0.escape_debug())]
     User(String),
-    #[error("the image has no group `{}`\nhint: use a name from the image's `/etc/group`, or a numeric ID", .0.escape_debug())]
+    #[error("the image has no group `{}`\nhint: use a name from its `/etc/group`, or a number", .0.escape_debug())]
     Group(String),
 }
 

@@ -131,7 +131,7 @@ pub(super) fn next_ended() -> Option<(Pid, i32)> {
     (pid > 0).then(|| (Pid::from_raw(pid), status))
 }
 
-/// What tracks a run's processes. It has a cgroup, an init, or both.
+/// What tracks a run's processes. It has a cgroup or an init, unless it runs in the PID namespace of another run.
 #[derive(Debug)]
 pub(super) struct Tree {
     pub(super) group: Option<Watched>,
@@ -247,7 +247,9 @@ pub(super) fn spawn(
         }
         Grouping::Namespaces { why, .. } => {
             let missing = cgroup::without_groups(plan, why).map_err(LaunchError::from)?;
-            (CloneFlags::CLONE_NEWPID, None, missing)
+            // From namespaces of its own, a command could not enter those of its image. It ends with the instance.
+            let is_guest = plan.root.is_some() && plan.alongside().is_some();
+            (if is_guest { CloneFlags::empty() } else { CloneFlags::CLONE_NEWPID }, None, missing)
         }
     };
     let scratch = plan.new_root().map(|_| Scratch::of(own_dir, &plan.run));

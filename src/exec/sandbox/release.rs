@@ -29,8 +29,8 @@ pub(crate) fn protect(plan: &LaunchPlan) -> Result<(), LaunchError> {
     mounted.map_err(|errno| LaunchError::Mount { what: "a read-only view", at, cause: errno.into() })
 }
 
-/// Makes the writable copy of the plan's release, if it needs one. Returns the plan with the release's variables and the
-/// path of its program, or `None` if the plan has neither a release nor an image and is already complete. Must be
+/// Makes the writable copy of the plan's release, if it needs one. Returns the plan with the release's variables and
+/// the path of its program, or `None` if the plan has neither a release nor an image and is already complete. Must be
 /// called as the program's user, in the working directory.
 pub(crate) fn enter(plan: &LaunchPlan) -> Result<Option<LaunchPlan>, LaunchError> {
     if plan.release.is_none() && plan.root.is_none() {

@@ -1,7 +1,7 @@
 //! The layers of container images, as directories that overlayfs stacks.
 //!
-//! `pool` unpacks each layer once and removes unused ones. `unpack` creates one layer from the `entries` of its archive,
-//! and consults the `stack` of the layers below it. `copy` fills a volume from a mounted image.
+//! `pool` unpacks each layer once and removes unused ones. `unpack` creates one layer from the `entries` of its
+//! archive, and consults the `stack` of the layers below it. `copy` fills a volume from a mounted image.
 
 mod pool;
 mod unpack;

@@ -141,7 +141,7 @@ fn invalid_layers_are_refused_with_the_entry() {
         ("f~../x", "the path leaves"),
         ("f~none", "its target `none` is not a file"),
         ("a/ f~a", "is not a file"),
-        ("a/ a/.wh...", "invalid whiteout"),
+        (".wh...", "invalid whiteout"),
         ("f=1 f/x=2", "Not a directory"),
         ("a>b b>a a/f=1", "symbolic links"),
         (&deep, "levels deep"),

@@ -167,7 +167,8 @@ fn an_entrypoint_takes_its_volume_and_drops_root() {
         su app -c 'id -u >> /data/runs'\ntouch /ready\nwhile :; do sleep 600 & wait || :; done\n";
     let files = Layer::default().file("entry", 0o755, entrypoint).file("data/seed", 0o640, "seed\n");
     let image = image.layer(files.symlink("var/run", "/run").symlink("etc/resolv.conf", "/none")).config(json!({
-        "Entrypoint": ["/entry"], "Cmd": ["serve"], "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/srv/new",
+        "Entrypoint": ["/entry"], "Cmd": ["serve"], "Env": ["PATH=/bin", "A=image", "B=image"],
+        "WorkingDir": "/srv/new",
         "StopSignal": "SIGQUIT", "Healthcheck": {"Test": ["CMD-SHELL", "test -e /ready && touch /checked"]},
     }));
     let Some(site) = Site::as_root(&image) else { return };
@@ -177,7 +178,8 @@ fn an_entrypoint_takes_its_volume_and_drops_root() {
     let fields = format!(
         "env: [{{name: B, value: spec}}]\nvolumes: [{{name: data, path: /data}}]\nshmMB: 2\nshowSecrets: true\n\
          onChange: 'signal:HUP'\npreStart: [touch, /before]\ntmpfs: [{{path: /cache, sizeMB: 1}}]\n\
-         mounts: [{{path: /var/run/secrets/key, source: {{secret: key}}}}, {{path: /cache/conf, source: {{objectStore: settings}}}}]\n\
+         mounts: [{{path: /var/run/secrets/key, source: {{secret: key}}}}, \
+         {{path: /cache/conf, source: {{objectStore: settings}}}}]\n\
          hostMounts: [{{path: /host, source: {}}}]",
         shared.display()
     );
@@ -209,11 +211,11 @@ fn root_in_an_image_cannot_reach_the_host() {
     site.deploy("init: true", &[]).done();
     let status = "grep -E '^(CapEff|CapBnd|NoNewPrivs|Seccomp):' /proc/self/status";
     assert_eq!(site.inside(status), "CapEff: 00000000a00405fb CapBnd: 00000000a00405fb NoNewPrivs: 0 Seccomp: 2");
-    for script in ["test -w /proc/sys/kernel/hostname", "test -w /sys", "test -f /proc/keys", "mknod /null c 1 3"] {
-        site.inside(&format!("! {script}"));
-    }
+    site.inside("for at in /proc/sys /sys; do grep -q \" $at [a-z]* ro,\" /proc/mounts; done");
+    site.inside("test ! -f /proc/keys; ! mknod /null c 1 3");
     site.inside(&format!("test ! -e {} -a ! -e /proc/1/root/bin", site.node().data_dir().display()));
-    assert_ne!(site.inside("stat -L -c %d /proc/2/fd/0"), fs::metadata("/dev/null").unwrap().dev().to_string());
+    let stdin = format!("/proc/{}/fd/0", site.node().running("web", 1)[0].pid());
+    assert_ne!(fs::metadata(stdin).unwrap().dev(), fs::metadata("/dev/null").unwrap().dev());
     site.node().run(&["exec", "web-0", "--", "own"]).refused(125, &["permission denied"]);
     let capable = "touch /tmp/mine; /opt/chown 5 /tmp/mine || :; stat -c %u /tmp/mine";
     assert_eq!(site.inside(&format!("su app -c '{capable}'")), "5");
@@ -238,8 +240,8 @@ fn an_image_of_buildah_runs() {
     fs::create_dir(at("context")).unwrap();
     fs::write(at("context/base.tar"), &base.layers[0]).unwrap();
     let recipe = "FROM scratch\nADD base.tar /\nRUN mkdir -p /a/b && touch /a/b/old /gone\n\
-        RUN rm -r /a /gone && mkdir /a && echo new > /a/new && ln /a/new /a/same && chown -R app /a\nUSER app\nWORKDIR /a\n\
-        CMD sleep 600\n";
+        RUN rm -r /a /gone && mkdir /a && echo new > /a/new && ln /a/new /a/same && chown -R app /a\n\
+        USER app\nWORKDIR /a\nCMD sleep 600\n";
     fs::write(at("context/Containerfile"), recipe).unwrap();
     let (storage, state) = (at("storage"), at("state"));
     let buildah = |words: &[&str]| {
@@ -266,11 +268,17 @@ mod any_user {
         site.node().feed(&["secret", "set", "key"], "value").done();
         let fields = "build: cat source /etc/group > built && touch $NARUN_BUILD_CACHE/used\ninit: true\n\
             command: echo $(whoami) $(head -n 1 built) $(wc -c < /key) $(ls /state/*) && exec sleep 600\n\
-            preStart: [touch, /state/file]\npreDeploy: [test, -e, /bin/busybox]\nvolumes: [{name: state, path: /state}]\n\
+            preStart: [touch, /state/file]\npreDeploy: [test, -e, /bin/busybox]\n\
+            volumes: [{name: state, path: /state}]\n\
             mounts: [{path: /key, source: {secret: key}}]\nhealth: {exec: {command: [test, -e, built]}}";
         site.deploy(fields, &[folder.to_str().unwrap()]).done();
         site.logs("app sourceroot:x:0: 5 /state/file");
         assert_eq!(site.inside("test $PWD = $NARUN_RELEASE; touch built || id -u"), "1000");
+
+        // Other services may share a release, so nothing is created in it.
+        site.deploy("command: sleep 600", &[folder.to_str().unwrap()]).done();
+        let fields = format!("command: sleep 600\nworkingDirectory: {}/new", site.inside("echo $NARUN_RELEASE"));
+        site.deploy(&fields, &[folder.to_str().unwrap()]).refused(1, &["cannot provide"]);
     }
 
     #[test]
@@ -280,7 +288,7 @@ mod any_user {
         let job = node.run(&["job", "run", "--image", &image, "--", "sh", "-c", "readlink /bin/sh; exit 7"]);
         assert_eq!((job.code, job.stdout.as_str()), (7, "busybox\n"), "{job:?}");
 
-        let cron = "runMode: cron\ncronSchedule: '* * * * * *'\nargs: [sh, -c, 'echo fired in $(readlink /bin/sh)']";
+        let cron = "runMode: cron\ncronSchedule: '* * * * * *'\ncommand: echo fired in $(readlink /bin/sh)";
         node.feed(&["deploy", "--config", "-"], &format!("name: web\ntag: v1\nimage: {IMAGE}\n{cron}")).done();
         site.logs("fired in busybox");
 
@@ -299,7 +307,7 @@ const ANY_USER: &str = "containers::running::any_user::";
 
 #[test]
 fn images_run_without_root_and_without_cgroups() {
-    host::again_unprivileged(ANY_USER, "a_folder_is_built_and_runs_in_an_image");
+    host::again_unprivileged(ANY_USER, "containers::running::any_user::a_folder_is_built_and_runs_in_an_image");
 }
 
 #[test]

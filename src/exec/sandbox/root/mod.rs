@@ -1,8 +1,9 @@
 //! Replaces the root of an instance's mount namespace with its container image (pivot_root(2)). Shell.
 //!
-//! The image's content is untrusted, and its links may lead anywhere. Everything that the instance gets from the host is
-//! therefore cloned first, as detached mounts. Paths in the image are resolved only after the host's mounts are gone,
-//! and without following the links in `/proc`, which could lead back to the host through the keeper's file descriptors.
+//! The image's content is untrusted, and its links may lead anywhere. Everything that the instance gets from the host
+//! is therefore cloned first, as detached mounts. Paths in the image are resolved only after the host's mounts are
+//! gone, and without following the links in `/proc`, which could lead back to the host through the keeper's file
+//! descriptors.
 
 mod overlay;
 pub(crate) mod runner;
@@ -42,7 +43,8 @@ pub(crate) enum RootError {
     #[error("cannot create the image's writable layer: {0}")]
     Upper(String),
     #[error(
-        "cannot mount the image with overlayfs: {0}\nhint: the data directory must be on a local file system such as ext4 or XFS, not on overlayfs or NFS"
+        "cannot mount the image with overlayfs: {0}\nhint: the data directory must be on a local file system \
+         such as ext4 or XFS, not on overlayfs or NFS"
     )]
     Overlay(String),
     #[error("cannot fill the volume at `{path}` from the image: {cause}")]
@@ -138,18 +140,19 @@ pub(crate) fn enter(start: &Start<'_>, overlay: &Overlay<'_>, given: ToMount) ->
         write_in_etc(name, &content).map_err(not_provided(Path::new("/etc").join(name)))?;
     }
     let attach = |planned: &Planned| planned.attach().map_err(not_provided(&planned.path));
-    own.iter().try_for_each(attach)?;
+    let seal = |planned: &Planned| match &planned.source {
+        Source::Tree { tree, is_sealed: true, .. } => tree.make_read_only().map_err(not_provided(&planned.path)),
+        _ => Ok(()),
+    };
+    // Other services share the release, so a link in the image must not lead to a mount point being created in it.
+    own.iter().try_for_each(|planned| attach(planned).and_then(|()| seal(planned)))?;
     let has_notify_socket = systemd::listen_privately(&Start { data_dir: Path::new(OWN_DIR), ..*start });
     system::remount_read_only(Path::new(OWN_DIR)).map_err(not_provided(OWN_DIR))?;
     mounts.iter().try_for_each(attach)?;
     if let Some(directory) = start.plan.directory.as_ref().filter(|directory| directory.starts_with('/')) {
         create(Path::new(directory), true).map_err(not_provided(directory))?;
     }
-    for Planned { path, source } in own.iter().chain(&mounts) {
-        if let Source::Tree { tree, is_sealed: true, .. } = source {
-            tree.make_read_only().map_err(not_provided(path))?;
-        }
-    }
+    mounts.iter().try_for_each(seal)?;
     if root.is_read_only {
         system::remount_read_only(Path::new("/")).map_err(not_provided("/"))?;
     }

@@ -209,6 +209,6 @@ mod tests {
         let timing = Timing { interval_seconds: 2, timeout_seconds: 1, retries: 1, start_seconds: 86_400 };
         assert_eq!(health(&spec(""), &config).map(|health| health.timing), Some(timing));
         assert_eq!(health(&spec("imageHealth: false"), &config), None);
-        assert_eq!(health(&spec("health: {exec: [check]}"), &config), None);
+        assert_eq!(health(&spec("health: {exec: {command: [check]}}"), &config), None);
     }
 }
