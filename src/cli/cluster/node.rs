@@ -32,7 +32,7 @@ pub(crate) enum Node {
 /// (did not answer a probe), down, unknown (not seen since the responding node started). A status may be followed by
 /// draining or drained. JSON keys: the columns, with age in seconds, and key, is_me, addresses, since, joined_at,
 /// started_at, role, capacity (cores, memory_bytes, kernel, landlock_abi, cgroup, cgroup_controllers, is_root), drain
-/// (state, since, asked_at, left), set_addresses.
+/// (state, since, asked_at, left), set_addresses, ingress_http, ingress_https, tunnel_port.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun node list\n  narun node list -o json | jq '.[] | select(.capacity.cores >= 8)'"

@@ -31,6 +31,9 @@ pub(crate) struct Row<'a> {
     capacity: Option<&'a wire::Capacity>,
     drain: Option<&'a wire::Drain>,
     set_addresses: &'a [String],
+    ingress_http: Option<&'a str>,
+    ingress_https: Option<&'a str>,
+    tunnel_port: Option<u16>,
 }
 
 impl<'a> Row<'a> {
@@ -53,6 +56,9 @@ impl<'a> Row<'a> {
             capacity: node.capacity.as_ref(),
             drain: node.drain.as_ref(),
             set_addresses: &node.set_addresses,
+            ingress_http: node.ingress_http.as_deref(),
+            ingress_https: node.ingress_https.as_deref(),
+            tunnel_port: node.tunnel_port,
         }
     }
 }
@@ -260,7 +266,10 @@ n2    unknown  -            -        3          -                1d0h
                 "role",
                 "capacity",
                 "drain",
-                "set_addresses"
+                "set_addresses",
+                "ingress_http",
+                "ingress_https",
+                "tunnel_port"
             ]
         );
         assert_eq!(row["age"], 86_400);

@@ -339,14 +339,19 @@ impl Engine {
             self.settle(&mut out);
         }
         self.settle_end(&mut out);
-        out.into_turn()
+        let turn = out.into_turn();
+        self.copies.occupied.note(&turn.now);
+        turn
     }
 
     fn apply(&mut self, input: Input, out: &mut Out) {
         match input {
             Input::Tick => {}
             Input::Network(event) => self.apply_network(event, out),
-            Input::Process(event) => self.apply_process(event, out),
+            Input::Process(event) => {
+                self.copies.occupied.apply(&event);
+                self.apply_process(event, out);
+            }
             Input::Blob(event) => self.apply_blob(event),
             Input::Files(FilesEvent::Programs(found)) => self.found_programs(found),
             Input::Files(FilesEvent::LastLines { service, run, lines }) => self.found_last_lines(service, run, lines),

@@ -81,7 +81,7 @@ impl Instances {
         self.all_of(name).filter(|(_, one)| one.is_ready() || one.drains_until().is_some()).filter_map(
             |(index, one)| {
                 let instance = InstanceId { service: name.clone(), index: *index };
-                let leaving = self.leaving.get(&instance).filter(|leaving| leaving.run == one.run());
+                let leaving = self.leaving.get(&(instance.clone(), one.run()));
                 let is_draining = !one.is_ready() || leaving.is_some_and(|leaving| leaving.is_told_no_more);
                 let (launch_hash, ports) = (one.target().launch_hash, one.ports().to_vec());
                 Some(LocalRun { instance, run: one.run()?, launch_hash, ports, address: one.address(), is_draining })

@@ -45,7 +45,6 @@ use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 /// An instance whose successor is ready, or about to be.
 #[derive(Clone, Copy, Debug)]
 struct Leaving {
-    run: Option<RunId>,
     until: Mono,
     /// The successor is ready, so this instance is no longer advertised to clients.
     is_told_no_more: bool,
@@ -64,8 +63,8 @@ pub(crate) struct Instances {
     here: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
     /// With `order: start-first`, instances that keep running until their replacements are ready.
     outgoing: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
-    /// Replaced instances with ports, and until when they keep running. Clients may still have their addresses.
-    leaving: BTreeMap<InstanceId, Leaving>,
+    /// Replaced runs with ports, and until when they keep running. Clients may still have their addresses.
+    leaving: BTreeMap<(InstanceId, Option<RunId>), Leaving>,
     /// The instance that each run belongs to.
     runs: BTreeMap<RunId, InstanceId>,
     successors: Successors,
@@ -501,6 +500,10 @@ impl Instances {
                 outgoing.insert(index, std::mem::replace(one, successor));
             }
             let before = one.run();
+            if choice.is_some() {
+                // After a rollback or an uncordon, a leaving run is wanted again.
+                self.leaving.remove(&(id.clone(), before));
+            }
             let desired = match &choice {
                 Some(choice) => Some(choice.desired),
                 None if !one.is_idle()
@@ -550,7 +553,7 @@ impl Instances {
             }
         }
         self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
-        self.leaving.retain(|id, leaving| id.service != *name || leaving.until > around.now.mono);
+        self.leaving.retain(|(id, _), leaving| id.service != *name || leaving.until > around.now.mono);
         for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing)] {
             if !settled.is_empty() {
                 table.insert(name.clone(), settled);
@@ -561,14 +564,14 @@ impl Instances {
     /// Whether an instance that is being replaced keeps running: while it is needed, and briefly longer if clients know
     /// its ports.
     fn goes_on(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
+        let key = (id.clone(), one.run());
         if is_needed && !one.ports().is_empty() {
-            let leaving = Leaving { run: one.run(), until: now + KNOWN_FOR, is_told_no_more: false };
-            self.leaving.insert(id.clone(), leaving);
+            let leaving = Leaving { until: now + KNOWN_FOR, is_told_no_more: false };
+            self.leaving.insert(key.clone(), leaving);
         }
-        let leaving = self.leaving.get_mut(id).filter(|leaving| leaving.until > now);
+        let leaving = self.leaving.get_mut(&key).filter(|leaving| leaving.until > now);
         is_needed
             || leaving.is_some_and(|leaving| {
-                leaving.run = one.run();
                 // The grace period starts when the instance is no longer needed.
                 if !std::mem::replace(&mut leaving.is_told_no_more, true) {
                     leaving.until = now + KNOWN_FOR;
@@ -579,7 +582,7 @@ impl Instances {
 
     /// Whether an instance of a service is running only for clients that still have its address.
     pub(crate) fn is_leaving(&self, name: &ServiceName) -> bool {
-        self.leaving.keys().any(|id| id.service == *name)
+        self.leaving.keys().any(|(id, _)| id.service == *name)
     }
 
     /// Stops outgoing instances whose successors are ready or no longer desired.
@@ -787,8 +790,7 @@ impl Instances {
             let run = one.run().filter(|_| one.is_running());
             let error = run.and_then(|run| self.refreshes.error(&run));
             let id = InstanceId { service: name.clone(), index: *index };
-            let is_told = !self.leaving.get(&id).is_some_and(|leaving| leaving.is_told_no_more)
-                || self.outgoing.contains_key(name);
+            let is_told = !self.leaving.get(&(id, one.run())).is_some_and(|leaving| leaving.is_told_no_more);
             InstanceReport {
                 ready: report.ready && is_told,
                 pending: self.successors.pending(name, *index),
@@ -806,7 +808,7 @@ impl Instances {
     /// When a service's instances next need attention without any input.
     pub(crate) fn next_deadline(&self, name: &ServiceName) -> Option<Mono> {
         let here = || self.all_of(name).map(|(_, one)| one);
-        let leaving = self.leaving.iter().filter(|(id, leaving)| id.service == *name && leaving.is_told_no_more);
+        let leaving = self.leaving.iter().filter(|((id, _), leaving)| id.service == *name && leaving.is_told_no_more);
         let leaving = leaving.map(|(_, leaving)| leaving.until);
         let refreshes = here().filter_map(|one| self.refreshes.next_deadline(&one.run()?));
         here()
