@@ -29,6 +29,7 @@ mod ledger_disk;
 mod network;
 mod processes;
 mod program;
+mod proxies;
 mod signatures;
 mod steps;
 
@@ -53,6 +54,7 @@ mod random_operators;
 mod random_rollouts;
 mod random_seeds;
 mod random_slots;
+mod random_traffic;
 mod releases;
 mod scenarios;
 mod speed;

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use narun_core::confinement::Enforced;
 use narun_core::ids::{RunId, ServiceName, VolumeId};
+use narun_core::network::Directory;
 use narun_core::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
 use narun_core::time::Mono;
 use narun_crdt::roster::HeldVolume;
@@ -22,6 +23,7 @@ use crate::invariants::{one_run, verified};
 use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
 use crate::program::Program;
+use crate::proxies::HostProxies;
 use crate::random::{self, Stream};
 use crate::stamps::Stamps;
 use crate::steps;
@@ -44,6 +46,7 @@ struct Inner {
     shelf: Shelf,
     stamps: Stamps,
     trace: Trace,
+    proxies: HostProxies,
     state: Mutex<State>,
 }
 
@@ -90,12 +93,30 @@ impl Keeper {
             visits: 0,
             evidence: Evidence::default(),
         };
-        Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, state: Mutex::new(state) }))
+        let proxies = HostProxies::new(host, trace.clone());
+        Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, proxies, state: Mutex::new(state) }))
     }
 
-    /// The live runs on this host.
+    /// The runs of this host's proxy.
+    pub(crate) fn proxies(&self) -> HostProxies {
+        self.0.proxies.clone()
+    }
+
+    /// Makes the proxy crash.
+    pub(crate) fn kill_proxy(&self) {
+        if let Some((run, _)) = self.0.proxies.offered() {
+            self.end(run, None, SIGKILL, 1, 20);
+        }
+    }
+
+    /// The live runs on this host, except those of the proxy.
     pub(crate) fn living(&self) -> Vec<Kept> {
-        self.lock().runs.values().filter(|run| run.lives()).map(|run| run.kept.clone()).collect()
+        self.lock()
+            .runs
+            .values()
+            .filter(|run| run.lives() && !run.kept.plan.is_proxy())
+            .map(|run| run.kept.clone())
+            .collect()
     }
 
     /// Calls `look` with what this host's keepers have done for rollouts.
@@ -192,6 +213,7 @@ impl Keeper {
         for stamp in state.runs.values().filter_map(|run| run.stamp) {
             self.0.stamps.end(stamp);
         }
+        state.runs.keys().for_each(|run| self.0.proxies.ended(run));
         state.runs.clear();
         self.0.trace.record(&self.0.host, "keeper lost", &[]);
         if !again {
@@ -214,11 +236,16 @@ impl Keeper {
         });
     }
 
-    fn launch(&self, plan: LaunchPlan) {
+    fn launch(&self, mut plan: LaunchPlan) {
         let run = plan.run;
+        plan.ports.iter_mut().for_each(|port| port.port = port.wanted.or(Some(20_000)));
         let mut state = self.lock();
         if state.runs.contains_key(&run) {
             return self.0.trace.violated("runs are named once", &format!("{run} on {}", self.0.host));
+        }
+        if plan.is_proxy() {
+            self.0.proxies.launched(run);
+            return self.start(state, plan, Program::Runs);
         }
         let living = state.runs.values().filter(|run| run.lives()).map(|run| &run.kept);
         if let Err(text) = one_run::check(&plan, living.filter(|kept| !state.evidence.is_retiring(&kept.plan.run))) {
@@ -232,6 +259,11 @@ impl Keeper {
         let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(words)) else {
             return self.0.trace.violated("plans carry arguments", &format!("{}: {:?}", plan.instance, plan.args));
         };
+        self.start(state, plan, program);
+    }
+
+    fn start(&self, mut state: MutexGuard<'_, State>, plan: LaunchPlan, program: Program) {
+        let run = plan.run;
         state.next_pid += 1;
         let kept = Kept {
             plan,
@@ -317,7 +349,7 @@ impl Keeper {
             pid: held.kept.pid,
             at: held.kept.started_at,
             enforced: Enforced::default(),
-            ports: Vec::new(),
+            ports: held.kept.plan.ports.clone(),
         };
         state.volumes.extend(volumes);
         self.tell(&state, event);
@@ -342,6 +374,7 @@ impl Keeper {
             let Some(held) = state.runs.get_mut(&run).filter(|held| alive && held.lives()) else { return };
             let ended = Ended { code, signal: code.is_none().then_some(signal), at, ..Ended::default() };
             held.kept.ended = Some(ended);
+            keeper.0.proxies.ended(&run);
             if let Some(stamp) = held.stamp {
                 keeper.0.stamps.end(stamp);
             }
@@ -357,6 +390,7 @@ impl Keeper {
         let deaf = {
             let State { runs, evidence, .. } = &mut *self.lock();
             let Some(held) = runs.get(&run) else { return };
+            self.0.proxies.signalled(&run);
             evidence.signalled(&held.kept, runs.values().map(|run| &run.kept));
             held.program == Some(Program::Stubborn)
         };
@@ -451,6 +485,9 @@ impl Processes for SimProcesses {
 
     /// Simulated programs have no sockets.
     fn keep_sockets(&mut self, _: Vec<ServiceName>) {}
+
+    /// No simulated instance has its own network.
+    fn names(&mut self, _: Arc<Directory>) {}
 
     /// No simulated world has singletons.
     fn extend(&mut self, _: RunId, _: Mono) {}

@@ -336,6 +336,7 @@ impl World {
     async fn step(&mut self, span: Duration) {
         tokio::time::sleep(span).await;
         for host in &mut self.hosts {
+            host.keeper.proxies().exchange();
             match host.ended().await {
                 None | Some(End::Crashed | End::Returned(Err(_) | Ok(Some(_)))) => {}
                 Some(End::Returned(Ok(None))) => {
