@@ -54,7 +54,10 @@ pub(crate) async fn explain(
     };
     let of_routes = futures::future::join_all(named.iter().map(|name| routes::findings(&state, &view, name))).await;
     let own = if own.is_empty() { of_parts(named.iter().copied(), &status, &services) } else { own };
-    match [own, of_routes.concat()].concat() {
+    let hosts = view.certificates.hosts.iter().filter(|row| row.services.iter().any(|it| named.contains(&it.as_str())));
+    let known = Known { status: &status, services: &services, history: None };
+    let of_certificates: Vec<Finding> = hosts.flat_map(|row| known.problems(&row.host, "route")).collect();
+    match [own, of_certificates, of_routes.concat()].concat() {
         findings if findings.is_empty() => {
             let refusal = Refusal::new(RefusalCode::NotFound, format!("no service, instance or node `{thing}`"));
             Err(meant(&thing, &status, &services)

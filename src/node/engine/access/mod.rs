@@ -170,9 +170,10 @@ fn check_new(grant: &Grant, privileges: &Privileges) -> Result<(), Refusal> {
     };
     Err(not_allowed(text).hint(match grant.run_as.is_empty() {
         true => RUN_AS_HINT.to_owned(),
-        false => {
-            format!("the token allows {}: set `user` in the specification, or pass `--user`", listed(&grant.run_as))
-        }
+        false => format!(
+            "the token allows {}: set `user` in the specification, or pass `--user`; in an image, it must be a number",
+            listed(&grant.run_as)
+        ),
     }))
 }
 

@@ -34,7 +34,9 @@ impl Engine {
     pub(crate) fn roll_back_app(&mut self, request: &AppRollback, out: &mut Out) -> Answer {
         let plan = self.plan_app_rollback(request)?;
         let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
-        changed.try_for_each(|planned| self.check_named_nodes(&planned.spec))?;
+        changed.try_for_each(|planned| {
+            self.check_named_nodes(&planned.spec).and(self.check_fields_known(&planned.spec))
+        })?;
         self.submit_plan(plan, &request.remove, request.dry_run, out)
     }
 

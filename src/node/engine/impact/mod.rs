@@ -150,6 +150,8 @@ impl Engine {
             Operation::DeleteVolumes { which, now } => self.impact_of_volumes(which, *now)?,
         };
         consequences.sort();
+        // All layers of an image have the same consequence.
+        consequences.dedup();
         Ok(consequences)
     }
 }

@@ -13,6 +13,7 @@ use narun_spec::RunMode;
 use super::{Rev, Service};
 use crate::Engine;
 use crate::blobs::references::released;
+use crate::compat::Feature;
 use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
 use crate::requests::{Answer, Draft, reloads, unchanged};
@@ -36,8 +37,15 @@ impl Engine {
         let earlier = earlier.clone();
         self.check_secrets(&earlier.spec)?;
         self.check_named_nodes(&earlier.spec)?;
+        self.check_fields_known(&earlier.spec)?;
         self.check_claims(&[&*earlier.spec], &[])?;
         Ok(self.revise_like(&earlier, None, out))
+    }
+
+    /// Refuses a specification with a field that some member cannot read.
+    pub(crate) fn check_fields_known(&self, spec: &narun_spec::ServiceSpec) -> Result<(), Refusal> {
+        spec.gated_fields()
+            .try_for_each(|(field, since)| self.all_know(&format!("`{field}`"), Feature::SpecField(since)))
     }
 
     /// The revision with this number, or else the one that a rollback selects.

@@ -109,6 +109,7 @@ impl Engine {
             return Err(released(name, id.number));
         }
         self.check_secrets(&spec)?;
+        self.check_fields_known(&spec)?;
         self.check_claims(&[&spec], &[])?;
         for file in spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);

@@ -164,6 +164,8 @@ fn connect_gives_a_program_an_address_that_leads_to_its_target() {
     node.deploy("{name: web, tag: v2}").unwrap();
     assert!(node.engine.is_proxied(&name("db")), "the old instance still connects");
     node.serve();
+    node.obey();
+    node.serve();
     assert!(!node.engine.is_proxied(&name("db")));
 }
 
