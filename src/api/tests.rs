@@ -79,7 +79,10 @@ async fn the_keys_of_the_api_are_a_contract() {
             "capacity",
             "drain",
             "set_addresses",
-            "http"
+            "http",
+            "ingress_http",
+            "ingress_https",
+            "tunnel_port"
         ]
     );
     let service = get("/v1/services/web").await;

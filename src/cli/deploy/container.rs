@@ -7,11 +7,11 @@ use futures::{StreamExt, TryStreamExt};
 use narun_blobs::pipe::written_by;
 use narun_client::Client;
 use narun_client::wire::ImageRef;
-use narun_client::wire::containers::{Load, Pull, StoredImage};
+use narun_client::wire::containers::{Load, Pull, PullKind, StoredImage};
 use narun_core::ids::ServiceName;
 use narun_core::oci::Reference;
 use narun_engine::compat::Feature;
-use narun_spec::ServiceSpec;
+use narun_spec::{RunMode, ServiceSpec};
 
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -21,8 +21,9 @@ use crate::local::input_file::shown;
 
 /// The specification's `image` for each platform, or nothing if it has none. `refresh` resolves its tag again.
 pub(crate) async fn pull(client: &Client, spec: &ServiceSpec, refresh: bool) -> Result<Vec<ImageRef>, Failure> {
+    let kind = PullKind::of(matches!(spec.mode, RunMode::Job(_)));
     match &spec.container.image {
-        Some(reference) => pull_for(client, reference, &spec.name, refresh).await,
+        Some(reference) => pull_for(client, reference, (&spec.name, kind), refresh).await,
         None => Ok(Vec::new()),
     }
 }
@@ -31,10 +32,11 @@ pub(crate) async fn pull(client: &Client, spec: &ServiceSpec, refresh: bool) -> 
 pub(crate) async fn pull_for(
     client: &Client,
     reference: &Reference,
-    user: &ServiceName,
+    (user, kind): (&ServiceName, PullKind),
     refresh: bool,
 ) -> Result<Vec<ImageRef>, Failure> {
-    follow(client, &Pull { image: reference.to_string(), user: Some(user.to_string()), refresh, keep: false }).await
+    let (image, user) = (reference.to_string(), Some(user.to_string()));
+    follow(client, &Pull { image, user, kind, refresh, keep: false }).await
 }
 
 pub(crate) async fn follow(client: &Client, pull: &Pull) -> Result<Vec<ImageRef>, Failure> {

@@ -361,7 +361,8 @@ impl Deploy {
         let (parsed, spec) = of_file(&file)?;
         let mut images = Vec::new();
         for reference in narun_engine::blobs::containers::of_steps(&parsed) {
-            images.extend(crate::deploy::container::pull_for(client, &reference, &parsed.name, self.pull).await?);
+            let user = (&parsed.name, narun_client::wire::containers::PullKind::Workflow);
+            images.extend(crate::deploy::container::pull_for(client, &reference, user, self.pull).await?);
         }
         let new = NewWorkflow { spec, images, dry_run: self.dry_run, ..NewWorkflow::default() };
         let deployed = client.deploy_workflow(&new).await?;

@@ -79,12 +79,36 @@ pub struct Pull {
     /// The service, job or workflow that will run the image. It selects the login, and the digest that is pinned.
     #[serde(default, rename = "for")]
     pub user: Option<String>,
+    /// What `for` names.
+    #[serde(default)]
+    pub kind: PullKind,
     /// Ask the registry even if the cluster has a digest for the tag.
     #[serde(default)]
     pub refresh: bool,
     /// Ask the registry in any case, and keep the image under its name. Requires the role `admin`.
     #[serde(default)]
     pub keep: bool,
+}
+
+/// What an image is pulled for. Objects of different kinds can have the same name, but share no digests.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(rename_all = "lowercase")]
+pub enum PullKind {
+    /// A service or a schedule.
+    #[default]
+    Service,
+    /// The steps of a workflow.
+    Workflow,
+    /// A job, which has no digest from an earlier deploy.
+    Job,
+}
+
+impl PullKind {
+    /// The kind of a specification.
+    pub fn of(is_job: bool) -> Self {
+        if is_job { Self::Job } else { Self::Service }
+    }
 }
 
 /// The progress of a pull. The last item has `images` or `error`.

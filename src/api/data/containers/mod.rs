@@ -53,7 +53,7 @@ pub(crate) async fn pull(
     let (reference, user) =
         (asked.image.parse().map_err(invalid)?, asked.user.as_deref().map(service_name).transpose()?);
     check_naming(&state, asked.keep, "deploy the image, which pulls it")?;
-    let wanted = Wanted { reference, user, platforms: pull::platforms(&state).await? };
+    let wanted = Wanted { reference, user, kind: asked.kind, platforms: pull::platforms(&state).await? };
     let (progress, access) = (Arc::<Progress>::default(), state.access.clone());
     let reported = progress.clone();
     let work = async move {

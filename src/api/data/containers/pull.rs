@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 
 use narun_blobs::limits::BLOB_LEN_MAX;
-use narun_client::wire::containers::RegistryLogin;
+use narun_client::wire::containers::{PullKind, RegistryLogin};
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::oci::{Digest, Reference};
@@ -21,8 +21,8 @@ use narun_engine::input::Request;
 use narun_engine::view::NodeStatus;
 use narun_oci::registry::{Access, Progress, Repository};
 use narun_oci::{Content, Limits, Store};
-use narun_spec::ServiceSpec;
 use narun_spec::workflow::Workflow;
+use narun_spec::{RunMode, ServiceSpec};
 
 use crate::ApiState;
 use crate::server::error::invalid;
@@ -55,9 +55,14 @@ pub(super) async fn platforms(state: &ApiState) -> Result<BTreeSet<Platform>, Re
     }
 }
 
-async fn resolve(state: &ApiState, reference: &Reference, user: &ServiceName) -> Result<Vec<Image>, Refusal> {
-    let wanted = Wanted { reference: reference.clone(), user: Some(user.clone()), platforms: platforms(state).await? };
-    wanted.resolve(state, false, &Arc::default()).await
+async fn resolve(
+    state: &ApiState,
+    reference: &Reference,
+    user: &ServiceName,
+    kind: PullKind,
+) -> Result<Vec<Image>, Refusal> {
+    let (reference, user) = (reference.clone(), Some(user.clone()));
+    Wanted { reference, user, kind, platforms: platforms(state).await? }.resolve(state, false, &Arc::default()).await
 }
 
 /// Adds the specification's `image` to a request that has left it out.
@@ -68,7 +73,7 @@ pub(crate) async fn with_container(
 ) -> Result<Vec<Image>, Refusal> {
     let is_left_out = sent.iter().all(|image| image.release.is_some() && image.container.is_none());
     let Some(reference) = spec.container.image.as_ref().filter(|_| is_left_out) else { return Ok(sent) };
-    let images = resolve(state, reference, &spec.name).await?;
+    let images = resolve(state, reference, &spec.name, PullKind::of(matches!(spec.mode, RunMode::Job(_)))).await?;
     if sent.is_empty() {
         return Ok(images);
     }
@@ -87,7 +92,10 @@ pub(crate) async fn of_workflow(state: &ApiState, workflow: &Workflow, sent: &[I
         for image in &images {
             expect_image(state, image).await?;
         }
-        all.extend(if images.is_empty() { resolve(state, &reference, &workflow.name).await? } else { images });
+        all.extend(match images.is_empty() {
+            true => resolve(state, &reference, &workflow.name, PullKind::Workflow).await?,
+            false => images,
+        });
     }
     Ok(all)
 }
@@ -96,6 +104,7 @@ pub(crate) async fn of_workflow(state: &ApiState, workflow: &Workflow, sent: &[I
 pub(super) struct Wanted {
     pub(super) reference: Reference,
     pub(super) user: Option<ServiceName>,
+    pub(super) kind: PullKind,
     pub(super) platforms: BTreeSet<Platform>,
 }
 
@@ -109,8 +118,9 @@ impl Wanted {
     ) -> Result<Vec<Image>, Refusal> {
         let Self { reference, user, .. } = self;
         // A token's scope covers a part of an app only once it exists, and it has no digest before that.
-        let user = user.clone().filter(|user| state.access.covers(user.as_str()));
-        let found = match ask(state, ImageRequest::Find { reference: reference.clone(), user, refresh }).await? {
+        let user = user.clone().filter(|user| self.kind != PullKind::Job && state.access.covers(user.as_str()));
+        let (reference, is_workflow) = (reference.clone(), self.kind == PullKind::Workflow);
+        let found = match ask(state, ImageRequest::Find { reference, user, is_workflow, refresh }).await? {
             ImageResponse::Found(found) => found,
             response => return Err(other(response)),
         };
@@ -120,6 +130,7 @@ impl Wanted {
             }
             return Ok(found);
         }
+        let reference = &self.reference;
         let loaded =
             reference.digest().map(|digest| state.uploads.images.find(reference, digest, None)).unwrap_or_default();
         if is_stored(state, &loaded).await? { Ok(loaded) } else { self.pull(state, progress).await }

@@ -46,6 +46,7 @@ pub enum ImageRequest {
     Find {
         reference: Reference,
         user: Option<ServiceName>,
+        is_workflow: bool,
         refresh: bool,
     },
     /// The layers that the cluster is said to have.
@@ -140,8 +141,9 @@ impl Engine {
     pub(crate) fn image_request(&mut self, request: ImageRequest, out: &mut Out) -> Answer {
         Ok(Response::Images(match request {
             ImageRequest::Platforms => ImageResponse::Platforms(self.image_platforms()?),
-            ImageRequest::Find { reference, user, refresh } => {
-                ImageResponse::Found(self.find_image(&reference, user.as_ref(), refresh))
+            ImageRequest::Find { reference, user, is_workflow, refresh } => {
+                let pinned = user.and_then(|user| self.pinned_images(&user, is_workflow));
+                ImageResponse::Found(self.find_image(&reference, pinned, refresh))
             }
             ImageRequest::Layers => {
                 let mut layers = BTreeMap::new();
@@ -164,9 +166,18 @@ impl Engine {
         Ok(if platforms.is_empty() { [self.config.platform.clone()].into() } else { platforms })
     }
 
+    /// The current images of a service or a workflow. One of the other kind may have the same name, and a deployer with
+    /// fewer rights.
+    fn pinned_images(&self, name: &ServiceName, is_workflow: bool) -> Option<&[Image]> {
+        match is_workflow {
+            true => Some(&self.workflows.get(name)?.file.images[..]),
+            false => Some(&self.services.get(name)?.current.revision.images[..]),
+        }
+    }
+
     /// A loaded image always wins, since its name may mean something else in a registry. Otherwise a tag is resolved
     /// once, so that a change of a setting does not also change the program.
-    fn find_image(&self, reference: &Reference, user: Option<&ServiceName>, refresh: bool) -> Vec<Image> {
+    fn find_image(&self, reference: &Reference, pinned: Option<&[Image]>, refresh: bool) -> Vec<Image> {
         let stored = self.named_image(&NamedImage::key(reference));
         if let Some(NamedImage { images, is_loaded: true, .. }) = stored {
             return images;
@@ -174,9 +185,7 @@ impl Engine {
         if refresh || reference.is_latest() {
             return Vec::new();
         }
-        let of_service = user.and_then(|name| Some(&self.services.get(name)?.current.revision.images));
-        let of_workflow = user.and_then(|name| Some(&self.workflows.get(name)?.file.images));
-        let candidates = [of_service, of_workflow, stored.as_ref().map(|stored| &stored.images)].into_iter().flatten();
+        let candidates = pinned.into_iter().chain(stored.as_ref().map(|stored| &stored.images[..]));
         let is_at_hand = |blob: Blob| self.copies.holds(&blob.hash) || self.known.holders(&blob.hash).next().is_some();
         let is_usable = |found: &Vec<Image>| !found.is_empty() && found.iter().flat_map(Image::blobs).all(is_at_hand);
         candidates.map(|images| named(images, reference)).find(is_usable).unwrap_or_default()

@@ -176,7 +176,7 @@ impl Engine {
     }
 
     /// Visits everything that has a container image and is not a job, with the time of the reference.
-    pub(super) fn for_each_container(&self, mut visit: impl FnMut(&Image, Reference, Wall)) {
+    pub(crate) fn for_each_container(&self, mut visit: impl FnMut(&Image, Reference, Wall)) {
         self.for_each_retained(|rev, role| {
             for image in rev.revision.images.iter().filter(|image| image.container.is_some()) {
                 visit(image, Reference::Revision(rev.spec.name.clone(), rev.id, role), rev.revision.at);

@@ -43,12 +43,13 @@ fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
 
 impl Engine {
     /// Refuses a node that would run the index of a release or container image as a binary. It places instances on
-    /// itself, so the other nodes cannot keep them away from it.
+    /// itself, so the other nodes cannot keep them away from it. Nor would it keep its replicas of a stored image.
     pub(crate) fn check_joining_version(&self, version: &str) -> Result<(), Refusal> {
         let runs_folder = |service: &Service| service.current.revision.images.iter().any(|it| !it.is_binary());
-        let has_images = || self.workflows.values().any(|known| !known.file.images.is_empty());
-        if Feature::Releases.is_missing_from(version) && (self.services.iter().any(runs_folder) || has_images()) {
-            let text = "the cluster has services that this node's version of narun cannot run";
+        let mut has_images = false;
+        self.for_each_container(|_, _, _| has_images = true);
+        if Feature::Releases.is_missing_from(version) && (self.services.iter().any(runs_folder) || has_images) {
+            let text = "the cluster has services or images that this node's version of narun cannot run";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"));
         }
         Ok(())

@@ -1,8 +1,11 @@
 use std::time::Duration;
 
 use narun_blobs::event::BlobEvent;
+use narun_blobs::inventory::Cleanup;
 use narun_core::oci::{Config, Container, Layer};
+use narun_core::plan::ProcessEvent;
 use narun_core::release::Release as Folder;
+use narun_ledger::job::BlobChanges;
 
 use super::*;
 use crate::blobs::references::Release;
@@ -44,7 +47,8 @@ fn needed(node: &Node, layer: u8) -> bool {
 fn a_tag_is_resolved_once_unless_it_is_latest_or_was_loaded() {
     let mut node = Node::founder();
     let find = |node: &Node, reference: &str, user: &str, refresh| {
-        node.engine.find_image(&reference.parse().unwrap(), Some(&name(user)), refresh).pop()
+        let pinned = node.engine.pinned_images(&name(user), false);
+        node.engine.find_image(&reference.parse().unwrap(), pinned, refresh).pop()
     };
     let [pinned, pulled, loaded] = [1, 2, 3].map(|layer| pull(&mut node, "app:1", &[layer]));
     deploy(&mut node, "image: 'app:1'", &pinned).unwrap();
@@ -146,9 +150,47 @@ fn a_workflow_keeps_the_images_of_its_steps() {
         })
     };
     assert!(put(Vec::new()).unwrap_err().message.contains("not those of the workflow's steps"));
-    put(vec![image]).unwrap();
+    put(vec![image.clone()]).unwrap();
+    let pinned = |is_workflow| node.engine.pinned_images(&name("ci"), is_workflow);
+    assert_eq!((pinned(true), pinned(false)), (Some(&[image][..]), None), "a service `ci` has its own digests");
     node.request(Request::PauseWorkflow { name: name("ci"), is_paused: true }).unwrap();
     assert!(needed(&node, 10));
     node.request(Request::DeleteWorkflow { name: name("ci") }).unwrap();
     assert!(!needed(&node, 10));
+}
+
+#[test]
+fn an_image_stays_unpacked_until_the_last_run_of_a_deleted_service_has_ended() {
+    let mut node = Node::founder();
+    let image = pull(&mut node, "app:1", &[10]);
+    deploy(&mut node, "image: 'app:1', stopGraceSeconds: 3600", &image).unwrap();
+    let run = node.obey()[0].run;
+    node.request(Request::Delete { service: name("web"), keep_data: false }).unwrap();
+    node.request(Request::Release { which: Release::Image("app:1".parse().unwrap()), dry_run: false }).unwrap();
+    node.engine.demand.change_jobs(BlobChanges { is_whole: true, blobs: Default::default() });
+    let is_swept = |node: &mut Node| {
+        node.wait(Duration::from_secs(20 * 60));
+        node.request(Request::CleanStore(Cleanup { all: true, ..Cleanup::default() })).unwrap();
+        node.take(|effect| if let Effect::Sweep(hash, _) = effect { Some(*hash) } else { None }).contains(&image.hash)
+    };
+    assert!(!is_swept(&mut node));
+    node.input(Input::Process(ProcessEvent::Exited { run, ended: Default::default() }));
+    assert!(is_swept(&mut node));
+}
+
+#[test]
+fn an_older_node_is_kept_away_from_stored_images_and_earlier_revisions() {
+    let (mut a, b) = two_nodes();
+    let image = pull(&mut a, "app:1", &[10]);
+    assert!(a.engine.check_joining_version("0.12.1").is_ok());
+    keep(&mut a, &image, true);
+    assert!(a.engine.check_joining_version("0.12.1").is_err());
+    deploy(&mut a, "image: 'app:1'", &image).unwrap();
+    a.deploy("{name: web, tag: v2}").unwrap();
+    hear_version(&mut a, &b, "0.12.1");
+    let refused = a.request(Request::RollBack { service: name("web"), revision: Some(1) });
+    assert!(refused.unwrap_err().message.contains("`n2`"));
+    a.request(Request::Delete { service: name("web"), keep_data: false }).unwrap();
+    let refused = a.request(Request::Restore { service: name("web"), revision: Some(1) });
+    assert!(refused.unwrap_err().message.contains("`n2`"));
 }
