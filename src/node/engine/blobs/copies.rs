@@ -14,6 +14,7 @@ use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::roster::HashPart;
 
+use super::retention::occupied::Occupied;
 use crate::effect::Effect;
 
 /// How long an unreferenced blob is kept. A service deleted by mistake is soon deployed again.
@@ -100,6 +101,7 @@ pub(crate) struct Copies {
     /// The parts of the hash space in which `held` has changed since it was last published.
     changed: BTreeSet<HashPart>,
     peers: Peers,
+    pub(crate) occupied: Occupied,
 }
 
 /// What the decisions about all blobs depend on.
@@ -361,10 +363,14 @@ impl Copies {
         Some(fetch.ask(hash, need))
     }
 
-    /// Removes the blobs that have been unreferenced for [`SWEEP_AFTER`].
+    /// Removes the blobs that have been unreferenced for [`SWEEP_AFTER`], unless a process still has their files.
     pub(crate) fn sweep_unused(&mut self, now: Mono) -> Vec<Effect> {
         let due = self.unreferenced.iter().take_while(|(since, _)| now.since(*since) >= SWEEP_AFTER);
-        let due: Vec<BlobHash> = due.map(|(_, hash)| *hash).collect();
+        let mut due: Vec<BlobHash> = due.map(|(_, hash)| *hash).collect();
+        if !due.is_empty() {
+            let occupied = self.occupied.indexes();
+            due.retain(|hash| !occupied.contains(hash));
+        }
         due.into_iter().map(|hash| self.sweep(hash, Sweep::Blob)).collect()
     }
 

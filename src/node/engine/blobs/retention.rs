@@ -1,5 +1,7 @@
 //! Why this node keeps each blob, and which blobs it removes for its size limit or for `narun image gc`. Pure.
 
+pub(crate) mod occupied;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -113,6 +115,7 @@ impl Engine {
             let here = self.known.report(&service.name, &self.me).map_or(&[][..], |report| &report.instances);
             service.history.iter().filter(|rev| here.iter().any(|one| one.launch_hash == rev.launch_hash))
         });
-        of_instances.chain(self.attempted()).flat_map(|rev| rev.blobs()).collect()
+        let of_revisions = of_instances.chain(self.attempted()).flat_map(|rev| rev.blobs());
+        of_revisions.chain(self.copies.occupied.indexes()).collect()
     }
 }
