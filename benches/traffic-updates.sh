@@ -29,4 +29,4 @@ chmod 755 "$folder"
 # The namespaces end with this command, and so does every process in them.
 unshare --net --mount --pid --mount-proc --fork --kill-child -- \
     sh -c 'ip link set lo up && mount -t tmpfs none /run && mkdir /run/netns && exec "$@"' sh \
-    python3 -B benches/traffic_updates/trial.py "$(readlink -f "$narun")" "$folder" "${OPERATIONS:-100}" "${parts[@]}"
+    python3 -B benches/traffic/updates.py "$(readlink -f "$narun")" "$folder" "${OPERATIONS:-100}" "${parts[@]}"

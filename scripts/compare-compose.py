@@ -223,7 +223,7 @@ def verdict(folder: Path, narun: str, oracle: str) -> tuple[str, list[str]]:
                 differences.append(f"{name}.{key}: {text}")
     if differences:
         return "different", differences
-    return ("refused", re.findall(r"^  (`.*)", ours.stderr, re.M)) if ours.returncode else ("deployable", [])
+    return ("refused", re.findall(r"^  (`.*)", ours.stderr, re.MULTILINE)) if ours.returncode else ("deployable", [])
 
 
 def main() -> int:

@@ -53,6 +53,7 @@ missing_packages() {
         read -r program packages <<<"$entry"
         command -v "$program" >/dev/null || tr ' ' '\n' <<<"$packages"
     done
+    /usr/bin/python3 -c 'import yaml' 2>/dev/null || echo python3-yaml
 }
 
 install_packages() {

@@ -11,7 +11,6 @@ import io
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tarfile
 import time
@@ -20,9 +19,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "cron"))
 
-from nodes import Cluster, GivenUp, Node, Star, until  # noqa: E402
+from nodes import Cluster, GivenUp, Node, Star, until
 
-from blobs import MIB, limited, listens, on_host, origin_sent, say, spread  # noqa: E402
+from blobs import MIB, limited, listens, on_host, origin_sent, say, spread
 
 HOSTS = 8
 SIZE = 120 * MIB
@@ -43,10 +42,10 @@ def host_files() -> dict[str, bytes]:
         until_left = max(left - int(SIZE * share), 0)
         for path in sorted(Path(source).rglob("*")):
             name = f"data{path}"
-            if left > until_left and name not in files and not path.is_symlink() and path.is_file():
-                if path.stat().st_size <= FILE_LEN_MAX:
-                    files[name] = path.read_bytes()
-                    left -= len(files[name]) + 768
+            is_wanted = left > until_left and name not in files and not path.is_symlink() and path.is_file()
+            if is_wanted and path.stat().st_size <= FILE_LEN_MAX:
+                files[name] = path.read_bytes()
+                left -= len(files[name]) + 768
     return files
 
 
@@ -117,7 +116,7 @@ def deploy(nodes: list[Node], tag: str) -> dict[str, float]:
 
     def is_ready() -> bool:
         instances = nodes[0].ask("GET", "/v1/services/app")["instances"]
-        return sum(one["ready"] and one["revision"] == revision for one in instances) == len(nodes)
+        return len([one for one in instances if one["ready"] and one["revision"] == revision]) == len(nodes)
 
     until("all instances are ready", is_ready)
     return {"seconds": time.monotonic() - began, "pull_seconds": pulled - began, "sent": origin_sent() - sent}
@@ -135,7 +134,7 @@ def pull_everywhere(folder: Path) -> float:
         began = time.monotonic()
         pulls = [stack.enter_context(on_host(number, "sh", "-c", script, "sh", REGISTRY, place))
                  for number, place in enumerate(places)]
-        if any([pull.wait() for pull in pulls]):
+        if {pull.wait() for pull in pulls} != {0}:
             raise GivenUp("a pull has failed")
         seconds = time.monotonic() - began
     shutil.rmtree(folder / "pulls")

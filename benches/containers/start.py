@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import cbor2
+import cbor2  # type: ignore[import]
 
 WAIT_S = 30
 # The candidates take turns, so that a busy moment affects all of them. The pause lets the kernel finish its cleanup.

@@ -45,11 +45,7 @@ impl Tls {
     }
 
     /// Fails unless the other side has the key `to`.
-    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        to: NodeKey,
-        socket: S,
-    ) -> io::Result<TlsStream<S>> {
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(&self, to: NodeKey, socket: S) -> io::Result<TlsStream<S>> {
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
@@ -63,10 +59,7 @@ impl Tls {
     }
 
     /// Returns the peer's authenticated key, which need not be a member's.
-    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        socket: S,
-    ) -> io::Result<(NodeKey, TlsStream<S>)> {
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, socket: S) -> io::Result<(NodeKey, TlsStream<S>)> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?

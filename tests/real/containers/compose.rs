@@ -23,7 +23,9 @@ fn put(cluster: &Cluster, path: &str, content: impl AsRef<[u8]>) {
 
 #[test]
 fn tricky_files_are_read_as_docker_compose_reads_them() {
-    let has_yaml = Command::new("python3").args(["-c", "import yaml"]).output().is_ok_and(|it| it.status.success());
+    // Distributions install PyYAML for their own Python, which may not be the first in `PATH`.
+    let python = || Command::new("/usr/bin/python3");
+    let has_yaml = python().args(["-c", "import yaml"]).output().is_ok_and(|it| it.status.success());
     let Some(oracle) = program("docker-compose").filter(|_| has_yaml) else {
         return skip("the comparison with Docker Compose", "docker-compose or PyYAML is not installed");
     };
@@ -37,7 +39,7 @@ fn tricky_files_are_read_as_docker_compose_reads_them() {
         put(&cluster, &format!("projects/{path}"), text);
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/compare-compose.py");
-    let mut compare = Command::new("python3");
+    let mut compare = python();
     compare.arg(script).arg(cluster.dir().join("projects"));
     let output = compare.args(["--narun", env!("CARGO_BIN_EXE_narun"), "--oracle", &oracle]).output().unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

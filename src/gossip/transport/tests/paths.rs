@@ -203,7 +203,8 @@ async fn direct_connections_are_for_connected_members_within_their_limit() {
     }
     let _incoming = two.transport.accept(Protocol::Pieces);
     for identity in [&non_member, &absent, &one.identity] {
-        let dialled = direct::dial(&narun_identity::tls::Tls::new(identity), two.key(), two.transport.listen_address()).await;
+        let dialled =
+            direct::dial(&narun_identity::tls::Tls::new(identity), two.key(), two.transport.listen_address()).await;
         assert!(ends_without_a_byte(&mut Stream::direct(dialled.unwrap(), Default::default())).await);
     }
     let counters = two.transport.counters();

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "cron"))
 
-from nodes import Cluster, Node, Star, until  # noqa: E402
+from nodes import Cluster, Node, Star, until
 
 HOSTS = 3
 RATE = 5_000
@@ -94,6 +94,7 @@ def operations(cluster: Cluster, count: int) -> None:
         narun(first, "rebalance", "web", "--wait")
 
     def restart(node: Node) -> None:
+        assert node.process is not None
         node.process.kill()
         node.process.wait()
         node.start()
