@@ -45,6 +45,7 @@ fn hindered(obstacles: &[Obstacle]) -> String {
         | Obstacle::NoBinary(_)
         | Obstacle::NoProgram(_)
         | Obstacle::NoImages(_)
+        | Obstacle::NoOwnNetwork
         | Obstacle::Secret(_)
         | Obstacle::Volumes(_) => None,
     };

@@ -145,9 +145,16 @@ impl Engine {
         if let Some(known) = known {
             notes.extend(keep_pause(&mut spec, known));
             notes.extend(inherit::inherit(&mut spec, new.given, &known.inheritable()));
+            // In a Compose file, a new file in a bound directory is enough for this.
+            let before = known.current.spec.volumes.iter().map(|volume| &volume.name);
+            for name in before.filter(|name| spec.volumes.iter().all(|volume| volume.name != **name)) {
+                let part = &spec.name;
+                notes.push(format!("`{part}` no longer has the volume `{name}`; `narun volume list` shows its data"));
+            }
         }
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(self.host_network_note(&spec, &new.images, true));
         notes.extend(
             crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
         );

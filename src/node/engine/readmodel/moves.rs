@@ -40,6 +40,9 @@ impl Why {
             Self::Obstacle(Obstacle::NoImages(reason)) => {
                 format!("{nodes} cannot run container images ({})", reason.text())
             }
+            Self::Obstacle(Obstacle::NoOwnNetwork) => {
+                format!("{nodes} {does} not run as root, which an own network requires")
+            }
             Self::Obstacle(Obstacle::Secret(name)) => format!("{nodes} may not read the secret `{name}`"),
             Self::Obstacle(Obstacle::Volumes(node)) => {
                 format!("{nodes} {does} not have its volumes, which are on `{node}`")

@@ -8,8 +8,10 @@ use narun_core::capacity::{Capacity, NoImages};
 use narun_core::ids::{NodeKey, NodeName, SecretName};
 use narun_core::image::Image;
 use narun_core::platform::Platform;
+use narun_core::traffic::Port;
 use narun_crdt::admission::{Admission, Role};
 use narun_crdt::roster::Facts;
+use narun_spec::traffic::{Route, Target};
 use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec};
 
 use super::placement::Drain;
@@ -37,6 +39,8 @@ pub enum Obstacle {
     NoProgram(String),
     /// The service runs in a container image, which the node cannot mount.
     NoImages(NoImages),
+    /// The node cannot provide the own network that the service needs, and another node can.
+    NoOwnNetwork,
     /// The node does not meet this constraint, given as written in the specification.
     Unmet(String),
     /// This secret is restricted to other nodes.
@@ -52,6 +56,7 @@ impl fmt::Display for Obstacle {
             Self::NoBinary(platform) => write!(f, "there is no binary for {platform}"),
             Self::NoProgram(program) => write!(f, "it does not have `{program}`"),
             Self::NoImages(reason) => write!(f, "it cannot run container images: {}", reason.text()),
+            Self::NoOwnNetwork => f.write_str("it does not run as root, which an own network requires"),
             Self::Unmet(constraint) => write!(f, "the constraint `{constraint}` is not met"),
             Self::Volumes(node) => write!(f, "its volumes are on `{node}`"),
             Self::Secret(name) => {
@@ -113,6 +118,50 @@ impl<'a> From<&'a Facts> for Told<'a> {
 impl Engine {
     /// Whether a member can run a service.
     pub(crate) fn fit(&self, service: &Service, node: &NodeKey) -> Fit {
+        match self.fit_in_any_network(service, node) {
+            Fit::Fits if self.lacks_network(service, node) => Fit::Unfit(vec![Obstacle::NoOwnNetwork]),
+            fit => fit,
+        }
+    }
+
+    /// Whether a service that needs its own network avoids this node. It does so only if a node with root can run it,
+    /// and it never leaves its instances or volumes, so a join stops nothing.
+    fn lacks_network(&self, service: &Service, node: &NodeKey) -> bool {
+        let (spec, is_part) = (&service.current.spec, service.current.revision.app.is_some());
+        let is_root = |node: &NodeKey| Some(self.known.facts(node)?.capacity.as_ref()?.is_root);
+        let is_better = |other: &NodeKey| {
+            is_root(other) == Some(true)
+                && self.drain_of(other) == Drain::No
+                && self.fit_in_any_network(service, other) == Fit::Fits
+        };
+        prefers_root(spec, is_part)
+            && is_root(node) == Some(false)
+            && self.known.report(&service.name, node).is_none_or(|report| report.instances.is_empty())
+            && self.volumes_of(service).all(|(holder, _)| holder != node)
+            && self.cluster.members().keys().any(is_better)
+    }
+
+    /// A note for a service with an own network, if it may run on a node that cannot provide one.
+    pub(crate) fn host_network_note(&self, spec: &ServiceSpec, images: &[Image], is_part: bool) -> Option<String> {
+        if !spec.wants_own_network() {
+            return None;
+        }
+        let worker = |(key, member): (&NodeKey, &Admission)| {
+            let (told, is_drained) = (self.known.facts(key).map(Told::from), self.drain_of(key) != Drain::No);
+            let worker = Worker { name: &member.name, role: member.role, is_drained, told };
+            let is_root = told?.capacity?.is_root;
+            ineligible(Work { spec, images }, worker).is_none().then(|| (member.name.clone(), is_root))
+        };
+        let nodes: BTreeMap<NodeName, bool> = self.cluster.members().iter().filter_map(worker).collect();
+        let is_avoided = prefers_root(spec, is_part) && nodes.values().any(|is_root| *is_root);
+        let (node, _) = nodes.iter().find(|(_, is_root)| !**is_root && !is_avoided)?;
+        Some(format!(
+            "node `{node}` does not run as root, so an instance there uses the host's network: it cannot resolve the \
+             names of services, and routes reach only its `ports`; an image that changes its user also needs `user`"
+        ))
+    }
+
+    fn fit_in_any_network(&self, service: &Service, node: &NodeKey) -> Fit {
         let role = self.cluster.members().get(node).map(|member| member.role);
         let fit = fit(Work::of(service), role.unwrap_or(Role::MEMBER), self.known.facts(node).map(Told::from));
         match (fit, self.closed_to(service, node)) {
@@ -135,10 +184,20 @@ impl Engine {
         let ineligible =
             ineligible(Work::of(service), Worker { name: &member.name, role: member.role, is_drained, told });
         ineligible.or_else(|| {
-            let closed = self.closed_to(service, node);
+            let mut closed = self.closed_to(service, node);
+            closed.extend(self.lacks_network(service, node).then_some(Obstacle::NoOwnNetwork));
             (!closed.is_empty()).then_some(Ineligible::Unfit(closed))
         })
     }
+}
+
+/// Whether narun chooses the nodes of a service that would not work on the host's network: a part of an app resolves
+/// the other parts, and the proxy connects to no port of the host that is not in `ports`.
+fn prefers_root(spec: &ServiceSpec, is_part: bool) -> bool {
+    let has_inner_port = |route: &Route| matches!(route.target, Target::Forward { port: Some(Port::Number(_)), .. });
+    spec.wants_own_network()
+        && matches!(spec.placement, Placement::Cluster { .. })
+        && (is_part || spec.traffic.routes.iter().any(has_inner_port))
 }
 
 impl<'a> Work<'a> {
