@@ -93,7 +93,7 @@ impl Engine {
     }
 
     /// Whether an instance of a service's current revision is ready, but has not finished.
-    fn is_running(&self, service: &Service) -> bool {
+    pub(super) fn is_running(&self, service: &Service) -> bool {
         let is_current = |one: &&InstanceReport| one.launch_hash == service.current.launch_hash;
         self.started(service).filter(is_current).any(|one| one.ready && one.state() != State::Finished)
     }

@@ -6,7 +6,7 @@ use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::app::Part;
 use narun_crdt::revision::Revision;
-use narun_spec::{RunMode, ServiceSpec};
+use narun_spec::{Restart, RunMode, ServiceSpec};
 
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, AppRev, stamp_of, undone};
@@ -72,8 +72,19 @@ impl Engine {
 
     /// The plan that gives an app the parts of an earlier revision.
     pub(super) fn plan_return(&self, app: &App, target: &AppRev) -> Result<Plan, Refusal> {
-        let parts = target.revision.parts.iter().map(|part| self.plan_part_return(app, part));
-        let parts: Vec<Planned> = parts.collect::<Result<_, _>>()?;
+        let all = &target.revision.parts;
+        let parts = all.iter().map(|part| {
+            let is_awaited = all.iter().any(|other| other.depends_on.contains(&part.name));
+            let kept = self.keep_migration(app, part).filter(|_| is_awaited && target.is_completed);
+            let mut planned = kept.map_or_else(|| self.plan_part_return(app, part), Ok)?;
+            let is_migration = is_awaited && planned.spec.supervision.restart == Restart::Never;
+            // In a completed revision it has already run. A later one may have changed the schema before it failed.
+            if let Some(draft) = planned.draft.as_mut().filter(|_| is_migration) {
+                draft.stopped = target.is_completed;
+            }
+            Ok(planned)
+        });
+        let parts: Vec<Planned> = parts.collect::<Result<_, Refusal>>()?;
         Ok(Plan {
             app: app.name.clone(),
             tag: target.revision.tag.clone(),
@@ -84,6 +95,25 @@ impl Engine {
             keep_data: false,
             removed: self.left_out(&app.name, &parts),
             parts,
+        })
+    }
+
+    /// The plan for a part that runs once, if a later revision of it has succeeded. Its effect outlasts a rollback, and
+    /// an earlier migration may fail on the later schema, which would hold its dependents forever.
+    fn keep_migration(&self, app: &App, part: &Part) -> Option<Planned> {
+        let later = app.current.revision.part(&part.service).filter(|later| later.stamp != part.stamp)?;
+        let service = self.in_line(later).filter(|service| service.wants_instances())?;
+        let runs_once = |rev: &Rev| rev.spec.supervision.restart == Restart::Never;
+        let has_succeeded = self.is_part_ready(later) && !self.is_running(service);
+        let is_kept = runs_once(&service.current) && has_succeeded && undone(service, later.stamp).is_none();
+        (is_kept && self.revision_for(part).is_none_or(|earlier| runs_once(&earlier))).then(|| Planned {
+            part: Part { depends_on: part.depends_on.clone(), has_pre_deploy: part.has_pre_deploy, ..later.clone() },
+            spec: (*service.current.spec).clone(),
+            draft: None,
+            files: Vec::new(),
+            change: PartChange::Unchanged,
+            replaces: false,
+            notes: vec![format!("`{}` has already run, which a rollback does not undo", part.service)],
         })
     }
 

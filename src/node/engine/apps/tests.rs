@@ -138,6 +138,64 @@ fn each_revision_of_a_part_waits_until_a_dependency_that_runs_once_has_finished(
 }
 
 #[test]
+fn a_rollback_does_not_run_an_earlier_migration_after_a_later_one() {
+    let fields = "services: {setup: {args: [VERSION-up], restart: never}, web: {args: [VERSION], dependsOn: setup}}";
+    let mut cluster = SoloCluster::new(Node::founder());
+    // Returns what was started after the migration.
+    let deploy = |cluster: &mut SoloCluster, tag: &str, code| {
+        up(&mut cluster.node, request(tag, fields)).unwrap();
+        assert_eq!(run(cluster), [format!("{tag}-up")]);
+        let part = name("shop-setup");
+        let reports = cluster.node.engine.known.reports(&part).flat_map(|(_, it)| &it.instances);
+        let setup = reports.filter_map(|one| one.run).next().unwrap();
+        cluster.end(setup, code);
+        run(cluster)
+    };
+    assert_eq!(deploy(&mut cluster, "v1", 0), ["v1"]);
+    assert_eq!(deploy(&mut cluster, "v2", 0), ["v2"]);
+    assert_eq!(changes(roll_back(&mut cluster.node, None, &[])), ["Changed shop-web"]);
+    assert_eq!(run(&mut cluster), ["v1"]);
+    assert_eq!(deploy(&mut cluster, "bad", 0), ["bad", "v1"]);
+    assert!(matches!(outcomes(&cluster.node)[3..], [AppOutcome::RolledBack(_), AppOutcome::Healthy]));
+    // Nor does one run after a failed migration, which the next `up` tries again.
+    for _ in 0..2 {
+        assert_eq!(deploy(&mut cluster, "v4", 1), [""; 0]);
+        assert_eq!(outcomes(&cluster.node).pop(), Some(AppOutcome::Healthy));
+    }
+    assert_eq!(deploy(&mut cluster, "v5", 0), ["v5"]);
+    cluster.node.request(Request::DeleteApp { app: name("shop"), keep_data: false }).unwrap();
+    run(&mut cluster);
+    roll_back(&mut cluster.node, None, &[]).unwrap();
+    assert_eq!(run(&mut cluster), ["v5"]);
+}
+
+#[test]
+fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
+    use narun_core::oci::{Config, Container, Digest, Layer};
+    let layer = Layer { blob: narun_core::release::Blob { hash: BINARY, size: 100 }, diff_id: Digest([1; 32]) };
+    let config = Config { cmd: vec!["serve".to_owned()], ..Config::default() };
+    let container = Container::new("db:1".parse().unwrap(), Digest([0; 32]), vec![layer], config).unwrap();
+    let mut node = Node::founder();
+    container.blobs().for_each(|blob| node.input(Input::Blob(BlobEvent::Stored(blob.hash, blob.size))));
+    let image = Image::of_container(Platform::new("linux", "amd64"), container);
+    // Returns the notes on volumes.
+    let rename = |node: &mut Node, key: &str| {
+        let mut new = request("v1", &format!("services: {{{key}: {{image: 'db:1', volumes: [{{name: v, path: /v}}]}}}}"));
+        (new.parts[0].images, new.remove) = (vec![image.clone()], [name("shop-a"), name("shop-b")].into());
+        let Response::AppRevised(revised) = up(node, new).unwrap() else { panic!("another response") };
+        revised.parts.into_iter().flat_map(|part| part.notes).filter(|it| it.contains("volume")).collect::<Vec<_>>()
+    };
+    assert_eq!(rename(&mut node, "a"), [""; 0]);
+    let notes = rename(&mut node, "b");
+    assert!(notes[0].contains("the data stays with `shop-a`") && notes[1].contains("are kept"), "{notes:?}");
+    assert!(node.engine.last_of_deleted(&name("shop-a")).unwrap().keep_data);
+    assert_eq!(rename(&mut node, "b"), [""; 0]);
+    node.wait(crate::data::leftovers::KEPT_FOR);
+    assert_eq!(rename(&mut node, "a"), ["the volumes of `shop-b` are kept until `narun volume delete shop-b`"]);
+    assert_eq!(node.engine.view().service("shop-a").unwrap().current.origin, 0);
+}
+
+#[test]
 fn an_update_runs_pre_deploy_first_and_leaves_unchanged_parts_alone() {
     let mut cluster = shop();
     assert_eq!(changes(up(&mut cluster.node, request("v2", SHOP))), ["Changed shop-worker", "Changed shop-web"]);
@@ -220,6 +278,14 @@ fn a_deleted_app_is_restored_by_a_rollback_also_after_a_restart() {
     roll_back(&mut node, None, &[]).unwrap();
     assert_eq!(programs(&node), ["db", "web-v1", "worker-v1"]);
     assert!(node.engine.view().services.iter().all(|it| it.current.origin == 0 && !it.current.stopped));
+}
+
+#[test]
+fn a_volume_that_a_part_no_longer_has_is_named() {
+    let mut node = Node::founder();
+    up(&mut node, request("v1", "services: {db: {volumes: [{name: data, path: data}]}}")).unwrap();
+    let Ok(Response::AppRevised(revised)) = up(&mut node, request("v1", "services: {db: {}}")) else { panic!() };
+    assert!(revised.parts[0].notes[0].contains("no longer has the volume `data`"), "{revised:?}");
 }
 
 #[test]
