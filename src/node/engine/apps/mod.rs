@@ -4,6 +4,7 @@
 //! - `holds` keeps a part from starting before the app's `preDeploy` has succeeded and its dependencies are ready.
 //! - `rollout` follows the current revision. One node records its success, or rolls it back, and repairs the parts
 //!   after concurrent revisions.
+//! - `volumes` keeps the data of the parts that leave an app.
 //! - `scope` gives a token the parts of the apps in its scope, and `view` is the read model.
 
 mod holds;
@@ -15,6 +16,7 @@ mod scope;
 mod tests;
 mod up;
 pub mod view;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -122,7 +122,10 @@ impl Engine {
         let revised = plan.parts.iter().filter(|planned| planned.draft.is_some()).map(|planned| &planned.spec);
         self.check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
         let same = self.apps.get(&plan.app).map(|app| &app.current).filter(|current| plan.repeats(&current.revision));
-        let (same, parts) = (same.map(|current| current.id), plan.revised());
+        let (same, mut parts) = (same.map(|current| current.id), plan.revised());
+        for part in &mut parts {
+            part.notes.extend(self.volume_notes(&plan, &part.service));
+        }
         let unconfirmed = plan.removed.iter().filter(|service| !confirmed.contains(service));
         let unconfirmed: Vec<String> = unconfirmed.map(|service| format!("`{service}`")).collect();
         let (revision, id) = match same {
@@ -146,7 +149,8 @@ impl Engine {
 
     /// Writes the revisions of the services and of the app.
     pub(super) fn write_plan(&mut self, plan: Plan, out: &mut Out) -> Result<RevisionId, Refusal> {
-        let Plan { app, tag, commit, cause, like, undoes, keep_data, parts: planned, removed } = plan;
+        let keep_data = self.keeps_removed_data(&plan);
+        let Plan { app, tag, commit, cause, like, undoes, parts: planned, removed, .. } = plan;
         // Only this step can fail, at the limit on shared files.
         for file in planned.iter().flat_map(|planned| &planned.files) {
             self.put_file(file.clone(), out)?;

@@ -10,6 +10,7 @@ use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};
 use crate::Engine;
+use crate::apps::volumes::outlives_part;
 use crate::blobs::names::named;
 use crate::compat::Feature;
 use crate::input::WhichVolumes;
@@ -127,13 +128,12 @@ impl Engine {
         };
         let text = format!("`{name}` {stops}, but `narun {command}` can restore it for a day");
         let mut consequences = vec![Consequence::new(Fate::Kept, kind, name, text)];
-        consequences.extend(self.volumes_of(service).map(|(node, held)| {
-            self.of_volume(
-                Fate::Kept,
-                (node, held),
-                "is deleted after a day, unless the service is restored or keeps its data",
-            )
-        }));
+        let what = match app.is_some() && outlives_part(&service.current.spec) {
+            true => "stays; only after `down --volumes` or `service delete` is it deleted, a day later",
+            false => "is deleted after a day, unless the service is restored or keeps its data",
+        };
+        consequences
+            .extend(self.volumes_of(service).map(|(node, held)| self.of_volume(Fate::Kept, (node, held), what)));
         let routes = service.current.spec.traffic.routes.iter().filter(|route| self.traffic.serves(name, route));
         let hosts: std::collections::BTreeSet<&String> = routes.map(|route| &route.host).collect();
         consequences.extend(hosts.into_iter().map(|host| {
