@@ -86,6 +86,20 @@ fn an_app_is_updated_and_rolled_back_as_a_whole() {
 }
 
 #[test]
+fn up_reports_a_rollback_that_fails() {
+    let cluster = Cluster::start(1);
+    let broken = cluster.dir().join("broken").display().to_string();
+    let up = |script: &str| {
+        let once = json!({ "source": "none", "command": "/bin/sh", "args": ["-c", script], "restart": "never" });
+        let file = cluster.file("shop/narun.yaml", json!({ "name": "shop", "services": { "a": once } }).to_string());
+        cluster[0].run(&["up", &file])
+    };
+    up(&format!("test ! -e {broken} || exit 4")).done();
+    fs::write(broken, "").unwrap();
+    up("exit 3").refused(1, &["failed, and so did its rollback", "exited with code 3", "exited with code 4"]);
+}
+
+#[test]
 fn a_procfile_works_as_it_is() {
     let cluster = Cluster::start(1);
     let file = cluster.file("My Blog/Procfile", "web: echo \"port $PORT, key ${#KEY}\"; exec sleep 600\r\n");

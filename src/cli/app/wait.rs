@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use narun_client::Client;
 use narun_client::wire::WaitFor;
-use narun_client::wire::apps::{App, AppRevised, AppWait, PartRevised};
+use narun_client::wire::apps::{App, AppRevised, AppRevision, AppWait, PartRevised};
 use narun_client::wire::states::{AppOutcome, PartChange, PartState};
 
 use super::text;
@@ -70,7 +70,7 @@ pub(super) async fn finish(
             let secrets = text::quoted(&revised.secrets);
             note(format!("warning: the new values of {secrets} are not rolled back, and apply from the next start"));
         }
-        return Err(failure(client, &app, within).await);
+        return Err(failure(client, &app, within, deadline).await);
     }
     let AppRevised { app: name, revision, changed, parts, secrets, .. } = revised;
     let tag = &app.revision.tag;
@@ -83,12 +83,45 @@ pub(super) async fn finish(
     output.answer(&value, || format!("app `{name}` {done}: revision {revision}, tag `{tag}`\n"))
 }
 
+/// Waits for the rollback that has followed a failed revision, and returns it. `None` if that cannot be found out.
+async fn rollback_of(client: &Client, app: &App, deadline: Instant) -> Option<AppRevision> {
+    let history = client.app_history(&app.app).await.ok()?;
+    let is_undoing = |later: &AppRevision| later.revision > app.revision.revision && later.like.is_some();
+    let mut rollback = history.into_iter().rfind(is_undoing)?;
+    let wanted = AppWait { id: Some(rollback.id.clone()), timeout_ms: SHOW_EVERY_MS };
+    if rollback.outcome == AppOutcome::RollingOut {
+        note(format!("revision {} failed; waiting for the rollback", app.revision.revision));
+    }
+    while rollback.outcome == AppOutcome::RollingOut && Instant::now() < deadline {
+        rollback = client.wait_for_app(&app.app, &wanted).await.ok()?.revision;
+    }
+    Some(rollback)
+}
+
 /// Why a revision is not healthy.
-async fn failure(client: &Client, app: &App, within: Duration) -> Failure {
+async fn failure(client: &Client, app: &App, within: Duration, deadline: Instant) -> Failure {
     let (name, revision) = (&app.app, &app.revision);
+    // The lines are read before a rollback replaces the instance. The cause is known even if they are not.
+    let mut lines = String::new();
+    if let Some(failure) = &revision.failure {
+        let wanted = WaitFor { revision: failure.revision, id: None, timeout_ms: 0 };
+        let waited = client.wait(&failure.service, &wanted).await;
+        lines.extend(waited.ok().and_then(|waited| waited.failure).as_ref().map(last_lines));
+    }
+    let rollback = match revision.outcome {
+        AppOutcome::RolledBack => tokio::select! {
+            rollback = rollback_of(client, app, deadline) => rollback,
+            Ok(()) = tokio::signal::ctrl_c() => None,
+        },
+        _ => None,
+    };
     let what = match &revision.outcome {
         AppOutcome::Failed => "failed".to_owned(),
-        AppOutcome::RolledBack => "failed and was rolled back".to_owned(),
+        AppOutcome::RolledBack => match rollback.as_ref().map(|rollback| &rollback.outcome) {
+            Some(AppOutcome::Healthy) => "failed and was rolled back".to_owned(),
+            Some(AppOutcome::Failed) => "failed, and so did its rollback".to_owned(),
+            _ => "failed, and its rollback has not finished".to_owned(),
+        },
         AppOutcome::Replaced => "was replaced by a later revision before it was ready".to_owned(),
         AppOutcome::Superseded => "lost to a concurrent revision".to_owned(),
         _ => format!("is not ready after {}; its rollout continues", words::span(within)),
@@ -100,9 +133,9 @@ async fn failure(client: &Client, app: &App, within: Duration) -> Failure {
         return Failure::failed(message).hint(format!("`narun app info {name}` shows its parts and revisions"));
     };
     message += &format!(":\n  {}", one_line(&failure.reason));
-    // The cause is known even if the lines are not.
-    let waited = client.wait(&failure.service, &WaitFor { revision: failure.revision, id: None, timeout_ms: 0 }).await;
-    let lines = waited.ok().and_then(|waited| waited.failure).as_ref().map(last_lines).unwrap_or_default();
     message.extend(lines.lines().map(|line| format!("\n{line}")));
+    if let Some(again) = rollback.and_then(|rollback| rollback.failure) {
+        message += &format!("\n  in the rollback: {}", one_line(&again.reason));
+    }
     Failure::failed(message).hint(format!("`narun logs {} --tail 20` shows its output", failure.service))
 }

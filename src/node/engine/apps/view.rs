@@ -96,7 +96,11 @@ impl Engine {
                 && self.now.wall.since(*at) < OUTLIVED_SHOWN
             {
                 let (undone, reason) = (parent.number, &failure.reason);
-                let text = format!("revision {undone} failed and was rolled back to revision {like}: {reason}");
+                let rollback = match app.current.outcome {
+                    AppOutcome::Failed(_) => "could not be rolled back",
+                    _ => "was rolled back",
+                };
+                let text = format!("revision {undone} failed and {rollback} to revision {like}: {reason}");
                 tell(ProblemCode::AppRolledBack, text, failure);
             }
         }
