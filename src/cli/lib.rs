@@ -178,10 +178,10 @@ pub fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == STEP_COMMAND) {
         return ExitCode::from(run_step(&words[2..]));
     }
-    if let [_, command, socket] = &words[..]
+    if let [_, command, key, socket] = &words[..]
         && command == PROXY_COMMAND
     {
-        return narun_proxy::main(socket.as_ref());
+        return narun_proxy::main(&key.to_string_lossy(), socket.as_ref());
     }
     let mut output = Output::standard();
     let done = match parse(words) {

@@ -11,7 +11,8 @@ use minicbor::{Decode, Encode};
 use crate::ids::{InstanceId, NodeName, RunId, ServiceName};
 use crate::secret_value::SecretValue;
 
-/// The hidden command that runs the proxy. Its argument is the path of the control socket.
+/// The hidden command that runs the proxy. Its arguments are its public key and the path of the control socket. A
+/// connection to that socket starts with the 32 bytes of the key's seed.
 pub const PROXY_COMMAND: &str = "proxy";
 
 /// The prefix of the control socket's name in the proxy's working directory.
@@ -223,12 +224,16 @@ pub struct LocalPorts {
     /// The address of a run with its own network, in which all ports are the run's.
     #[n(1)]
     pub own_network: Option<IpAddr>,
+    /// Ports of the current revision that this run has under another name or number.
+    #[n(2)]
+    #[cbor(default)]
+    pub renamed: BTreeMap<Port, Port>,
 }
 
 impl LocalPorts {
     /// The address of a port, if it belongs to the run.
     pub fn address(&self, port: &Port) -> Option<SocketAddr> {
-        match (port, self.own_network) {
+        match (self.renamed.get(port).unwrap_or(port), self.own_network) {
             (Port::Named(name), _) => self.named.get(name).copied(),
             (Port::Number(number), Some(ip)) => Some(SocketAddr::new(ip, *number)),
             (Port::Number(number), None) => self.named.values().find(|address| address.port() == *number).copied(),

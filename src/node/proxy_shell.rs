@@ -135,6 +135,7 @@ impl Link {
     }
 
     async fn serve(&mut self, mut stream: UnixStream) -> io::Result<()> {
+        stream.write_all(self.tunnel.expose()).await?;
         let (reader, writer) = stream.split();
         let (responses, responded) = mpsc::channel(REQUESTS_MAX);
         let (run, inputs) = (self.run, self.inputs.clone());

@@ -1,13 +1,17 @@
 //! The control socket: applies what the node sends, and reports drained runs, challenges and statistics. Shell.
 //!
-//! The socket's mode admits only the proxy's user and root. The proxy keeps its last table while no node is connected.
+//! Instances may run as the proxy's user, so the socket's mode is not enough: a connection must start with the seed of
+//! the proxy's key, which only the node has. The proxy keeps its last table while no node is connected.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use narun_core::ids::NodeKey;
 use narun_core::secret_value::SecretValue;
 use narun_core::traffic::{FromProxy, MESSAGE_LEN_MAX, Status, ToProxy};
+use narun_identity::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -19,7 +23,14 @@ use crate::tls::Certificates;
 /// The pause after a failed `accept`. Without a free file descriptor, an immediate retry would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// The length of an Ed25519 seed.
+const SEED_LEN: usize = 32;
+
+/// How long a connection may take to send the seed. The node sends it at once, and reconnects.
+const SEED_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(crate) struct Control {
+    key: NodeKey,
     shared: Arc<Shared>,
     certificates: Arc<Certificates>,
     received: watch::Sender<Received>,
@@ -44,8 +55,8 @@ enum Report {
 }
 
 impl Control {
-    pub(crate) fn new(shared: Arc<Shared>, certificates: Arc<Certificates>) -> Arc<Self> {
-        Arc::new(Self { shared, certificates, received: watch::Sender::default() })
+    pub(crate) fn new(key: NodeKey, shared: Arc<Shared>, certificates: Arc<Certificates>) -> Arc<Self> {
+        Arc::new(Self { key, shared, certificates, received: watch::Sender::default() })
     }
 
     /// Waits for the first table and the first keys.
@@ -62,14 +73,26 @@ impl Control {
         }
     }
 
+    async fn is_node(&self, stream: &mut UnixStream) -> bool {
+        let mut seed = vec![0; SEED_LEN];
+        let received = tokio::time::timeout(SEED_TIMEOUT, stream.read_exact(&mut seed)).await;
+        let identity = Identity::from_seed(&SecretValue::new(seed));
+        matches!(received, Ok(Ok(_))) && identity.is_some_and(|identity| identity.key() == self.key)
+    }
+
     /// Ends when the node disconnects.
     async fn session(self: Arc<Self>, mut stream: UnixStream) {
+        if !self.is_node(&mut stream).await {
+            return;
+        }
+        self.shared.sessions.fetch_add(1, SeqCst);
         let (mut reader, mut writer) = stream.split();
         let (reports, wanted) = mpsc::channel(1);
         tokio::select! {
             _ = self.receive(&mut reader, reports) => {}
             _ = self.report(&mut writer, wanted) => {}
         }
+        self.shared.sessions.fetch_sub(1, SeqCst);
     }
 
     async fn receive(&self, reader: &mut (impl AsyncRead + Unpin), reports: mpsc::Sender<Report>) -> io::Result<()> {

@@ -32,6 +32,7 @@ use std::os::fd::{FromRawFd, RawFd};
 use std::path::Path;
 use std::process::ExitCode;
 
+use narun_core::ids::NodeKey;
 use narun_core::traffic::socket;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
@@ -53,8 +54,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 type Sockets = BTreeMap<String, std::net::TcpListener>;
 
 /// Runs the proxy until SIGTERM, and then until its connections have ended.
-pub fn main(control_socket: &Path) -> ExitCode {
-    match run(control_socket) {
+pub fn main(key: &str, control_socket: &Path) -> ExitCode {
+    match run(key, control_socket) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("the proxy cannot start: {error}");
@@ -63,8 +64,8 @@ pub fn main(control_socket: &Path) -> ExitCode {
     }
 }
 
-fn run(control_socket: &Path) -> Result<(), Error> {
-    let sockets = inherited_sockets()?;
+fn run(key: &str, control_socket: &Path) -> Result<(), Error> {
+    let (key, sockets) = (key.parse()?, inherited_sockets()?);
     // Other processes of the same user must not read the keys from this process's memory.
     nix::sys::prctl::set_dumpable(false)?;
     let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
@@ -76,7 +77,7 @@ fn run(control_socket: &Path) -> Result<(), Error> {
             terminate.recv().await;
         };
         let control = narun_sys::socket::bind(control_socket)?;
-        let result = serve(control, sockets, files_max, io::stdout(), stop).await;
+        let result = serve(key, control, sockets, files_max, io::stdout(), stop).await;
         let _ = std::fs::remove_file(control_socket);
         result
     });
@@ -99,6 +100,7 @@ fn inherited_sockets() -> Result<Sockets, Error> {
 }
 
 async fn serve(
+    key: NodeKey,
     control_listener: UnixListener,
     mut sockets: Sockets,
     files_max: u64,
@@ -107,7 +109,7 @@ async fn serve(
 ) -> Result<(), Error> {
     let log_writer = access_log::Writer::start(log_output)?;
     let (shared, certificates) = (Shared::new(Workers::start()?), Certificates::new()?);
-    let (tunnels, control) = (Tunnels::new(shared.clone()), Control::new(shared.clone(), certificates.clone()));
+    let (tunnels, control) = (Tunnels::new(shared.clone()), Control::new(key, shared.clone(), certificates.clone()));
     tokio::spawn(control.clone().serve(control_listener));
 
     // Until it is configured, the proxy leaves connections to its predecessor or to the backlog.

@@ -20,6 +20,8 @@ pub(crate) struct Shared {
     pub(crate) workers: Workers,
     /// The number of requests and connections that wait for a backend.
     pub(crate) held: AtomicUsize,
+    /// The number of connections from the node.
+    pub(crate) sessions: AtomicUsize,
 }
 
 /// A table, with its indexes and the state that outlives it.
@@ -47,6 +49,7 @@ impl Shared {
             runs: Runs::default(),
             workers,
             held: AtomicUsize::new(0),
+            sessions: AtomicUsize::new(0),
         })
     }
 

@@ -140,7 +140,9 @@ async fn relay(
         Destination::Service(service, port) => {
             upstream::send_to_service(exchange, (service, port), forward.is_http2, request, &mut timer).await?
         }
-        Destination::Api(address) => Box::pin(upstream::send_to_api(*address, request, &mut timer)).await?,
+        Destination::Api(address) => {
+            Box::pin(upstream::send_to_api(&exchange.client().ingress.shared, *address, request, &mut timer)).await?
+        }
     };
     let invalid = |detail: &str| {
         let instance = lease.as_ref().map(|lease| lease.run.instance.clone());

@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
@@ -19,6 +20,7 @@ use crate::dial::{self, Failed, Search};
 use crate::rules::refusal::Refusal;
 use crate::rules::retry::{self, Outcome};
 use crate::runs::{Lease, Usage};
+use crate::shared::Shared;
 use crate::stream::{Stream, splice};
 
 /// Why the proxy answers a request itself.
@@ -101,11 +103,16 @@ pub(super) async fn send_to_service(
 
 /// The API is local and gets few requests, so each of them has a connection of its own.
 pub(super) async fn send_to_api(
+    shared: &Shared,
     address: SocketAddr,
     request: Request<RequestBody>,
     timer: &mut IdleTimer,
 ) -> Result<Answered, Fault> {
     let stream = Stream::tcp(dial::open_local(address).await?);
+    // While the node is down, any local program can listen on the API's port, and would get the clients' tokens.
+    if shared.sessions.load(SeqCst) == 0 {
+        return Err(Failed::new(FailureCause::Refused, "the node is not running").into());
+    }
     let mut connection = Connection::new(stream, false).await.map_err(|error| failure(&error))?;
     match attempt(&mut connection, request, timer).await {
         Ok(response) => Ok(Answered { response, connection, lease: None }),
@@ -166,6 +173,10 @@ fn failure(error: &hyper::Error) -> Failed {
     for source in std::iter::successors(error.source(), |&source| source.source()) {
         if source.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::HostUnreachable) {
             cause = FailureCause::Unreachable;
+        }
+        // Only a tunnel's TLS reports this. Both causes end the tunnel in the same way.
+        if source.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
+            return Failed::new(cause, "the tunnel broke; the proxy on the instance's node may have stopped instead");
         }
         detail = format!("{detail}: {source}");
     }

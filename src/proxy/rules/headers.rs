@@ -82,6 +82,7 @@ fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     headers.get_all(name).iter().flat_map(tokens).any(|found| found.eq_ignore_ascii_case(token))
 }
 
+/// Each element is decoded by itself, so that a client's invalid byte cannot hide what a load balancer has appended.
 pub(crate) fn tokens(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &str> {
-    value.to_str().unwrap_or_default().split(',').map(str::trim)
+    value.as_bytes().split(|byte| *byte == b',').map(|token| str::from_utf8(token).unwrap_or_default().trim())
 }

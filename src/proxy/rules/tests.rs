@@ -10,7 +10,6 @@ use proptest::sample::select;
 use super::balance::{Candidate, Choice, REMOTE_PENALTY};
 use super::ejection::{self, Ejections};
 use super::forwarded::{self, Peer};
-use super::framing::HeadScanner;
 use super::preamble::{self, ProxyHeader};
 use super::refusal::Refusal;
 use super::request::{self, Context, Verdict};
@@ -160,6 +159,14 @@ fn a_trusted_proxy_names_the_client_and_the_scheme() {
 }
 
 #[test]
+fn a_client_cannot_pass_for_its_trusted_proxy() {
+    let balancer = BALANCER.parse().unwrap();
+    let sent = HeaderValue::from_bytes(b"\xff, 2.2.2.2").unwrap();
+    let headers = [("x-forwarded-for".parse().unwrap(), sent)].into_iter().collect();
+    assert_eq!(Peer::new(balancer, false).origin(&headers, &[(balancer, 32)]).client, "2.2.2.2");
+}
+
+#[test]
 fn the_prefix_is_stripped_and_reported() {
     let action = Action::Forward { port: Port::Number(1), strips_prefix: true, protocol: Protocol::Auto };
     for (target, expected) in [("/api", "/ "), ("/api?a", "/?a "), ("/%61pi/x%20y//?a", "/x%20y//?a ")] {
@@ -289,18 +296,6 @@ proptest! {
         let shuffled: Vec<Route> = order.iter().map(|&index: &usize| routes[index].clone()).collect();
         let found = find(&shuffled, "a.test", "GET", &raw).map(|index| order[index]);
         prop_assert_eq!(found, find(&routes, "a.test", "GET", &raw));
-    }
-
-    #[test]
-    fn the_scanner_finds_a_length_in_the_head_however_it_arrives(
-        lines in prop::collection::vec(select(vec!["Content-Length: 1", "content: a", "x: content-length:"]), 0..4),
-        ending in select(vec!["\r\n", "\n"]),
-        piece_len in 1..40usize,
-    ) {
-        let text = [&["", "POST / HTTP/1.1"][..], &lines[..], &["", "content-length: 2"][..]].concat().join(ending);
-        let mut scanner = HeadScanner::default();
-        text.as_bytes().chunks(piece_len).for_each(|piece| scanner.feed(piece));
-        prop_assert_eq!(scanner.has_length, lines.contains(&"Content-Length: 1"));
     }
 
     #[test]

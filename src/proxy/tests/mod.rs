@@ -11,10 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::secret_value::SecretValue;
 use narun_core::traffic::{
     Action, Backend, FromProxy, Keys, LocalPorts, Place, Port, Protocol, Route, RouteStatistics, Status, Table,
     ToProxy, Upstream, socket,
 };
+use narun_identity::Identity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
@@ -26,6 +28,8 @@ use crate::stream::Stream;
 
 /// A deadline that only a failing test reaches.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+
+const SEED: [u8; 32] = [7; 32];
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a.test\r\n\r\n";
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
@@ -65,7 +69,7 @@ fn backend(index: u8, address: SocketAddr) -> Backend {
     Backend {
         instance: InstanceId { service: web(), index: index.into() },
         run: RunId([index; 16]),
-        place: Place::Local(LocalPorts { named: [("http".into(), address)].into(), own_network: None }),
+        place: Place::Local(LocalPorts { named: [("http".into(), address)].into(), ..LocalPorts::default() }),
         is_draining: false,
     }
 }
@@ -101,7 +105,7 @@ struct Proxy {
     log: Log,
     stop: CancellationToken,
     task: JoinHandle<()>,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Proxy {
@@ -113,7 +117,8 @@ impl Proxy {
         let sockets = [(socket::HTTP.to_owned(), http), (socket::HTTPS.to_owned(), https)].into();
         let (log, stop) = (Log::default(), CancellationToken::new());
         let listener = UnixListener::bind(&path).unwrap();
-        let serving = crate::serve(listener, sockets, 1_024, log.clone(), stop.clone().cancelled_owned());
+        let key = Identity::from_seed(&SecretValue::new(SEED.to_vec())).unwrap().key();
+        let serving = crate::serve(key, listener, sockets, 1_024, log.clone(), stop.clone().cancelled_owned());
         let instance = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let upstream = Upstream { backends: vec![backend(0, instance.local_addr().unwrap())], hold_seconds: 60 };
         let mut proxy = Self {
@@ -129,8 +134,9 @@ impl Proxy {
             control: UnixStream::connect(path).await.unwrap(),
             log,
             stop,
-            _folder: folder,
+            folder,
         };
+        proxy.control.write_all(&SEED).await.unwrap();
         // A message of a newer node is skipped.
         control::write(&mut proxy.control, (99, ["unknown"])).await.unwrap();
         control::write(&mut proxy.control, ToProxy::Keys(Box::default())).await.unwrap();
@@ -250,4 +256,33 @@ impl Wire {
         let _ = soon(self.0.read_to_end(&mut bytes)).await;
         String::from_utf8(bytes).unwrap()
     }
+}
+
+#[tokio::test]
+async fn only_the_node_controls_the_proxy() {
+    let proxy = Proxy::start().await;
+    let mut stranger = UnixStream::connect(proxy.folder.path().join("control")).await.unwrap();
+    let mut bytes = vec![8; SEED.len()];
+    control::write(&mut bytes, ToProxy::Table(Box::default())).await.unwrap();
+    stranger.write_all(&bytes).await.unwrap();
+    assert!(soon(control::read(&mut stranger)).await.is_err());
+
+    let mut client = proxy.client(GET).await;
+    proxy.accept().await.serve().await;
+    client.ok().await;
+}
+
+#[tokio::test]
+async fn no_request_reaches_the_port_of_the_api_while_the_node_is_down() {
+    let mut proxy = Proxy::start().await;
+    let action = Action::Api(proxy.instance.local_addr().unwrap());
+    proxy.edit(|table| table.routes = vec![Route { service: None, action, ..route("a.test", "/") }]).await;
+    let mut client = proxy.client(GET).await;
+    proxy.accept().await.serve().await;
+    client.ok().await;
+
+    proxy.control.shutdown().await.unwrap();
+    soon(proxy.control.read_to_end(&mut Vec::new())).await.unwrap();
+    assert_eq!(proxy.client(GET).await.status().await, 502);
+    assert_eq!(proxy.accept().await.rest().await, "");
 }

@@ -80,7 +80,7 @@ fn serves(port: u16) {
 /// The PIDs of a node's proxies, found by the names of their control sockets.
 fn proxies(node: &Node) -> Vec<i32> {
     let files = fs::read_dir(node.layout.work_dir(&proxy_instance(), 0)).into_iter().flatten().flatten();
-    let endings: Vec<String> = files.map(|file| format!("\0proxy\0{}\0", file.file_name().to_string_lossy())).collect();
+    let endings: Vec<String> = files.map(|file| format!("\0{}\0", file.file_name().to_string_lossy())).collect();
     let is_proxy = |pid: &i32| {
         fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| endings.iter().any(|it| line.ends_with(it)))
     };
@@ -175,8 +175,14 @@ fn a_proxy_runs_only_where_needed_reports_a_taken_port_and_stops_last() {
     cluster[0].crash();
     cluster[0].launch(&["start", "--ingress-http", &address.to_string(), "--ingress-https", "127.0.0.1:0"]);
     let node = &cluster[0];
-    let has_problem = || node.run(&["status"]).stdout.contains("the proxy cannot start: cannot listen on tcp");
+    let has_problem = || node.run(&["status"]).stdout.contains("without some of its ports: cannot listen on tcp");
     eventually("the problem", || has_problem().then_some(()));
+    let mut https = TcpStream::connect(text(&node.json(&["node", "info", "n1"])["ingress_https"])).unwrap();
+    https.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    https.write_all(b"this is not TLS\r\n\r\n").unwrap();
+    let answer = https.read(&mut [0]).map_err(|error| error.kind());
+    assert_ne!(answer, Err(io::ErrorKind::WouldBlock), "the free port is served");
+    drop(https);
     drop(taken);
     eventually("the problem to end", || (!has_problem()).then_some(()));
     let info = node.json(&["node", "info", "n1"]);
@@ -191,6 +197,7 @@ fn a_proxy_runs_only_where_needed_reports_a_taken_port_and_stops_last() {
         scope.spawn(|| node.ok(&["stop"]));
         let is_draining = || node.json(&["service", "info", "web"])["instances"][0]["state"] == "stopping";
         eventually("the drain", || is_draining().then_some(()));
+        assert!(node.run(&["why", "web"]).stdout.contains("is draining"));
         open.finish().unwrap();
     });
     assert!(!lives(pid) && TcpStream::connect(address).is_err());

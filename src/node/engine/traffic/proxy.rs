@@ -6,6 +6,8 @@
 //!
 //! The keeper holds the listening sockets, so clients wait in their queues while no run accepts. Several runs exist
 //! only during a replacement. All of them get the table, because a retiring run still has open requests.
+//!
+//! After a failed start, the proxy is started without one or both ingress sockets. The full set is retried beside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,7 +52,11 @@ pub(crate) struct Proxies {
     /// When the proxy is stopped, unless it is needed again.
     unneeded_at: Option<Mono>,
     backoff: Backoff,
+    /// When a crashed proxy is restarted.
     retry_at: Option<Mono>,
+    /// The sets of sockets with which a start has failed, and when they are tried again.
+    refused: Vec<Vec<GivenSocket>>,
+    refused_until: Option<Mono>,
     /// When the newest run must have responded.
     responds_by: Option<Mono>,
     failure: Option<Failure>,
@@ -104,9 +110,12 @@ impl Proxies {
 
     pub(crate) fn problem(&self) -> Option<HostProblem> {
         let see_log = format!("run `narun logs {PROXY_SERVICE}`");
+        let is_partial =
+            |run: &Run| !run.is_retiring && run.status.is_some() && self.wanted.as_ref() != Some(&run.sockets);
+        let state = if self.runs.values().any(is_partial) { "runs without some of its ports" } else { "cannot start" };
         let (message, hint) = match self.failure.as_ref()? {
             Failure::NotStarted(error) => (
-                format!("the proxy cannot start: {error}"),
+                format!("the proxy {state}: {error}"),
                 "free the port, or restart the node with another `--ingress-http`, `--ingress-https` or \
                  `--tunnel-port`; ports below 1024 require root or CAP_NET_BIND_SERVICE"
                     .to_owned(),
@@ -118,7 +127,16 @@ impl Proxies {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        [self.unneeded_at, self.retry_at, self.responds_by].into_iter().flatten().min()
+        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by].into_iter().flatten().min()
+    }
+
+    /// The largest set of sockets with which no start has failed lately. It includes the wanted sockets that a run
+    /// listens on, because the keeper closes those that a launch omits, and could not open them again.
+    fn obtainable(&self, wanted: &[GivenSocket]) -> Option<Vec<GivenSocket>> {
+        let held = || self.runs.values().filter(|run| !run.is_retiring).flat_map(|run| &run.sockets);
+        proxy_plan::fallbacks(wanted).find(|sockets| {
+            !self.refused.contains(sockets) && held().all(|one| sockets.contains(one) || !wanted.contains(one))
+        })
     }
 
     fn adopt(&mut self, kept: &Kept, now: Mono, out: &mut Out) {
@@ -162,10 +180,14 @@ impl Engine {
             ProcessEvent::Launched { run, .. } if self.proxies.runs.contains_key(&run) => {}
             ProcessEvent::Lost { run } if self.proxies.runs.contains_key(&run) => _ = self.proxy_ended(run, out),
             ProcessEvent::LaunchFailed { run, error } if self.proxies.runs.contains_key(&run) => {
+                let sockets = self.proxies.runs[&run].sockets.clone();
                 if self.proxy_ended(run, out).is_some() {
                     let delay = self.proxies.backoff.next_delay(&mut self.rng);
-                    self.proxies.retry_at = Some(self.now.mono + delay.min(RETRIED_WITHIN));
-                    self.set_proxy_failure(Some(Failure::NotStarted(error)));
+                    self.proxies.refused_until = Some(self.now.mono + delay.min(RETRIED_WITHIN));
+                    if self.proxies.wanted.as_ref() == Some(&sockets) {
+                        self.set_proxy_failure(Some(Failure::NotStarted(error)));
+                    }
+                    self.proxies.refused.push(sockets);
                 }
             }
             ProcessEvent::Exited { run, ended } if self.proxies.runs.contains_key(&run) => {
@@ -198,15 +220,19 @@ impl Engine {
         };
         run.is_retiring |= status.is_stopping;
         let is_first = run.status.replace(status).is_none();
-        let is_wanted = !run.is_retiring && self.proxies.wanted.as_ref() == Some(&run.sockets);
-        if is_first && is_wanted {
+        let wanted = self.proxies.wanted.as_deref().unwrap_or_default();
+        if is_first && !run.is_retiring && run.sockets.iter().all(|socket| wanted.contains(socket)) {
             self.proxies.responds_by = None;
-            self.set_proxy_failure(None);
+            if run.sockets == wanted {
+                self.set_proxy_failure(None);
+            }
         }
         self.proxy_changed();
     }
 
     fn proxy_changed(&mut self) {
+        // The problem's message depends on the runs.
+        self.dirty.cluster |= self.proxies.failure.is_some();
         self.dirty.traffic = true;
         self.certificates.proxy_answers(self.proxies.challenges());
         self.dirty.services.extend(self.instances.draining().map(|(instance, ..)| instance.service));
@@ -222,6 +248,10 @@ impl Engine {
     pub(crate) fn look_at_proxy(&mut self) {
         let now = self.now.mono;
         self.dirty.traffic |= self.proxies.retry_at.take_if(|at| *at <= now).is_some();
+        if self.proxies.refused_until.take_if(|at| *at <= now).is_some() {
+            self.proxies.refused.clear();
+            self.dirty.traffic = true;
+        }
         if self.proxies.responds_by.take_if(|at| *at <= now).is_some() {
             self.set_proxy_failure(Some(Failure::Silent));
         }
@@ -265,7 +295,11 @@ impl Engine {
             self.proxies.unneeded_at.get_or_insert(self.now.mono + UNNEEDED_FOR);
         }
         match self.proxies.wanted.clone() {
-            Some(sockets) if is_needed => self.run_proxy(sockets, out),
+            Some(wanted) if is_needed => {
+                if let Some(sockets) = self.proxies.obtainable(&wanted) {
+                    self.run_proxy(sockets, out);
+                }
+            }
             Some(_) => {}
             None => self.proxies.retire(|_, _| true, out),
         }
@@ -277,7 +311,7 @@ impl Engine {
 
     /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.
     fn run_proxy(&mut self, sockets: Vec<GivenSocket>, out: &mut Out) {
-        let (now, launch_hash) = (self.now.mono, proxy_plan::launch_hash(&self.version, &sockets));
+        let (now, launch_hash) = (self.now.mono, proxy_plan::launch_hash(&self.config, &self.version, &sockets));
         let proxies = &mut self.proxies;
         let current = proxies.runs.iter().filter(|(_, run)| !run.is_retiring && run.launch_hash == launch_hash);
         match current.map(|(id, run)| (run.status.is_some(), *id)).max() {

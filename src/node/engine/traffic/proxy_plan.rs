@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use narun_core::confinement::{Confinement, Group, Landlock, Protocol, Reach};
-use narun_core::ids::{BlobHash, RunId};
+use narun_core::ids::{BlobHash, NodeKey, RunId};
 use narun_core::layout::Layout;
 use narun_core::plan::{GivenSocket, Identity, LaunchPlan, Stop};
 use narun_core::proxy::proxy_instance;
@@ -38,9 +38,18 @@ pub(super) fn sockets(config: &EngineConfig) -> Vec<GivenSocket> {
     all.into_iter().filter_map(given).collect()
 }
 
+/// The sets of sockets to start a proxy with, best first. Another web server may hold an ingress port, which must not
+/// cut off the node's instances.
+pub(super) fn fallbacks(wanted: &[GivenSocket]) -> impl Iterator<Item = Vec<GivenSocket>> {
+    let omissions: [&[&str]; 4] = [&[], &[socket::HTTP], &[socket::HTTPS], &[socket::HTTP, socket::HTTPS]];
+    let without = |names: &[&str]| wanted.iter().filter(|one| !names.contains(&one.name.as_str())).cloned().collect();
+    omissions.into_iter().map(without)
+}
+
 /// Identifies what a proxy was started with. A proxy with another hash is replaced.
-pub(super) fn launch_hash(version: &str, sockets: &[GivenSocket]) -> BlobHash {
-    BlobHash::of(&minicbor::to_vec((version, sockets)).expect("encoding into memory cannot fail"))
+pub(super) fn launch_hash(config: &EngineConfig, version: &str, sockets: &[GivenSocket]) -> BlobHash {
+    let key = NodeKey(config.proxy.facts.key);
+    BlobHash::of(&minicbor::to_vec((key, version, sockets)).expect("encoding into memory cannot fail"))
 }
 
 /// The path of the control socket of the proxy that `plan` starts.
@@ -52,6 +61,7 @@ pub(super) fn plan(config: &EngineConfig, run: RunId, launch_hash: BlobHash, soc
     let (layout, instance) = (Layout::new(&config.data_dir), proxy_instance());
     let nobody = || Identity { name: "nobody".to_owned(), uid: NOBODY, gid: NOBODY, groups: vec![NOBODY] };
     let identity = config.capacity.is_root.then(nobody);
+    let key = NodeKey(config.proxy.facts.key);
     let groups = vec![Group::Shared, Group::Stdio, Group::Vminfo, Group::Dns];
     let confinement = Confinement {
         user: identity.as_ref().map(|identity| identity.name.clone()),
@@ -66,7 +76,7 @@ pub(super) fn plan(config: &EngineConfig, run: RunId, launch_hash: BlobHash, soc
         launch_hash,
         binary: STEP_PROGRAM.into(),
         called: Some(STEP_PROGRAM.to_owned()),
-        args: vec![PROXY_COMMAND.to_owned(), format!("{CONTROL_SOCKET}-{run}")],
+        args: vec![PROXY_COMMAND.to_owned(), key.to_string(), format!("{CONTROL_SOCKET}-{run}")],
         work_dir: layout.work_dir(&instance, 0),
         log_dir: layout.log_dir(&instance),
         instance,

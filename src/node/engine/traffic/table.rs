@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use narun_core::confinement::Protocol;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName};
 use narun_core::ports::GivenPort;
-use narun_core::traffic::{Action, Backend, Ingress, LocalPorts, Peer, Place, Route, Table, Upstream};
+use narun_core::traffic::{Action, Backend, Ingress, LocalPorts, Peer, Place, Port, Route, Table, Upstream};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::traffic::{self as declared, Target, Tls};
 use narun_spec::{Placement, ServiceSpec};
@@ -94,7 +94,7 @@ impl Engine {
         let service = self.services.get(name)?;
         let local = |one: LocalRun| {
             let rev = service.history.iter().find(|rev| rev.launch_hash == one.launch_hash);
-            let place = Place::Local(local_ports(&one, &rev.unwrap_or(&service.current).spec));
+            let place = Place::Local(local_ports(&one, &rev.unwrap_or(&service.current).spec, &service.current.spec));
             Backend { instance: one.instance, run: one.run, place, is_draining: one.is_draining }
         };
         let mut backends: Vec<Backend> = self.instances.backends(name).map(local).collect();
@@ -138,7 +138,7 @@ impl Engine {
 }
 
 /// The TCP ports that belong to a run. The proxy connects to no other port of the host.
-fn local_ports(run: &LocalRun, spec: &ServiceSpec) -> LocalPorts {
+fn local_ports(run: &LocalRun, spec: &ServiceSpec, current: &ServiceSpec) -> LocalPorts {
     let (own_network, loopback) = (run.address.map(IpAddr::V4), IpAddr::V4(Ipv4Addr::LOCALHOST));
     let ports = spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp).filter_map(|port| {
         let given = run.ports.iter().find(|given| given.name == port.name)?;
@@ -148,5 +148,37 @@ fn local_ports(run: &LocalRun, spec: &ServiceSpec) -> LocalPorts {
         let ip = Some(socket.address.ip()).filter(|ip| !ip.is_unspecified());
         (socket.name.clone(), SocketAddr::new(ip.unwrap_or(loopback), socket.address.port()))
     });
-    LocalPorts { named: sockets.chain(ports).collect(), own_network }
+    LocalPorts { named: sockets.chain(ports).collect(), own_network, renamed: renamed_ports(spec, current) }
+}
+
+/// The ports to which the routes of a specification forward.
+fn routed_ports(spec: &ServiceSpec) -> impl Iterator<Item = (&declared::Route, Port)> {
+    spec.traffic.routes.iter().filter_map(|route| match &route.target {
+        Target::Forward { port, .. } => Some((route, port.clone().or_else(|| spec.default_port())?)),
+        Target::Redirect { .. } => None,
+    })
+}
+
+/// For each port of `current` that a run of `old` lacks, the port that had its routes or was the default of `connect`.
+/// Without this, a rollout that renames a port would cut off the old runs before any new one is ready.
+fn renamed_ports(old: &ServiceSpec, current: &ServiceSpec) -> BTreeMap<Port, Port> {
+    if std::ptr::eq(old, current) {
+        return BTreeMap::new();
+    }
+    let mut candidates: BTreeMap<Port, BTreeSet<Port>> = BTreeMap::new();
+    for (route, port) in routed_ports(current) {
+        let before = routed_ports(old).filter(|(other, _)| other.overlaps(route));
+        candidates.entry(port).or_default().extend(before.map(|(_, port)| port));
+    }
+    if let Some(port) = current.default_port() {
+        let before = old.default_port().filter(|port| !current.has_port(port));
+        candidates.entry(port).or_insert_with(|| before.into_iter().collect());
+    }
+    let is_missing = |port: &Port| match port {
+        // All numbers belong to a run with its own network, but only its routes show where it listens.
+        Port::Number(_) if old.wants_own_network() => routed_ports(old).all(|(_, routed)| routed != *port),
+        _ => !old.has_port(port),
+    };
+    let unambiguous = candidates.into_iter().filter(|(port, before)| before.len() == 1 && is_missing(port));
+    unambiguous.filter_map(|(port, mut before)| Some((port, before.pop_first()?))).collect()
 }

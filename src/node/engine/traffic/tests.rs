@@ -107,6 +107,27 @@ fn routes_and_maintenance_change_the_table_and_replace_no_instance() {
 }
 
 #[test]
+fn old_runs_keep_their_routes_while_a_rollout_renames_the_port() {
+    let address_after = |ports: &str, route: &str| {
+        let mut node = ingress();
+        let deploy = |node: &mut Node, ports: &str, route: &str| {
+            let fields = format!("order: start-first, ports: [{ports}], routes: [{{tls: off, {route}}}]");
+            node.deploy(&format!("{{name: a, tag: v1, {fields}}}")).unwrap();
+        };
+        deploy(&mut node, "{name: http}", "host: shop.test");
+        node.serve();
+        deploy(&mut node, ports, route);
+        let table = node.engine.proxy_table();
+        let Action::Forward { port, .. } = &table.routes[0].action else { panic!("{table:?}") };
+        let Place::Local(ports) = &table.services[&name("a")].backends[0].place else { panic!("{table:?}") };
+        ports.address(port)
+    };
+    assert!(address_after("{name: web}", "host: shop.test").is_some());
+    assert!(address_after("{name: http}, {name: web}", "host: shop.test, port: web").is_some());
+    assert_eq!(address_after("{name: web}", "host: new.test"), None, "a new route publishes no old port");
+}
+
+#[test]
 fn the_departure_of_the_only_ingress_node_stops_all_routes() {
     let mut node = ingress();
     deploy(&mut node, "a", &["shop.test"]).unwrap();
