@@ -1,5 +1,6 @@
 //! The bodies of requests and responses, which pass through frame by frame, and their limits. Shell.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
@@ -8,9 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use narun_core::traffic::FailureCause;
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use super::client::{Busy, Client};
+use super::connection::LINGER;
 use super::exchange::Exchange;
 use super::pool::Connection;
 use crate::Error;
@@ -89,10 +92,22 @@ impl Body for RequestBody {
     }
 }
 
-impl Drop for Uploading {
+impl Drop for RequestBody {
     fn drop(&mut self) {
-        if !self.is_complete && !self.body.is_end_stream() {
-            self.busy.0.activity().has_unread_body = true;
+        let Some(mut rest) = self.0.take().filter(|this| !this.is_complete && !this.body.is_end_stream()) else {
+            return;
+        };
+        let mut activity = rest.busy.0.activity();
+        activity.has_unread_body = true;
+        let is_http2 = activity.is_http2;
+        drop(activity);
+        // Dropping the body resets its stream. curl 7.88 then reports an error instead of the response.
+        if is_http2 && let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move {
+                let discard =
+                    async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut rest.body).poll_frame(cx)).await {} };
+                let _ = timeout(LINGER, discard).await;
+            });
         }
     }
 }

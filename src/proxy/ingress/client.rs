@@ -34,12 +34,13 @@ pub(super) struct Activity {
     pub(super) progress: u64,
     /// The longest time without progress that a route of the connection's requests allows.
     pub(super) stall_max: Duration,
-    /// The head that is arriving, or that of the open request. Only for HTTP/1.1.
+    /// Only for HTTP/1.1.
     pub(super) head: HeadScanner,
     /// Whether hyper has output that the socket has not accepted yet.
     pub(super) is_write_blocked: bool,
     /// Whether a request's body was abandoned. An HTTP/1.1 connection cannot be used again then.
     pub(super) has_unread_body: bool,
+    pub(super) is_http2: bool,
     /// The other side, once a response has switched protocols.
     pub(super) upgraded: Option<Box<Upgraded>>,
 }
@@ -82,9 +83,6 @@ impl Drop for Busy {
         let mut activity = self.0.activity();
         activity.open -= 1;
         activity.progress += 1;
-        if activity.open == 0 {
-            activity.head = HeadScanner::default();
-        }
     }
 }
 
@@ -108,10 +106,7 @@ impl AsyncRead for Observed {
         let before = buffer.filled().len();
         let poll = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            let mut activity = self.client.activity();
-            if activity.open == 0 {
-                activity.head.feed(&buffer.filled()[before..]);
-            }
+            self.client.activity().head.feed(&buffer.filled()[before..]);
         }
         poll
     }

@@ -39,8 +39,8 @@ const PARK_AFTER: Duration = Duration::from_millis(50);
 /// `Connection: close` with the response, whereas closing at once could lose that request.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// How long unread input is discarded before a close, which would otherwise reset the response away.
-const LINGER: Duration = Duration::from_secs(5);
+/// How long unread input is discarded before a close or a stream's reset, either of which can lose the response.
+pub(super) const LINGER: Duration = Duration::from_secs(5);
 
 /// The number of concurrent requests on an HTTP/2 connection, as in nginx.
 const STREAMS_MAX: u32 = 128;
@@ -89,9 +89,13 @@ pub(super) async fn serve_http1(client: Arc<Client>, mut stream: Stream) {
 
 async fn run_http1(client: &Arc<Client>, stream: Stream) -> (Pause, Stream) {
     let io = TokioIo::new(Observed { stream, client: client.clone() });
+    let service = service_fn(|request| {
+        client.activity().head.open_request();
+        respond(client.clone(), request)
+    });
     let mut connection = (http1::Builder::new().max_header_size(HEAD_LEN_MAX as usize).max_buf_size(BUFFER_LEN_MAX))
         .header_read_timeout(None)
-        .serve_connection(io, service_fn(|request| respond(client.clone(), request)));
+        .serve_connection(io, service);
     let mut watchdog = Watchdog::new(PARK_AFTER);
     let pause = poll_fn(|cx| {
         let result = Pin::new(&mut connection).poll(cx);
@@ -127,6 +131,7 @@ async fn close(mut stream: Stream, pause: Pause) -> io::Result<()> {
 }
 
 pub(super) async fn serve_http2(client: Arc<Client>, stream: Stream) {
+    client.activity().is_http2 = true;
     let for_requests = client.clone();
     let mut connection = http2::Builder::new(TokioExecutor::new())
         .max_concurrent_streams(STREAMS_MAX)

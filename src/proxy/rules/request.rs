@@ -131,7 +131,8 @@ impl Routed<'_> {
         match (&route.action, &route.service) {
             (Action::Redirect { to, status }, _) => {
                 let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::PERMANENT_REDIRECT);
-                Ok(Verdict::Redirect(status, redirect::to_target(to, origin.is_secure, self.rest(), query)))
+                let to = self.with_port(to, &context.table.routes);
+                Ok(Verdict::Redirect(status, redirect::to_target(&to, origin.is_secure, self.rest(), query)))
             }
             (Action::Maintenance, _) => Ok(Verdict::Maintenance),
             (Action::Api(address), _) => self.forward(context, Destination::Api(*address), false, false),
@@ -178,6 +179,15 @@ impl Routed<'_> {
             target: target.transpose().map_err(|_| Refusal::InvalidTarget)?,
             stripped_prefix,
         })))
+    }
+
+    /// The target of a redirect, with the client's port if it has neither a scheme nor a port and this proxy serves it.
+    fn with_port<'a>(&self, to: &'a str, routes: &[Route]) -> Cow<'a, str> {
+        let (host, path) = to.split_at(to.find('/').unwrap_or(to.len()));
+        match self.authority.port.filter(|_| routes.iter().any(|route| route.host == host)) {
+            Some(port) => format!("{host}:{port}{path}").into(),
+            None => to.into(),
+        }
     }
 
     fn rest(&self) -> &str {

@@ -1,7 +1,7 @@
 //! Selects the route of a request. Pure.
 //!
 //! The routes of the exact host come first, then those of its wildcard. Among them the longest path wins, and for the
-//! same path a route that lists the method wins over a route for all methods.
+//! same path a route that lists the method wins over a route for all methods. `GET` includes `HEAD`.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -52,7 +52,8 @@ impl Router {
     pub(crate) fn new(routes: &[Route]) -> Self {
         let mut order: Vec<usize> = (0..routes.len()).collect();
         let segments = |route: &Route| route.path.split('/').filter(|segment| !segment.is_empty()).count();
-        order.sort_by_key(|&index| (Reverse(segments(&routes[index])), routes[index].methods.is_empty()));
+        let breadth = |route: &Route| (route.methods.is_empty(), !lists(route, "HEAD"));
+        order.sort_by_key(|&index| (Reverse(segments(&routes[index])), breadth(&routes[index])));
         let mut hosts = Hosts::default();
         for index in order {
             hosts.entry(&routes[index].host, Vec::new).push(index);
@@ -65,8 +66,8 @@ impl Router {
         let on_host = || self.0.matching(host).flatten().copied();
         let covers = |index: usize, path: &str| path::strip(path, &routes[index].path).is_some();
         let allows = |index: usize| {
-            let methods = &routes[index].methods;
-            methods.is_empty() || methods.iter().any(|listed| listed.eq_ignore_ascii_case(method))
+            let route = &routes[index];
+            route.methods.is_empty() || lists(route, method) || (method == "HEAD" && lists(route, "GET"))
         };
         let found = on_host().find(|&index| allows(index) && covers(index, path));
         let first_lenient = |path: &str| {
@@ -85,6 +86,10 @@ impl Router {
             if allowed.is_empty() { Refusal::NoRoute } else { Refusal::Method(Vec::from_iter(allowed).join(", ")) }
         })
     }
+}
+
+fn lists(route: &Route, method: &str) -> bool {
+    route.methods.iter().any(|listed| listed.eq_ignore_ascii_case(method))
 }
 
 /// The host and port that a request names.

@@ -111,6 +111,32 @@ async fn invalid_requests_get_their_status_and_reach_no_instance() {
 }
 
 #[tokio::test]
+async fn a_pipelined_request_with_both_lengths_is_refused() {
+    let proxy = Proxy::start().await;
+    let both = CHUNKED_POST.replace("Host:", "Content-Length: 5\r\nHost:");
+    let mut client = proxy.client(&format!("{GET}{CHUNKED_POST}2\r\nup\r\n0\r\n\r\n{both}0\r\n\r\n")).await;
+    let mut instance = proxy.accept().await;
+    instance.serve().await;
+    client.ok().await;
+    instance.until("0\r\n\r\n").await;
+    instance.send(OK).await;
+    client.ok().await;
+    assert_eq!(client.status().await, 400);
+}
+
+#[tokio::test]
+async fn get_includes_head_unless_another_route_lists_it() {
+    let mut proxy = Proxy::start().await;
+    let head = GET.replace("GET", "HEAD");
+    let action = Action::Redirect { to: "b.test".into(), status: 302 };
+    let only = |method: &str| Route { methods: vec![method.into()], ..route("a.test", "/") };
+    proxy.edit(|table| table.routes = vec![Route { action, ..only("GET") }]).await;
+    assert_eq!(proxy.client(&head).await.status().await, 302);
+    proxy.edit(|table| table.routes.push(Route { action: Action::Maintenance, ..only("HEAD") })).await;
+    assert_eq!(proxy.client(&head).await.status().await, 503);
+}
+
+#[tokio::test]
 async fn the_idle_limit_blames_the_silent_side() {
     let mut proxy = Proxy::start().await;
     proxy.edit(|table| table.routes[0].idle_seconds = 1).await;

@@ -88,3 +88,18 @@ async fn the_shutdown_lets_open_streams_finish() {
     assert_eq!(soon(soon(response).await.unwrap().collect()).await.unwrap().to_bytes(), "ok");
     soon(proxy.task).await.unwrap();
 }
+
+#[tokio::test]
+async fn an_upload_is_not_reset_right_after_an_early_response() {
+    let proxy = Proxy::start().await;
+    let mut client = connect(&proxy).await;
+    let (request, frames) = request("POST", "b.test", "text/plain");
+    let refused = soon(client.send_request(request)).await.unwrap();
+    assert_eq!(refused.status(), 404);
+    // More than the flow control windows hold.
+    for _ in 0..64 {
+        frames.unbounded_send(Ok(Frame::data(vec![0; 64 << 10].into()))).unwrap();
+    }
+    eventually(|| frames.is_empty()).await;
+    assert!(!frames.is_closed());
+}
