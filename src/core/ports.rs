@@ -61,16 +61,16 @@ pub fn choose(instance: &InstanceId, name: &str, mut is_free: impl FnMut(u16) ->
     all.find(|port| is_free(*port))
 }
 
+/// The name of the variable that holds the number of a port.
+pub fn variable_name(port: &str) -> String {
+    format!("NARUN_PORT_{}", port.to_uppercase().replace('-', "_"))
+}
+
 impl LaunchPlan {
     /// Sets a variable for each port, and substitutes references to ports in arguments and variables. The ports must
     /// already be assigned.
     pub fn tell_ports(&mut self) {
-        let variable = |port: &GivenPort| {
-            (
-                format!("NARUN_PORT_{}", port.name.to_uppercase().replace('-', "_")),
-                port.inner().unwrap_or_default().to_string(),
-            )
-        };
+        let variable = |port: &GivenPort| (variable_name(&port.name), port.inner().unwrap_or_default().to_string());
         let mut known: Vec<(String, String)> = self.ports.iter().map(variable).collect();
         self.env.retain(|(name, _)| !known.iter().any(|(port, _)| port == name));
         let own = known.clone();

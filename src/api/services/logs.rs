@@ -44,9 +44,7 @@ pub(crate) async fn query(
     let unknown =
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
     // Logs outlive their service, so an unknown service gets a notice and not an error.
-    let notice = unknown.map(|name| LogEvent::Notice {
-        message: format!("no service `{name}` in the catalog; showing its retained output, if any"),
-    });
+    let notice = unknown.map(|name| LogEvent::Notice { message: no_service(&state, &name) });
     // Following a run ends with the run.
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
     let over = CancellationToken::new();
@@ -71,6 +69,18 @@ pub(crate) async fn query(
         Piece(id, event)
     });
     Ok(form.answer(pieces, (ending, access), |message| LogEvent::Notice { message }))
+}
+
+/// The notice for a name that is not a service, but may be an app.
+fn no_service(state: &ApiState, name: &ServiceName) -> String {
+    let view = state.node.view();
+    let apps = view.apps.all.values().filter(|app| app.name.as_str() == name.as_str());
+    let parts = apps.flat_map(|app| &app.current.revision.parts).map(|part| part.service.as_str());
+    let parts: Vec<String> = parts.filter(|part| state.access.covers(part)).map(|part| format!("`{part}`")).collect();
+    match parts.is_empty() {
+        true => format!("no service `{name}` in the catalog; showing its retained output, if any"),
+        false => format!("`{name}` is an app; name one of its services: {}", parts.join(", ")),
+    }
 }
 
 /// The services that a query names, except the proxy.

@@ -64,6 +64,14 @@ impl Ui {
             note(format!("warning: cannot revoke the unused token `{id}`: {error}"));
         }
         let url = printed?;
+        // A link works only on the node that has created it, and the route may lead to any ingress node.
+        if client.page().is_none()
+            && let Ok(routes) = client.routes().await
+            && let Some(route) = routes.iter().find(|route| route.service.is_none())
+        {
+            let scheme = if route.tls == "off" { "http" } else { "https" };
+            note(format!("from another host, open {scheme}://{}/ and sign in with a token", route.host));
+        }
         if !no_open && let Some(why) = open(&url) {
             note(why);
         }

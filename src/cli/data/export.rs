@@ -1,6 +1,6 @@
 //! `narun export`. Wiring.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use narun_api::cron::now;
 use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;
+use narun_client::wire::routes::Route;
 
 use super::export_format::{
     BLOBS, CATALOG, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
@@ -102,6 +103,7 @@ impl Export {
             file.finish().map_err(failed)?;
             size
         };
+        omitted(&client).await.into_iter().for_each(note);
         let Catalog { services, files, secrets, .. } = &catalog;
         let of_secrets = if self.no_secrets { " without values" } else { "" };
         let with_workflows = match catalog.workflows.len() {
@@ -144,6 +146,16 @@ impl Export {
         let passphrase = passphrase(self.passphrase_file.as_deref(), true)?;
         Ok(SecretsExport { recipients: Vec::new(), passphrase: Some(Hidden::new(passphrase.to_string())), without })
     }
+}
+
+/// Warnings about the traffic settings that an export does not contain. A node of an earlier version has none.
+async fn omitted(client: &Client) -> BTreeSet<String> {
+    let setting = |route: Route| match route.service {
+        None => Some(format!("the API's route `{}`; set it again with `narun route api`", route.host)),
+        Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
+    };
+    let settings = client.routes().await.into_iter().flatten().filter_map(setting);
+    settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
 }
 
 /// The apps that have any part.

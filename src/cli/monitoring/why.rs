@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use narun_api::explain::why::{Finding, Known, failure, findings, meant, of_parts};
+use narun_api::explain::why::{Finding, Known, failure, findings, meant, of_parts, routed_host, unknown};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::routes::Route;
 use narun_client::wire::states::ServiceMode;
@@ -30,7 +30,11 @@ pub(crate) struct Why {
 const JOB_DIGITS_MIN: usize = 6;
 
 impl Why {
-    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        // A URL stands for its host.
+        if let Some((_, rest)) = self.thing.split_once("://") {
+            self.thing = rest.split(['/', ':', '?', '#']).next().unwrap_or_default().to_owned();
+        }
         let client = connection.client()?;
         let (status, services) = (client.status().await?, client.services().await?);
         let cron =
@@ -48,14 +52,15 @@ impl Why {
         // Only the node can query the proxies. A node of an earlier version has no routes to list.
         let is_meant = |route: &Route| {
             let is_subject = |service: &String| findings.iter().any(|finding| finding.subject == *service);
-            route.host.eq_ignore_ascii_case(&self.thing) || route.service.as_ref().is_some_and(is_subject)
+            routed_host(&self.thing, std::iter::once(route.host.as_str())).is_some()
+                || route.service.as_ref().is_some_and(is_subject)
         };
         if client.routes().await.is_ok_and(|routes| routes.iter().any(is_meant)) {
             let findings: Vec<Finding> = client.why(&self.thing).await?;
             return output.answer(&findings, || text(&findings));
         }
         if findings.is_empty() {
-            let refusal = Failure::failed(format!("no service, instance or node `{}`", self.thing));
+            let refusal = Failure::failed(unknown(&self.thing));
             let is_job = self.thing.len() >= JOB_DIGITS_MIN && self.thing.bytes().all(|byte| byte.is_ascii_hexdigit());
             return Err(refusal.hint(match (is_job, meant(&self.thing, &status, &services)) {
                 (_, Some(near)) => format!("did you mean `{near}`?"),
@@ -63,6 +68,7 @@ impl Why {
                     let id = &self.thing;
                     format!("for a job or a workflow run, use `narun job info {id}` or `narun workflow info {id}`")
                 }
+                (false, None) if self.thing.contains('.') => "see `narun route list`".to_owned(),
                 (false, None) => "see `narun service list` and `narun node list`".to_owned(),
             }));
         }
@@ -102,6 +108,7 @@ mod tests {
     use narun_client::wire::{
         Drain, Enforced, Instance, Left, Node, PendingRevision, Problem, Service, ServiceCount, Status,
     };
+    use narun_core::reason::Reason;
 
     use super::*;
     use crate::cluster::node_text::tests::node;
@@ -171,6 +178,22 @@ web-1 on n1: is in backoff until 2026-11-21T10:31:00Z, after 5 restarts: cannot 
     fn each_state_of_an_instance_has_its_cause() {
         for (one, words) in [
             (failing("crash-loop", "exited with code 3"), "keeps failing (5 restarts): exited with code 3\n"),
+            (
+                Instance {
+                    ports: [("http".into(), 23931)].into(),
+                    unhealthy: Some("port 23931: connection refused".into()),
+                    ..failing("running", "")
+                },
+                "on the port in `$NARUN_PORT_HTTP`; if it has a fixed port",
+            ),
+            (
+                failing(
+                    "backoff",
+                    &Reason::NotHealthy { within_seconds: 9, cause: "port 80: refused".into() }.to_string(),
+                ),
+                "check that the program listens on port 80",
+            ),
+            (failing("stopping", &Reason::Draining.to_string()), "is draining: it gets its stop signal"),
             (failing("crash-loop", ""), "`narun service start web` retries immediately"),
             (
                 Instance {

@@ -617,6 +617,8 @@ pub enum ProblemCode {
     LedgerFull,
     /// A route has lost its host and path to an earlier claim.
     RouteConflict,
+    /// The target of a redirect matches the same route again.
+    RedirectLoop,
     /// No node has ingress for a route.
     NoIngress,
     /// This node has ingress, but its proxy cannot reach its API.
@@ -649,6 +651,7 @@ impl ProblemCode {
             Self::MissingProgram => ("missing-program", "service"),
             Self::UnknownNode => ("unknown-node", "service"),
             Self::RouteConflict => ("route-conflict", "service"),
+            Self::RedirectLoop => ("redirect-loop", "service"),
             Self::NoIngress => ("no-ingress", "service"),
             Self::NoConnectTarget => ("no-connect-target", "service"),
             Self::ApiNotRouted => ("api-not-routed", "node"),

@@ -138,8 +138,12 @@ pub(super) fn read(given: &Fields, at: &str, mistakes: &mut Vec<Mistake>) -> Opt
         body_bytes_max: tree::whole(given, "maxBodyMB").filter(|size| *size != 0).map(|size| size << 20),
         idle_seconds: tree::whole(given, "idleSeconds").and_then(|it| u32::try_from(it).ok()).unwrap_or(IDLE_SECONDS),
     };
-    if route.tls == Tls::Auto && (route.is_wildcard() || address::is_ip(&route.host)) {
-        let what = if route.is_wildcard() { "a wildcard host" } else { "an IP address" };
+    let unorderable = [
+        (route.is_wildcard(), "a wildcard host"),
+        (address::is_ip(&route.host), "an IP address"),
+        (route.host.contains('_'), "a name with `_`"),
+    ];
+    if let Some((_, what)) = unorderable.iter().find(|(applies, _)| *applies && route.tls == Tls::Auto) {
         wrong("tls", format!("narun cannot order a certificate for {what}; set `tls: {{secret: NAME}}` or `tls: off`"));
     }
     if let Target::Redirect { to, .. } = &route.target

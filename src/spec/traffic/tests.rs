@@ -42,6 +42,7 @@ fn mistakes_name_the_field_and_the_remedy() {
         ("{host: a..b}", "invalid host name"),
         ("{host: '*.b'}", "cannot order a certificate for a wildcard"),
         ("{host: 10.0.0.1}", "for an IP address"),
+        ("{host: a_b.c}", "for a name with `_`"),
         ("{host: a.b, path: api}", "does not begin with `/`"),
         ("{host: a.b, path: '/a?b'}", "match only the path"),
         ("{host: a.b, path: /a/../b}", "`..`"),

@@ -15,6 +15,7 @@ fn a_route_reaches_another_node_and_shows_in_the_list_the_log_and_why() {
     let first = ingress[0].responds("shop.test", "/cart", 200).json();
     assert_eq!((text(&first["node"]), text(&first["path"])), ("n2".to_owned(), "/cart".to_owned()));
     assert_eq!(ingress[0].get("www.shop.test", "/a?b").header("location"), Some("http://shop.test/a?b"));
+    assert_eq!(ingress[0].get("www.shop.test:81", "/a").header("location"), Some("http://shop.test:81/a"));
     deploy_backend(&cluster, "other", "routes: [{host: shop.test, tls: off}]").refused(1, &["`web` has it"]);
     let listed = cluster[1].ok(&["route", "list"]);
     let row: Vec<&str> = listed.lines().nth(1).unwrap().split_whitespace().collect();
@@ -24,6 +25,8 @@ fn a_route_reaches_another_node_and_shows_in_the_list_the_log_and_why() {
     cluster[1].ok(&["service", "maintenance", "web", "on", "--page", &page]);
     assert_eq!(ingress[0].responds("shop.test", "/", 503).body, "<p>Zurück um 9</p>\r\n");
     assert!(cluster[1].ok(&["why", "web"]).contains("is in maintenance mode"));
+    let exported = cluster[1].run(&["export", "--force", &cluster.file("export.tar", "")]).stderr;
+    assert!(exported.contains("does not contain the maintenance mode of `web`"), "{exported}");
     cluster[1].ok(&["service", "maintenance", "web", "off"]);
     assert_eq!(ingress[0].responds("shop.test", "/", 200).json()["run"], first["run"], "nothing has restarted");
 
@@ -31,6 +34,9 @@ fn a_route_reaches_another_node_and_shows_in_the_list_the_log_and_why() {
     ingress[0].responds("shop.test", "/late", 503);
     let why = cluster[1].ok(&["why", "shop.test"]);
     assert!(why.contains("for `shop.test` got status 503") && why.contains("no instance became ready"), "{why}");
+    let why = cluster[1].ok(&["why", "http://WWW.shop.test/a"]);
+    assert!(why.contains("web: stopped") && !why.contains("got status"), "another host has failed: {why}");
+    cluster[1].run(&["why", "nope.test"]).refused(1, &["no route has that host", "narun route list"]);
     let line = eventually("the request in the access log", || {
         cluster[1].messages(&["web", "--access", "--grep", "path=/late"]).pop()
     });
@@ -52,6 +58,10 @@ fn the_api_has_a_route_and_a_scoped_token_sees_only_its_own_traffic() {
     cluster[0].ok(&["route", "api", "narun.test", "--plain"]);
     assert!(ingress.responds("narun.test", "/", 200).body.contains("ui/main.js"));
     assert_eq!(ingress.get("narun.test", "/v1/routes").status, 401, "loopback is no reason for trust");
+    assert!(cluster[0].ok(&["why", "narun.test"]).contains("serves the API and the web UI (route: active)"));
+    assert!(cluster[0].run(&["ui", "--no-open"]).stderr.contains("open http://narun.test/"));
+    let exported = cluster[0].run(&["export", "--force", &cluster.file("export.tar", "")]).stderr;
+    assert!(exported.contains("does not contain the API's route `narun.test`"), "{exported}");
 
     let scoped = token(&cluster, &["--role", "read", "--scope", "mine"]);
     let header = format!("Authorization: Bearer {scoped}");
@@ -73,4 +83,15 @@ fn the_api_has_a_route_and_a_scoped_token_sees_only_its_own_traffic() {
         assert!(log.contains("service=mine ") && log.lines().all(|line| line.contains("service=mine ")), "{log}");
     }
     run(&["logs", "theirs", "--access"]).refused(1, &["outside this token's scope"]);
+}
+
+#[test]
+fn a_redirect_loop_is_a_problem_until_its_target_has_a_route() {
+    let (cluster, _ingress) = cluster(1, 1);
+    let routes = "routes: [{host: a.test, redirect: a.test/app, tls: off}, {host: '*.b.test', tls: off}]";
+    deploy_backend(&cluster, "web", routes).done();
+    let why = || cluster[0].ok(&["why", "x.b.test"]);
+    assert!(why().contains("the route `a.test` redirects to itself"), "{}", why());
+    deploy_backend(&cluster, "app", "routes: [{host: a.test, path: /app, tls: off}]").done();
+    assert!(!why().contains("redirects"), "{}", why());
 }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::states::{InstanceState, NodeStatus, ServiceMode};
 use narun_client::wire::{Instance, Node, Problem, Service, Status};
+use narun_core::ports::variable_name;
 use narun_core::reason::{Awaited, InstanceSubject, Reason};
 use narun_core::refusal::{Refusal, RefusalCode};
 
@@ -26,6 +27,7 @@ use crate::server::error::{ApiError, Params};
 use crate::services::{nearest, service_of};
 
 pub use cron::{only, outcome};
+pub use routes::routed_host;
 
 /// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance, a node or a host
 pub(crate) async fn explain(
@@ -47,19 +49,26 @@ pub(crate) async fn explain(
         };
     let own = findings(&thing, &Known { status: &status, services: &services, history });
     let app = view.apps.all.values().find(|app| app.name.as_str() == thing && own.is_empty());
-    let named: Vec<&str> = match app {
-        Some(app) => app.current.revision.parts.iter().map(|part| part.service.as_str()).collect(),
-        None if own.is_empty() => routes::services_on(&view, &thing),
-        None => vec![&thing],
+    let host = routed_host(&thing, view.routes.iter().map(|route| route.host.as_str()));
+    let host = host.filter(|_| app.is_none() && own.iter().all(|finding| finding.kind == "problem"));
+    let named: Vec<&str> = match (app, host) {
+        (Some(app), _) => app.current.revision.parts.iter().map(|part| part.service.as_str()).collect(),
+        (None, Some(host)) => routes::services_on(&view, host),
+        (None, None) => vec![&thing],
     };
-    let of_routes = futures::future::join_all(named.iter().map(|name| routes::findings(&state, &view, name))).await;
-    let own = if own.is_empty() { of_parts(named.iter().copied(), &status, &services) } else { own };
-    let hosts = view.certificates.hosts.iter().filter(|row| row.services.iter().any(|it| named.contains(&it.as_str())));
+    let of_routes = named.iter().map(|name| routes::findings(&state, &view, name, host));
+    let of_routes = futures::future::join_all(of_routes).await;
+    let is_group = app.is_some() || host.is_some();
+    let own = if is_group { of_parts(named.iter().copied(), &status, &services) } else { own };
+    let certified = view.certificates.hosts.iter();
+    let certified = certified.filter(|row| row.services.iter().any(|it| named.contains(&it.as_str())));
+    let hosts: Vec<&str> = host.map_or_else(|| certified.map(|row| row.host.as_str()).collect(), |host| vec![host]);
     let known = Known { status: &status, services: &services, history: None };
-    let of_certificates: Vec<Finding> = hosts.flat_map(|row| known.problems(&row.host, "route")).collect();
-    match [own, of_certificates, of_routes.concat()].concat() {
+    let of_hosts: Vec<Finding> = hosts.iter().flat_map(|host| known.problems(host, "route")).collect();
+    let of_api = host.and_then(|host| routes::of_api(&view, host));
+    match [Vec::from_iter(of_api), own, of_hosts, of_routes.concat()].concat() {
         findings if findings.is_empty() => {
-            let refusal = Refusal::new(RefusalCode::NotFound, format!("no service, instance or node `{thing}`"));
+            let refusal = Refusal::new(RefusalCode::NotFound, unknown(&thing));
             Err(meant(&thing, &status, &services)
                 .map(|near| format!("did you mean `{near}`?"))
                 .into_iter()
@@ -74,6 +83,12 @@ pub(crate) async fn explain(
             Ok(Json(findings))
         }
     }
+}
+
+/// The error for a name without findings.
+pub fn unknown(thing: &str) -> String {
+    let nor_route = if thing.contains('.') { ", and no route has that host" } else { "" };
+    format!("no service, instance or node `{thing}`{nor_route}")
 }
 
 /// The findings about the parts of an app.
@@ -295,6 +310,12 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             (false, because(words::waiting(what)), error.map(|_| hint.to_owned()))
         }
         InstanceState::Starting => (false, "is starting".into(), None),
+        InstanceState::Stopping if error.map(Reason::parse) == Some(Reason::Draining) => {
+            let message = "is draining: it gets its stop signal when its open requests have finished, or after \
+                           `drainSeconds` at the latest";
+            let hint = "with `order: start-first` or a second replica, new requests do not wait for a drain";
+            (false, message.into(), Some(hint.to_owned()))
+        }
         InstanceState::Stopping => {
             (false, "was asked to stop, and is killed when its grace period expires".into(), None)
         }
@@ -324,8 +345,29 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         // A state added by a later version.
         other => (false, because(&format!("is {other}")), None),
     };
+    let hints = [port_hint(instance).filter(|_| !well), hint];
+    let hint = hints.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
     let subject = InstanceSubject { instance: name, node }.to_string();
     Finding { subject, kind: "instance", state: instance.state.to_string(), well, message, hint, lines: Vec::new() }
+}
+
+/// Where the program must listen, if its port accepts no connections. The user may never have seen that number.
+fn port_hint(instance: &Instance) -> Option<String> {
+    let port = [&instance.unhealthy, &instance.error].into_iter().flatten().find_map(|text| {
+        let reason = match Reason::parse(text) {
+            Reason::NotHealthy { cause, .. } => Reason::parse(&cause),
+            reason => reason,
+        };
+        if let Reason::PortProbeFailed { port, .. } = reason { Some(port) } else { None }
+    })?;
+    Some(match instance.ports.iter().find(|(_, number)| **number == port) {
+        Some((name, _)) => format!(
+            "the program must listen on 127.0.0.1 or 0.0.0.0, on the port in `${}`; if it has a fixed port, set that \
+             number as `port` in `ports`",
+            variable_name(name)
+        ),
+        None => format!("check that the program listens on port {port}; in its own network, it must listen on 0.0.0.0"),
+    })
 }
 
 /// Describes a healthy instance.

@@ -19,17 +19,35 @@ const MENTIONED_FOR: Duration = Duration::from_secs(3_600);
 /// How long after its last failure a route counts as failing.
 const FAILING_FOR: Duration = Duration::from_secs(60);
 
+/// The entry of `hosts` that serves a host name: the name itself, or else its wildcard.
+pub fn routed_host<'a>(name: &str, hosts: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    hosts.filter(|host| *host == name || Some(*host) == wildcard.as_deref()).min_by_key(|host| *host != name)
+}
+
+/// The state of the API's route, if it has this host.
+pub(super) fn of_api(view: &View, host: &str) -> Option<Finding> {
+    let route = view.routes.iter().find(|route| route.service.is_none() && route.host == host)?;
+    let certificate = view.certificates.hosts.iter().find(|row| row.host == host);
+    let certificate = certificate.map(|row| format!(", certificate: {}", row.state.word())).unwrap_or_default();
+    let state = route.state.word().to_owned();
+    let message = format!("serves the API and the web UI (route: {state}{certificate})");
+    let well = route.state == RouteState::Active;
+    Some(Finding { subject: host.to_owned(), kind: "route", state, well, message, hint: None, lines: Vec::new() })
+}
+
 /// The services that have a route on a host, each once.
 pub(super) fn services_on<'a>(view: &'a View, host: &str) -> Vec<&'a str> {
-    let routes = view.routes.iter().filter(|route| route.host.eq_ignore_ascii_case(host));
+    let routes = view.routes.iter().filter(|route| route.host == host);
     let mut services: Vec<&str> = routes.filter_map(|route| Some(route.service.as_ref()?.as_str())).collect();
     services.sort_unstable();
     services.dedup();
     services
 }
 
-/// The findings about the routes of a service.
-pub(super) async fn findings(state: &ApiState, view: &View, service: &str) -> Vec<Finding> {
+/// The findings about the routes of a service, on one host or on all.
+pub(super) async fn findings(state: &ApiState, view: &View, service: &str, host: Option<&str>) -> Vec<Finding> {
     let routed = view.service(service).filter(|found| !found.current.spec.traffic.routes.is_empty());
     let Some(name) = routed.map(|found| &found.name) else { return Vec::new() };
     let mut own = view.routes.iter().filter(|route| route.service.as_ref() == Some(name));
@@ -44,7 +62,8 @@ pub(super) async fn findings(state: &ApiState, view: &View, service: &str) -> Ve
         )
     });
     let now = crate::cron::now();
-    let routes = totals(state.usage.requests(name).await.routes);
+    let mut routes = totals(state.usage.requests(name).await.routes);
+    routes.retain(|route| host.is_none_or(|host| route.sums.host == host));
     let failures = routes.iter().flat_map(|route| route.failures.iter().map(move |failure| (route, failure)));
     maintenance
         .into_iter()
@@ -65,7 +84,8 @@ fn of_failure(name: &ServiceName, route: &Totals, (node, failure): &(NodeName, F
             (502, format!("{instance} refused the connection"), hint.to_owned())
         }
         FailureCause::Unreachable => {
-            let hint = "check that the nodes reach each other's tunnel port, which `narun node info` shows";
+            let hint = "`narun status` shows whether that proxy fails to start; otherwise check that the nodes reach \
+                        each other's tunnel port, which `narun node info` shows";
             (502, format!("the proxy on the node of {instance} was unreachable"), hint.to_owned())
         }
         FailureCause::BadResponse => (502, format!("{instance} closed the connection or sent invalid HTTP"), output),
@@ -77,7 +97,8 @@ fn of_failure(name: &ServiceName, route: &Totals, (node, failure): &(NodeName, F
             (503, "too many requests were waiting".to_owned(), format!("`narun service scale {name} N` adds instances"))
         }
     };
-    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+    let adds_nothing = matches!(cause, FailureCause::NoInstance | FailureCause::Timeout);
+    let detail = if detail.is_empty() || adds_nothing { String::new() } else { format!(": {detail}") };
     let requests = words::count(usize::try_from(*count).unwrap_or(usize::MAX), "request");
     let (host, path) = (&route.sums.host, route.sums.path.trim_end_matches('/'));
     let at = words::seconds(&Wall(*at_ms).to_string());

@@ -224,14 +224,15 @@ fn expiry(row: &mut Row, now: Wall) -> Option<(String, String)> {
 }
 
 fn replacement_hint(secret: &SecretName) -> String {
-    format!("store the certificate chain and its key with `narun secret set '{secret}' --from-file FILE`")
+    format!("store a valid chain for this host and its key with `narun secret set '{secret}' --from-file FILE`")
 }
 
 fn hint(failure: &Failure, host: &str) -> String {
     let check = match failure.cause {
         Cause::Validation => "check that the name resolves to ingress nodes, and that the CA reaches port 80 or 443",
         Cause::Unavailable => "check that the ingress nodes reach the CA, and `narun certificate settings`",
-        Cause::Registration | Cause::UnknownAccount | Cause::Rejected => "check `narun certificate settings`",
+        Cause::Registration | Cause::UnknownAccount => "check `narun certificate settings`",
+        Cause::Rejected => "check that the CA in `narun certificate settings` issues certificates for this name",
         Cause::RateLimited => return "narun retries when the CA allows it; see `narun certificate list`".to_owned(),
     };
     format!("{check}; narun retries, and `narun certificate renew {host}` retries now")

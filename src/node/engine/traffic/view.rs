@@ -49,6 +49,21 @@ impl RouteState {
     }
 }
 
+impl RouteView {
+    /// Whether the route redirects to a path below its own that no other route serves. A specification cannot be
+    /// refused for that, because the other route may belong to another service.
+    fn loops(&self, all: &[Self]) -> bool {
+        let Some(to) = self.redirect.as_deref() else { return false };
+        let (scheme, to) = to.split_once("://").unwrap_or(("", to));
+        let covers = |route: &Self| {
+            let rest = to.strip_prefix(&location(&route.host, &route.path));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let leaves_route = scheme == "https" && self.tls == Tls::Off;
+        !leaves_route && covers(self) && !all.iter().any(|other| other.path.len() > self.path.len() && covers(other))
+    }
+}
+
 impl Engine {
     /// All routes, by host and path.
     pub(crate) fn route_views(&self) -> Vec<RouteView> {
@@ -99,7 +114,7 @@ impl Engine {
                 problems.push(Problem { subject: subject.to_owned(), code, message, hint: hint.to_owned() });
             }
         };
-        for RouteView { host, path, service, tls, state, .. } in routes {
+        for route @ RouteView { host, path, service, tls, state, .. } in routes {
             let subject = service.as_ref().map_or(host.as_str(), ServiceName::as_str);
             let not_served = |why: &str| format!("the route `{}` is not served: {why}", location(host, path));
             let own = &self.config.proxy;
@@ -116,6 +131,11 @@ impl Engine {
                     let text = not_served("this node has ingress, but its API does not listen on loopback");
                     let hint = "start the node with `--http 127.0.0.1:7471`";
                     report(self.config.name.as_str(), ProblemCode::ApiNotRouted, text, hint);
+                }
+                RouteState::Active if route.loops(routes) => {
+                    let text = format!("the route `{}` redirects to itself without end", location(host, path));
+                    let hint = "add a route for the path in `redirect`, or change `redirect`";
+                    report(subject, ProblemCode::RedirectLoop, text, hint);
                 }
                 RouteState::Active | RouteState::Maintenance => {}
             }
