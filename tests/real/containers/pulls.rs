@@ -79,7 +79,7 @@ fn one_node_pulls_once_and_the_revision_pins_the_digest() {
 
     // The service's deployer must not choose the image of a job or a workflow with the same name.
     let step = format!("docker://{image}");
-    cluster[0].run(&["job", "run", "--name", "web", "--image", &step, "--", "true"]).refused(1, &["cannot pull"]);
+    cluster[0].run(&["job", "run", "--name", "web", "--image", &step, "--", "true"]).refused(125, &["cannot pull"]);
     let file = cluster.file("steps.yaml", format!("{{name: web, steps: [{{image: '{step}', run: id}}]}}"));
     cluster[0].run(&["workflow", "deploy", &file]).refused(1, &["cannot pull"]);
 }
