@@ -210,6 +210,7 @@ impl Engine {
             _ => Vec::new(),
         };
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(self.host_network_note(&spec, &images, false));
         notes.extend(crate::blobs::containers::volume_note(&spec, &images));
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,

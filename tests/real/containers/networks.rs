@@ -357,3 +357,26 @@ fn without_root_an_image_uses_the_hosts_network() {
     let info = cluster[0].ok(&["service", "info", "web"]);
     assert!(info.contains("uses the host's network") && info.contains(&format!("ports: http {port}")), "{info}");
 }
+
+#[test]
+fn steps_and_builds_have_their_own_networks_and_reach_the_outside() {
+    let Some((network, image)) = hosts(2) else { return };
+    let mut cluster = Cluster::empty();
+    cluster.admit(node_on(&cluster, "n1", &network, 0));
+    let node = &cluster[0];
+    image.load(node, IMAGE);
+    // The host's port is taken, and the listener's backlog accepts the connections.
+    let _taken = network.namespace(0).inside(|| TcpListener::bind((ANY.0, 7000))).unwrap();
+    let outside = network.namespace(1).inside(|| TcpListener::bind((network.address(1), 7000))).unwrap();
+    let line = format!("httpd -p 7000 && nc {} 7000 -e true", network.address(1));
+
+    let workflow = format!("{{name: ci, steps: [{{image: 'docker://{IMAGE}', run: '{line}'}}]}}");
+    node.ok(&["workflow", "deploy", &cluster.file("ci.yaml", workflow)]);
+    node.ok(&["workflow", "run", "ci", "--wait"]);
+    let source = cluster.file("code/source", "");
+    node.ok(&["deploy", "--name", "web", "--image", IMAGE, "--build", &line, source.trim_end_matches("/source")]);
+    outside.set_nonblocking(true).unwrap();
+    for _ in 0..2 {
+        assert_eq!(eventually("a connection", || outside.accept().ok()).1.ip(), network.address(0));
+    }
+}

@@ -4,6 +4,9 @@
 //! launch hash: the engine emits one [`Directory`] for all runs, and the process shell updates each run's hosts file
 //! from it.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
