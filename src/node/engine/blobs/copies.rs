@@ -69,13 +69,23 @@ struct Fetch {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Executable {
-    Asked,
+    /// `pause` is the wait that preceded this attempt.
+    Asked {
+        pause: Duration,
+    },
     Ready,
-    Failed { again_at: Mono, error: String },
+    Failed {
+        again_at: Mono,
+        pause: Duration,
+        error: String,
+    },
 }
 
 /// How long to wait before retrying to create an executable, for example after a full disk or a removed directory.
 const EXECUTABLE_AGAIN: Duration = Duration::from_secs(5);
+
+/// The wait doubles up to this limit, because each attempt may hash and unpack gigabytes of an image.
+const EXECUTABLE_AGAIN_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// This node's blobs.
 #[derive(Debug, Default)]
@@ -147,7 +157,9 @@ impl Copies {
             BlobEvent::Unpacked(hash) => drop(self.unpacked.insert(hash, Some(now))),
             BlobEvent::ArchiveStored(..) | BlobEvent::BuildStored(..) => {}
             BlobEvent::ExecutableFailed(hash, error) => {
-                self.executables.insert(hash, Executable::Failed { again_at: now + EXECUTABLE_AGAIN, error });
+                let last = self.executables.get(&hash).map_or(Duration::ZERO, Executable::pause);
+                let pause = (last * 2).clamp(EXECUTABLE_AGAIN, EXECUTABLE_AGAIN_MAX);
+                self.executables.insert(hash, Executable::Failed { again_at: now + pause, pause, error });
             }
         }
     }
@@ -340,10 +352,11 @@ impl Copies {
         let due = match self.executables.get(hash) {
             None => true,
             Some(Executable::Failed { again_at, .. }) => *again_at <= now,
-            Some(Executable::Asked | Executable::Ready) => false,
+            Some(Executable::Asked { .. } | Executable::Ready) => false,
         };
         (need.to_run && due && need.parts.iter().all(|part| self.holds(&part.hash))).then(|| {
-            self.executables.insert(*hash, Executable::Asked);
+            let pause = self.executables.get(hash).map_or(Duration::ZERO, Executable::pause);
+            self.executables.insert(*hash, Executable::Asked { pause });
             self.unpacked.extend((!need.parts.is_empty()).then_some((*hash, None)));
             Effect::MakeExecutable(*hash)
         })
@@ -409,11 +422,20 @@ impl Copies {
         let fetches = self.fetches.values().filter(|fetch| fetch.asked.is_empty()).map(|fetch| fetch.not_before);
         let executables = self.to_run.iter().filter_map(|hash| match self.executables.get(hash)? {
             Executable::Failed { again_at, .. } => Some(*again_at),
-            Executable::Asked | Executable::Ready => None,
+            Executable::Asked { .. } | Executable::Ready => None,
         });
         let sweeps = self.unreferenced.iter().map(|(since, _)| *since + SWEEP_AFTER).find(|due| *due > now);
         let idle = self.unpacked.values().flatten().map(|since| *since + SWEEP_AFTER);
         fetches.chain(executables).chain(sweeps).chain(idle).filter(|due| *due > now).min()
+    }
+}
+
+impl Executable {
+    fn pause(&self) -> Duration {
+        match self {
+            Self::Asked { pause } | Self::Failed { pause, .. } => *pause,
+            Self::Ready => Duration::ZERO,
+        }
     }
 }
 
@@ -463,6 +485,22 @@ mod tests {
 
     use super::Urgency::{Awaited, Repair};
     use super::*;
+
+    #[test]
+    fn a_failing_executable_is_retried_less_and_less_often() {
+        let (mut copies, mut rng, mut now) = (Copies::default(), ChaCha8Rng::seed_from_u64(1), Mono(0));
+        let hash = BlobHash([1; 32]);
+        let needs = BTreeMap::from([(hash, Need { to_run: true, ..Need::default() })]);
+        copies.apply(now, BlobEvent::Holding(vec![(hash, 1)]), &mut rng);
+        for seconds in [5, 10, 20, 40, 80, 160, 300, 300] {
+            assert!(matches!(copies.settle(now, None, &needs, |_, _| true)[..], [Effect::MakeExecutable(_)]));
+            copies.apply(now, BlobEvent::ExecutableFailed(hash, String::new()), &mut rng);
+            assert!(copies.settle(now, None, &needs, |_, _| true).is_empty());
+            let next = copies.next_deadline(now).unwrap();
+            assert_eq!(next.since(now), Duration::from_secs(seconds));
+            now = next;
+        }
+    }
 
     #[test]
     fn repairs_go_one_at_a_time_and_hold_up_nothing_that_is_awaited() {
