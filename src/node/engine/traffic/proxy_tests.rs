@@ -102,6 +102,43 @@ fn an_upgraded_node_retires_the_old_proxy_only_once_the_new_one_serves() {
     assert_eq!(node.stopped(), [], "the old proxy lives as long as its connections");
 }
 
+/// Runs for 15 s, in which launches with a `busy` socket fail. `serving` is the newest run that has started.
+fn run_with_busy(node: &mut Node, busy: &[&str], serving: &mut Option<LaunchPlan>) {
+    for _ in 0..150 {
+        while let Some(plan) = launches(node).pop() {
+            let mut held = serving.iter().flat_map(|serving| &serving.sockets);
+            assert!(held.all(|socket| plan.sockets.contains(socket)), "the keeper would close a socket in use");
+            if let Some(socket) = plan.sockets.iter().find(|socket| busy.contains(&socket.name.as_str())) {
+                node.input(ProcessEvent::LaunchFailed { run: plan.run, error: socket.name.clone() }.into());
+                assert_eq!(node.stopped(), []);
+            } else {
+                node.input(Input::Proxy(plan.run, Status::default()));
+                assert_eq!(node.stopped(), Vec::from_iter(serving.replace(plan).map(|old| old.run)));
+            }
+        }
+        node.wait(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_busy_ingress_port_is_a_problem_and_closes_no_other_socket() {
+    let stories: [&[&[&str]]; 3] = [&[&["http"], &[]], &[&["https"], &[]], &[&["http", "https"], &["http"], &[]]];
+    for story in stories {
+        let (mut node, mut serving) = (Node::founder(), None);
+        node.engine.config.proxy.facts.https = Some("0.0.0.0:443".parse().unwrap());
+        set_ingress(&mut node, "0.0.0.0:80");
+        for busy in story {
+            run_with_busy(&mut node, busy, &mut serving);
+            for name in ["http", "https", "tunnel", "connect"] {
+                let is_open = serving.iter().flat_map(|plan| &plan.sockets).any(|socket| socket.name == name);
+                assert_eq!(is_open, !busy.contains(&name), "{name} while {busy:?} is busy");
+            }
+            let problem = node.engine.facts().host_problems.pop().map(|problem| problem.message);
+            assert_eq!(problem, busy.first().map(|name| format!("the proxy runs without some of its ports: {name}")));
+        }
+    }
+}
+
 #[test]
 fn a_proxy_that_holds_a_port_at_another_address_is_retired_first() {
     let mut node = Node::founder();
