@@ -69,6 +69,8 @@ pub enum Reason {
     PartNotReady {
         service: String,
     },
+    /// The stop signal waits for open requests.
+    Draining,
     SecretMissing {
         name: String,
     },
@@ -116,6 +118,7 @@ const PRE_DEPLOY_FAILED: &str = "`preDeploy` failed: {}; deploy again to retry i
 const APP_PENDING: &str = "waits for the current revision of its app";
 const APP_PRE_DEPLOY: &str = "waits for the `preDeploy` of `{}`";
 const PART_NOT_READY: &str = "waits for `{}` to be ready";
+const DRAINING: &str = "waits for its open requests to finish";
 const SECRET_MISSING: &str = "there is no secret `{}`";
 const SECRET_RESTRICTED: &str = "the secret `{}` is restricted to other services (see `narun secret set --for`)";
 const SECRET_UNDECRYPTABLE: &str =
@@ -170,6 +173,8 @@ impl Reason {
             Self::PreDeployUnknown
         } else if let Some([how]) = fields(PRE_DEPLOY_FAILED, text) {
             Self::PreDeployFailed { how }
+        } else if text == DRAINING {
+            Self::Draining
         } else if text == APP_PENDING {
             Self::AppPending
         } else if let Some([service]) = fields(APP_PRE_DEPLOY, text) {
@@ -260,6 +265,7 @@ impl Display for Reason {
             Self::PreDeployRunning => f.write_str(PRE_DEPLOY_RUNNING),
             Self::PreDeployUnknown => f.write_str(PRE_DEPLOY_UNKNOWN),
             Self::PreDeployFailed { how } => fill(f, PRE_DEPLOY_FAILED, &[how]),
+            Self::Draining => f.write_str(DRAINING),
             Self::AppPending => f.write_str(APP_PENDING),
             Self::AppPreDeploy { service } => fill(f, APP_PRE_DEPLOY, &[service]),
             Self::PartNotReady { service } => fill(f, PART_NOT_READY, &[service]),

@@ -239,7 +239,9 @@ impl Deployment {
             release: narun_spec::ReleaseSpec { command_args: is_release.then(Vec::new), ..Default::default() },
         };
         if let Some(host) = &self.route {
-            let text = format!("{{name: a, tag: a, ports: [{{name: http}}], routes: [{{host: {host}, tls: off}}]}}");
+            // The shortest drain, half of `holdSeconds`, outlasts the longest stall of a node and a request after it.
+            let routes = format!("routes: [{{host: {host}, tls: off}}], holdSeconds: 50");
+            let text = format!("{{name: a, tag: a, ports: [{{name: http}}], {routes}}}");
             let routed = ServiceSpec::parse(&text).expect("the simulator's routes are valid");
             (spec.ports, spec.traffic) = (routed.ports, routed.traffic);
         }

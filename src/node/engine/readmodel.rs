@@ -514,9 +514,10 @@ impl Engine {
             // An error that blocks both revisions is reported once.
             let is_said = one.pending.as_ref().is_some_and(|pending| pending.reason == one.error);
             let Some(error) = one.error.as_ref().filter(|_| !is_well && !is_said) else { continue };
-            // Waiting for `preDeploy` or for another part is not a problem; their failure is.
+            // Waiting for `preDeploy`, for another part or for a drain is not a problem; a failure is.
             let reason = Reason::parse(error);
-            if reason.awaited() == Awaited::App || matches!(reason, Reason::PreDeployPending | Reason::PreDeployRunning)
+            if reason.awaited() == Awaited::App
+                || matches!(reason, Reason::PreDeployPending | Reason::PreDeployRunning | Reason::Draining)
             {
                 continue;
             }

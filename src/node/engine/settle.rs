@@ -345,6 +345,7 @@ impl Engine {
             secrets: &|rev: &Rev| secrets.given(&rev.spec),
         };
         self.instances.settle(name, self.services.get(name), &around, &mut self.rng, out);
+        self.shorten_blocking_drains(name);
         if let Some(deadline) = self.instances.next_deadline(name) {
             self.deadlines.insert(name.clone(), deadline.max(now + Duration::from_millis(1)));
         }

@@ -17,6 +17,7 @@ use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::plan::{Kept, PortProbe, ProcessEvent};
 use narun_core::time::{Mono, Now};
 use narun_core::traffic::Port;
+use narun_crdt::roster::State;
 use narun_ledger::command::LeaseKey;
 use narun_spec::traffic::{DRAIN_SECONDS, Target};
 use narun_spec::{ServiceSpec, Timing};
@@ -182,6 +183,30 @@ impl Engine {
             || self.services.get(name).is_some_and(|service| service.current.spec.singleton);
         let left = || runner.sure_until().map_or(Duration::ZERO, |until| until.since(self.now.mono) / 2);
         (is_singleton && self.lease_of(name).is_none()).then(left)
+    }
+
+    /// While no instance of a service is ready, its new requests are held. A drain that delays a replacement then gets
+    /// half of `holdSeconds`, which leaves the other half for the stop and the start.
+    pub(crate) fn shorten_blocking_drains(&mut self, name: &ServiceName) {
+        // A node that has not caught up has sent no table, and a node that stops starts no replacement.
+        let is_replacing = self.caught_up && self.node_drain == NodeDrain::No;
+        if !is_replacing || self.instances.all_of(name).all(|(_, one)| one.drains_until().is_none()) {
+            return;
+        }
+        let Some(service) = self.services.get(name).filter(|service| service.wants_instances()) else { return };
+        let hold = Duration::from_secs(service.current.spec.traffic.hold_seconds.into());
+        let elsewhere = self.known.reports(name).filter(|(node, _)| **node != self.me && self.is_up(node));
+        let is_served = (elsewhere.flat_map(|(_, report)| &report.instances))
+            .any(|one| one.ready && one.state() == State::Running)
+            || self.instances.backends(name).any(|run| !run.is_draining);
+        if is_served || hold.is_zero() || !self.is_proxied(name) {
+            return;
+        }
+        for assignment in self.assignments.get(name).into_iter().flatten().filter(|it| it.node == Some(self.me)) {
+            if let Some(one) = self.instances.here.get_mut(name).and_then(|here| here.get_mut(&assignment.index)) {
+                one.end_drain_by(self.now.mono + hold / 2);
+            }
+        }
     }
 
     /// Starts the shutdown of this node with its instances. The response is sent once they are drained.

@@ -981,7 +981,7 @@ impl Supervisor {
             started_at: self.started_at,
             restarts: self.restarts,
             exit: self.exit,
-            error: self.error.clone(),
+            error: self.drains_until().map(|_| Reason::Draining.to_string()).or_else(|| self.error.clone()),
             enforced: if self.is_idle() { Enforced::default() } else { self.enforced.clone() },
             retry_at,
             pending: None,

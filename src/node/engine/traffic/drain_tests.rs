@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use narun_blobs::event::BlobEvent;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
+use narun_core::reason::Reason;
 use narun_core::time::Wall;
 use narun_core::traffic::{Status, Table};
 
 use crate::effect::{Effect, ProxyControl};
 use crate::input::{Input, Request};
-use crate::tests::Node;
+use crate::tests::{BINARY, Node, exchange, two_nodes};
 
 pub(super) const ROUTED: &str = "ports: [{name: http}], routes: [{host: a.test, tls: off}]";
 
@@ -108,7 +110,7 @@ pub(super) fn serving(more: &str) -> (Node, LaunchPlan, LaunchPlan) {
 #[test]
 fn every_planned_stop_waits_for_open_requests() {
     let stops: [fn(&mut Node, &LaunchPlan); 6] = [
-        |node, _| drop(node.deploy(&spec("v2", "")).unwrap()),
+        |node, _| drop(node.deploy(&spec("v2", "holdSeconds: 60")).unwrap()),
         |node, _| drop(node.deploy("{name: web, tag: v2}").unwrap()),
         |node, _| drop(node.request(Request::Restart { service: web() }).unwrap()),
         |node, plan| drop(node.request(Request::RestartInstance(plan.instance.clone())).unwrap()),
@@ -116,7 +118,7 @@ fn every_planned_stop_waits_for_open_requests() {
         |node, _| drop(node.request(Request::Delete { service: web(), keep_data: false }).unwrap()),
     ];
     for stop in stops {
-        let (mut node, proxy, instance) = serving("");
+        let (mut node, proxy, instance) = serving("holdSeconds: 60");
         stop(&mut node, &instance);
         node.serve();
         node.wait(Duration::from_secs(20));
@@ -139,6 +141,46 @@ fn a_drain_ends_after_drain_seconds_or_with_the_proxy() {
     node.request(Request::Stop { service: web() }).unwrap();
     node.exits(proxy.run);
     assert_eq!(node.stopped(), [instance.run]);
+}
+
+#[test]
+fn the_only_instance_drains_for_half_of_hold_seconds_and_reports_the_drain() {
+    let (mut node, _, instance) = serving("");
+    let reason = |node: &Node| node.engine.view().instances.iter().find_map(|one| one.error.clone());
+    node.request(Request::RestartInstance(instance.instance.clone())).unwrap();
+    node.wait(Duration::from_millis(4_900));
+    assert_eq!((node.stopped(), reason(&node)), (vec![], Some(Reason::Draining.to_string())));
+    assert!(node.engine.view().problems.iter().all(|problem| !problem.subject.starts_with("web-0")));
+    node.wait(STEP);
+    assert_eq!((node.stopped(), reason(&node)), (vec![instance.run], None));
+}
+
+#[test]
+fn a_drain_is_not_shortened_unless_requests_wait_for_it() {
+    let keeps_draining = |node: &mut Node, instance: &LaunchPlan| {
+        node.wait(Duration::from_secs(6));
+        assert_eq!((node.draining(), node.stopped()), (vec![instance.run], vec![]));
+    };
+    let (mut node, _, instance) = serving("");
+    node.request(Request::Stop { service: web() }).unwrap();
+    keeps_draining(&mut node, &instance);
+
+    for placement in ["replicas: 2", "nodes: [{name: n1, replicas: 2}]"] {
+        let (mut a, mut b) = two_nodes();
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        a.deploy(&spec("v1", placement)).unwrap();
+        let mut launched = Vec::new();
+        for _ in 0..3 {
+            exchange(&mut a, &mut b);
+            launched.extend(a.serve());
+            b.serve();
+        }
+        exchange(&mut a, &mut b);
+        assert_eq!(a.engine.view().instances.iter().filter(|one| one.ready).count(), 2, "{placement}");
+        let instance = launched.iter().find(|plan| !plan.is_proxy()).unwrap();
+        a.request(Request::RestartInstance(instance.instance.clone())).unwrap();
+        keeps_draining(&mut a, instance);
+    }
 }
 
 #[test]
