@@ -1,6 +1,7 @@
 //! Relays the TCP connections of local instances to the services that they address. Shell.
 //!
-//! A connection has no idle limit. A half-close is passed on, and so is a reset.
+//! A connection has no idle limit. A half-close is passed on, and so is a reset. While its last bytes came from the
+//! client, a connection counts as an open request.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::dial;
 use crate::shared::Shared;
-use crate::stream::splice;
+use crate::stream::splice_observed;
 use crate::tunnel::Tunnels;
 use crate::workers::Accepted;
 
@@ -59,8 +60,9 @@ async fn serve(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener
 
 async fn relay(shared: &Shared, tunnels: &Tunnels, client: &mut TcpStream, resolve: Resolve) -> Option<()> {
     let (service, port) = target(shared, client, resolve).await?;
-    let (_lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port)).await.ok()?;
-    splice(client, &mut backend, None).await.inspect_err(|_| backend.socket().into_iter().for_each(reset)).ok()
+    let (mut lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port)).await.ok()?;
+    let ended = splice_observed(client, &mut backend, None, |from_client| lease.set_delays_stop(from_client)).await;
+    ended.inspect_err(|_| backend.socket().into_iter().for_each(reset)).ok()
 }
 
 /// A new run can connect before the table that lists it has arrived, so an unknown target is waited for.

@@ -45,7 +45,7 @@ pub(crate) enum Usage {
     Request,
     /// A connection in another proxy's pool. It delays a stop, but is not load, because it may be idle.
     HttpTunnel,
-    /// A TCP connection. It is load, but does not delay a stop, because it may never end.
+    /// A TCP connection. It is load, but may never end, so it delays a stop only while it awaits a response.
     Connection,
 }
 
@@ -55,6 +55,7 @@ pub(crate) struct Lease {
     /// The address of the requested port, if the run is local.
     pub(crate) address: Option<SocketAddr>,
     usage: Usage,
+    delays_stop: bool,
 }
 
 impl Runs {
@@ -129,23 +130,31 @@ impl Lease {
         if usage != Usage::HttpTunnel {
             run.load.fetch_add(1, Relaxed);
         }
-        if usage != Usage::Connection {
-            run.requests.fetch_add(1, SeqCst);
-        }
+        let mut lease = Self { run: run.clone(), address, usage, delays_stop: false };
+        lease.set_delays_stop(usage != Usage::Connection);
         // Count, then check. `is_drained` reads in the opposite order, so no request follows a report of a drained run.
-        let lease = Self { run: run.clone(), address, usage };
         run.is_serving().then_some(lease)
+    }
+
+    /// Sets whether the lease counts as an open request.
+    pub(crate) fn set_delays_stop(&mut self, delays_stop: bool) {
+        if std::mem::replace(&mut self.delays_stop, delays_stop) == delays_stop {
+            return;
+        }
+        let run = &self.run;
+        if delays_stop {
+            run.requests.fetch_add(1, SeqCst);
+        } else if run.requests.fetch_sub(1, SeqCst) == 1 && !run.is_serving() {
+            run.drained.send_replace(());
+        }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let run = &self.run;
         if self.usage != Usage::HttpTunnel {
-            run.load.fetch_sub(1, Relaxed);
+            self.run.load.fetch_sub(1, Relaxed);
         }
-        if self.usage != Usage::Connection && run.requests.fetch_sub(1, SeqCst) == 1 && !run.is_serving() {
-            run.drained.send_replace(());
-        }
+        self.set_delays_stop(false);
     }
 }

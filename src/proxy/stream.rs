@@ -122,12 +122,26 @@ impl AsyncWrite for Stream {
 /// Copies in both directions and passes on half-closes, until both directions have ended, one of them has failed, or no
 /// byte has moved for `idle_max`.
 pub(crate) async fn splice(a: &mut dyn Io, b: &mut dyn Io, idle_max: Option<Duration>) -> io::Result<()> {
+    splice_observed(a, b, idle_max, |_| {}).await
+}
+
+/// Like [`splice`]. Whenever bytes have moved, `moved` is told whether the last ones came from `a`.
+pub(crate) async fn splice_observed(
+    a: &mut dyn Io,
+    b: &mut dyn Io,
+    idle_max: Option<Duration>,
+    mut moved: impl FnMut(bool),
+) -> io::Result<()> {
     let (mut a_to_b, mut b_to_a) = (Direction::default(), Direction::default());
     let mut timer = pin!(idle_max.map(sleep));
     poll_fn(|cx| {
-        let mut has_moved = false;
-        let forward = a_to_b.poll(cx, a, b, &mut has_moved)?;
-        let backward = b_to_a.poll(cx, b, a, &mut has_moved)?;
+        let (mut from_a, mut from_b) = (false, false);
+        let forward = a_to_b.poll(cx, a, b, &mut from_a)?;
+        let backward = b_to_a.poll(cx, b, a, &mut from_b)?;
+        let has_moved = from_a || from_b;
+        if has_moved {
+            moved(!from_b);
+        }
         if forward.is_ready() && backward.is_ready() {
             return Poll::Ready(Ok(()));
         }

@@ -18,7 +18,7 @@ use super::wire::{self, Beat, Reply, Request, Target};
 use crate::dial::open_local;
 use crate::relay::reset;
 use crate::shared::lock;
-use crate::stream::splice;
+use crate::stream::splice_observed;
 
 /// The time for a handshake and its request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,8 +132,9 @@ async fn carry(tunnels: &Tunnels, caller: &Caller, tls: &mut TlsStream<TcpStream
         Err(failed) => return wire::send(tls, &Reply::Refused(failed.detail)).await,
     };
     wire::send(tls, &Reply::Opened).await?;
+    let (mut lease, mut connection) = if target.is_http { (lease, None) } else { (None, lease) };
+    let moved = |from_client| connection.iter_mut().for_each(|lease| lease.set_delays_stop(from_client));
     let until_revoked = async {
-        let mut lease = lease;
         if target.is_http {
             caller.revoked.run_until_cancelled(caller.unreachable()).await;
             lease.take();
@@ -141,7 +142,7 @@ async fn carry(tunnels: &Tunnels, caller: &Caller, tls: &mut TlsStream<TcpStream
         caller.revoked.cancelled().await;
     };
     let ended = tokio::select! {
-        ended = splice(tls, &mut socket, None) => ended,
+        ended = splice_observed(tls, &mut socket, None, moved) => ended,
         () = until_revoked => Err(io::ErrorKind::PermissionDenied.into()),
     };
     // The TLS connection ends without `close_notify`, which the caller takes for a reset.

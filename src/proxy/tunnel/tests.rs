@@ -120,7 +120,7 @@ impl Pair {
                 tokio::spawn(pass(from_b, to_a, silence.clone(), record.clone()));
             }
         });
-        let ports = LocalPorts { named: BTreeMap::from([("sql".into(), program_at)]), own_network: None };
+        let ports = LocalPorts { named: BTreeMap::from([("sql".into(), program_at)]), ..LocalPorts::default() };
         far.shared.set_table(table(Place::Local(ports), "near", Peer { key: near.key, addresses: Vec::new() }));
         let peer = Peer { key: far.key, addresses: vec![path_at.to_string()] };
         near.shared.set_table(table(Place::Remote(node("far")), "far", peer));
@@ -236,6 +236,31 @@ async fn a_draining_run_is_withdrawn_from_callers_and_waits_for_their_requests_o
     assert!(!run.is_drained());
     drop(request);
     until(|| run.is_drained()).await;
+}
+
+#[tokio::test]
+async fn a_connection_delays_a_drain_only_while_it_awaits_a_response() {
+    for is_local in [true, false] {
+        let pair = Pair::start().await;
+        if is_local {
+            pair.near.edit(|table| table.services.clone_from(&pair.far.shared.snapshot().table.services));
+        }
+        let host = if is_local { &pair.near } else { &pair.far };
+        let (mut client, mut program) = pair.connect().await;
+        host.edit(|table| table.services.values_mut().for_each(|upstream| upstream.backends[0].is_draining = true));
+        let run = host.shared.snapshot().backends(&instance().service).next().unwrap().1.clone();
+        until(|| !run.is_drained()).await;
+        let mut reports = host.shared.runs.drained();
+        program.write_u8(2).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+        until(|| reports.has_changed().unwrap() && run.is_drained()).await;
+
+        reports.mark_unchanged();
+        client.write_u8(3).await.unwrap();
+        until(|| !run.is_drained()).await;
+        drop((client, program));
+        until(|| reports.has_changed().unwrap() && run.is_drained()).await;
+    }
 }
 
 #[tokio::test]
