@@ -180,7 +180,8 @@ fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
     let image = Image::of_container(Platform::new("linux", "amd64"), container);
     // Returns the notes on volumes.
     let rename = |node: &mut Node, key: &str| {
-        let mut new = request("v1", &format!("services: {{{key}: {{image: 'db:1', volumes: [{{name: v, path: /v}}]}}}}"));
+        let mut new =
+            request("v1", &format!("services: {{{key}: {{image: 'db:1', volumes: [{{name: v, path: /v}}]}}}}"));
         (new.parts[0].images, new.remove) = (vec![image.clone()], [name("shop-a"), name("shop-b")].into());
         let Response::AppRevised(revised) = up(node, new).unwrap() else { panic!("another response") };
         revised.parts.into_iter().flat_map(|part| part.notes).filter(|it| it.contains("volume")).collect::<Vec<_>>()

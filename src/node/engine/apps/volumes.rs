@@ -15,6 +15,13 @@ pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
 }
 
 impl Engine {
+    /// Whether a deleted service has kept the volumes of an image. Its tombstone must stay, because the next service of
+    /// that name finds the data through it.
+    pub(crate) fn has_kept_volumes(&self, name: &ServiceName) -> bool {
+        let last = self.last_of_deleted(name).filter(|last| last.keep_data);
+        last.is_some_and(|last| ServiceSpec::from_stored(&last.spec).is_ok_and(|spec| outlives_part(&spec)))
+    }
+
     /// Whether a plan keeps the data of the parts that it removes. For `down`, the request decides.
     pub(super) fn keeps_removed_data(&self, plan: &Plan) -> bool {
         let mut removed = plan.removed.iter().filter_map(|name| self.services.get(name));
