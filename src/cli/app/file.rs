@@ -76,10 +76,11 @@ impl AppFile {
         let folder = folder_of(&path);
         let failed = |what: &str, it: &Mistakes| Failure::failed(format!("{what} {}:\n{}", shown(&path), indented(it)));
         let converted = options.convert(&folder, text.map(|text| (path.as_path(), text)));
-        let compose::Converted { name, yaml, secrets, notes, refused } =
+        let compose::Converted { name, yaml, secrets, notes, refused, has_unsupported } =
             converted.map_err(|mistakes| failed("invalid Compose file", &mistakes))?;
         notes.iter().for_each(|text| note(format!("note: {text}")));
         let app = match refused {
+            Some(refused) if !has_unsupported => Err(failed("cannot deploy", &refused)),
             Some(refused) => Err(failed("cannot deploy", &refused)
                 .hint("change these keys, or remove them with `!reset` in a further file: `-f FILE -f FURTHER`")),
             None => env_files::beside(&path, |files| App::parse_with(&yaml, files)).map_err(|mistakes| {

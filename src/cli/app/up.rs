@@ -74,7 +74,7 @@ pub(crate) struct Up {
     #[arg(long)]
     pull: bool,
     /// Tool that builds images [default: the first that is installed]
-    #[arg(long, value_name = "TOOL")]
+    #[arg(long, value_name = "TOOL", env = "NARUN_BUILDER")]
     builder: Option<Builder>,
     #[command(flatten)]
     compose: ComposeArgs,

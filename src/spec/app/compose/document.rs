@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::keys::Report;
+use super::storage::{WINDOWS_PATH, is_windows_path};
 use super::variables::Variables;
 use super::{EXTENSION, Host};
 use crate::mistake::{Mistake, Mistakes};
@@ -26,7 +27,12 @@ pub(super) struct Document {
 
 pub(super) fn text_of(path: &str, host: &dyn Host) -> Result<String, Mistakes> {
     let text = host.read(path).and_then(|bytes| crate::decode(&bytes).map_err(|error| error.to_string()));
-    text.map_err(|cause| Mistake::new("", format!("cannot read {}: {cause}", path.escape_debug())).into())
+    text.map_err(|cause| Mistake::new("", unreadable(path, &cause)).into())
+}
+
+/// The message for a file that cannot be read.
+pub(super) fn unreadable(path: &str, cause: &str) -> String {
+    format!("cannot read {}: {}", path.escape_debug(), if is_windows_path(path) { WINDOWS_PATH } else { cause })
 }
 
 impl File {

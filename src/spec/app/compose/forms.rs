@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::document::scalar;
 use super::keys::Report;
+use super::storage::{WINDOWS_PATH, is_windows_path};
 use crate::ports::PORTS_MAX;
 use crate::tree::shortened;
 
@@ -75,6 +76,12 @@ fn entries(value: &mut Value, expand: Expand, refuse: impl Fn(String)) {
 fn volume(text: &str) -> Result<Vec<Value>, String> {
     let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
         ref parts if parts.contains(&"") => return Err("a part is empty; is a variable not set?".to_owned()),
+        // `c:/data` alone mounts the volume `c`.
+        [_, second, third, ..]
+            if is_windows_path(text) && second.starts_with(['/', '\\']) && third.starts_with('/') =>
+        {
+            return Err(WINDOWS_PATH.to_owned());
+        }
         [target] => return Ok(vec![json!({ "type": "volume", "target": target })]),
         [source, target] => (source, target, ""),
         [source, target, options] => (source, target, options),

@@ -1,6 +1,6 @@
 //! Reads a map key by key, and reports the keys that nothing has read. Pure.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use serde_json::{Map, Value};
 
@@ -14,6 +14,8 @@ use crate::tree::shortened;
 pub(super) struct Report {
     notes: RefCell<Vec<Mistake>>,
     refused: RefCell<Vec<Mistake>>,
+    /// Whether a key was refused as a whole, so that removing the key is a remedy.
+    pub(super) has_unsupported: Cell<bool>,
 }
 
 impl Report {
@@ -42,6 +44,8 @@ fn add(list: &RefCell<Vec<Mistake>>, entry: Mistake) {
 pub(super) struct Keys<'a> {
     path: String,
     left: Map<String, Value>,
+    /// The keys that were looked for, which a misspelled key may mean.
+    known: Vec<String>,
     report: &'a Report,
 }
 
@@ -55,7 +59,7 @@ impl<'a> Keys<'a> {
                 Map::new()
             }
         };
-        Self { path: path.to_owned(), left, report }
+        Self { path: path.to_owned(), left, known: Vec::new(), report }
     }
 
     /// The path of a key. An empty key means the map itself.
@@ -72,6 +76,7 @@ impl<'a> Keys<'a> {
     }
 
     pub(super) fn take(&mut self, key: &str) -> Option<Value> {
+        self.known.push(key.to_owned());
         self.left.shift_remove(key).filter(|value| !value.is_null())
     }
 
@@ -162,6 +167,7 @@ impl<'a> Keys<'a> {
     /// Refuses a key with a message of its own.
     pub(super) fn reject(&mut self, key: &str, message: &str) {
         if self.take(key).is_some_and(|value| asks_something(&value)) {
+            self.report.has_unsupported.set(true);
             self.refuse(key, message);
         }
     }
@@ -170,7 +176,15 @@ impl<'a> Keys<'a> {
     pub(super) fn finish(self) {
         let is_foreign = |key: &str| key.starts_with("x-") && key != super::EXTENSION;
         for (key, _) in self.left.iter().filter(|(key, value)| !is_foreign(key) && asks_something(value)) {
-            self.refuse(key, "not supported");
+            let distance = |known: &&String| strsim::osa_distance(known, key);
+            // One typo in five letters: `cpu_count` and `cpu_quota` are different keys.
+            match self.known.iter().min_by_key(distance).filter(|best| distance(best) <= key.len() / 5) {
+                Some(meant) => self.refuse(key, format!("unknown key; did you mean `{meant}`?")),
+                None => {
+                    self.report.has_unsupported.set(true);
+                    self.refuse(key, "not supported");
+                }
+            }
         }
     }
 }

@@ -89,6 +89,8 @@ pub struct Converted {
     pub notes: Vec<Mistake>,
     /// The keys that are invalid or not supported. If there are any, the app must not be deployed.
     pub refused: Option<Mistakes>,
+    /// Whether some of those keys are not supported with any value.
+    pub has_unsupported: bool,
 }
 
 /// What the services of a project share.
@@ -139,7 +141,8 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     top.finish();
     let name = project.name;
     let (notes, refused) = report.take();
-    Ok(Converted { name, yaml: yaml::write(&file), secrets, notes, refused: Mistakes::check(refused).err() })
+    let (refused, has_unsupported) = (Mistakes::check(refused).err(), report.has_unsupported.get());
+    Ok(Converted { name, yaml: yaml::write(&file), secrets, notes, refused, has_unsupported })
 }
 
 fn file_names(options: &Options, host: &dyn Host, variables: &Variables<'_>) -> Result<Vec<String>, Mistakes> {

@@ -78,7 +78,7 @@ impl Secrets {
             (Some(file), None, None) if !is_secret => return Some(Source::Local(storage::within("", &file))),
             (Some(file), None, None) => {
                 self.files.push(storage::within("", &file));
-                project.host.read(&file).map_err(|cause| format!("cannot read {}: {cause}", file.escape_debug()))
+                project.host.read(&file).map_err(|cause| super::document::unreadable(&file, &cause))
             }
             (None, Some(variable), None) => {
                 let value = project.variables.get(&variable).map(String::into_bytes);

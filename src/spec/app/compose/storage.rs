@@ -53,6 +53,14 @@ pub(super) fn within(folder: &str, path: &str) -> String {
     parts.join("/")
 }
 
+/// The refusal of a path that was written for Windows.
+pub(super) const WINDOWS_PATH: &str = "a Windows path; write it with `/` and without a drive letter";
+
+/// Whether a path has a backslash, or starts with a drive letter.
+pub(super) fn is_windows_path(path: &str) -> bool {
+    path.contains('\\') || matches!(path.as_bytes(), [drive, b':', b'/', ..] if drive.is_ascii_alphabetic())
+}
+
 fn contains(folder: &str, path: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -82,6 +90,7 @@ impl Storage {
             let (mut bind, mut volume, mut tmpfs) = (keys.map("bind"), keys.map("volume"), keys.map("tmpfs"));
             let mount = Mount { keys: &keys, target: &target, is_read_only };
             match (kind.as_deref(), source) {
+                (Some("bind"), Some(source)) if is_windows_path(&source) => keys.refuse("source", WINDOWS_PATH),
                 (Some("bind"), Some(source)) if source.starts_with(['/', '~']) => {
                     mount.of_node(service, &source, project);
                 }

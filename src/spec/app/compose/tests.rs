@@ -76,7 +76,14 @@ fn a_service_stays_on_the_node_whose_files_it_writes() {
 fn what_narun_cannot_do_is_refused_by_name() {
     let own = [
         ("privileged: true", "`services.web.privileged`: not supported"),
-        ("imgae: b", "`services.web.imgae`: not supported"),
+        ("imgae: b", "`services.web.imgae`: unknown key; did you mean `image`?"),
+        ("enviroment: [A=1]", "did you mean `environment`?"),
+        ("cpu_count: 1", "not supported"),
+        (r"volumes: ['.\site:/a']", "a Windows path"),
+        (r"volumes: ['C:\Users\a:/a']", "a Windows path"),
+        ("volumes: ['c:/Users/a:/a:ro']", "a Windows path"),
+        ("volumes: [{type: bind, source: 'C:/a', target: /a}]", "a Windows path"),
+        (r"env_file: .\a.env", "a Windows path"),
         ("deploy: {resources: {reservations: {devices: [a]}}}", "reservations.devices`: not supported"),
         ("network_mode: 'service:db'", "`services.web.network_mode`"),
         ("ports: ['8000-8005:80']", "not a range"),
@@ -98,6 +105,13 @@ fn what_narun_cannot_do_is_refused_by_name() {
         assert!(refused.contains(wanted) && refused.lines().count() == 1, "{keys}: {refused}");
     }
     assert_eq!(web("privileged: false, devices: [], x-other: 1").1, "");
+}
+
+#[test]
+fn only_an_unsupported_key_is_to_be_removed() {
+    let keys = ["dns: a", "privileged: true", "enviroment: [A=1]", "env_file: missing.env", "depends_on: [db]"];
+    let found = keys.map(|keys| converted(&with_keys(keys), &[]).unwrap().has_unsupported);
+    assert_eq!(found, [true, true, false, false, false]);
 }
 
 #[test]
