@@ -97,6 +97,9 @@ impl Contents {
     fn read(source: impl Read, importer: &Importer) -> Result<Self, Refusal> {
         let source = decompressed(source).map_err(|error| invalid(format!("cannot read the archive: {error}")))?;
         let (format, source) = sniff(source).map_err(unreadable)?;
+        if source.get_ref().0.get_ref().is_empty() {
+            return Err(invalid("the input is empty").hint("check whether the command that writes the archive failed"));
+        }
         if format != Format::Tar {
             return Err(invalid("the file is not a tar archive").hint(HOW_TO_SAVE));
         }

@@ -74,6 +74,7 @@ pub struct Progress {
 /// A repository of a registry that has responded.
 pub struct Repository {
     client: Client,
+    access: Access,
     auth: RegistryAuth,
     reference: Reference,
 }
@@ -104,10 +105,13 @@ impl Repository {
     /// Connects and authenticates. A registry on loopback may use plain HTTP without being configured so.
     pub async fn open(reference: &Reference, access: &Access) -> Result<Self, Refusal> {
         let mut opened = Self::open_with(reference, access, access.is_plain_http).await;
-        if reference.is_on_loopback() && !access.is_plain_http && matches!(opened, Err(Failure::Unreachable(_))) {
+        if reference.is_on_loopback()
+            && !access.is_plain_http
+            && matches!(opened, Err(Failure::Unreachable(_) | Failure::NoTls))
+        {
             opened = Self::open_with(reference, access, true).await;
         }
-        opened.map_err(|failure| failure.refusal(reference, access.account.is_some()))
+        opened.map_err(|failure| failure.refusal(reference, access))
     }
 
     async fn open_with(reference: &Reference, access: &Access, is_plain_http: bool) -> Result<Self, Failure> {
@@ -129,7 +133,7 @@ impl Repository {
         });
         let auth =
             access.account.clone().map_or(RegistryAuth::Anonymous, |(user, word)| RegistryAuth::Basic(user, word));
-        let this = Self { client: client.await?, auth, reference: reference.clone() };
+        let this = Self { client: client.await?, access: access.clone(), auth, reference: reference.clone() };
         let name = this.name(None);
         patiently(|| in_time(this.client.auth(&name, &this.auth, RegistryOperation::Pull))).await?;
         Ok(this)
@@ -148,7 +152,7 @@ impl Repository {
     }
 
     fn refusal(&self, failure: Failure) -> Refusal {
-        failure.refusal(&self.reference, !matches!(self.auth, RegistryAuth::Anonymous))
+        failure.refusal(&self.reference, &self.access)
     }
 
     /// The digest that the reference has now. Docker Hub does not count this request against its rate limit.

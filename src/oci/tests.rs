@@ -121,7 +121,7 @@ async fn unusable_archives_are_refused_with_the_reason() {
         (archive("arm64", &layer()), "the image is for linux/arm64, but the nodes are linux/amd64"),
         (layer(), "neither `index.json` nor `manifest.json`"),
         (b"FROM scratch".to_vec(), "not a tar archive"),
-        (Vec::new(), "not a tar archive"),
+        (Vec::new(), "the input is empty"),
         (b"\xfd7zXZ\0".to_vec(), "compressed with xz"),
     ] {
         let refusal = loaded(&archive, &Arc::default()).await.unwrap_err();

@@ -14,6 +14,10 @@ pub use narun_engine::blobs::names::NOT_STORED;
 
 /// Resolves a name to a program's images for all platforms, by the same rule as for a workflow step.
 pub fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
+    let is_its_container =
+        |image: &&Image| image.digest.starts_with("sha256:") && image.used_by.iter().any(|service| service == name);
+    let container = images.iter().filter(is_its_container).max_by_key(|image| &image.modified);
+    let container = container.map(|image| format!("`{name}` runs the container image `{}`", image.object_name));
     let program = |Image { object_name, size, modified, os, arch, digest, used_by, .. }: Image| {
         let hash = digest.strip_prefix(DIGEST)?.parse().ok()?;
         let image = narun_core::image::Image {
@@ -26,7 +30,8 @@ pub fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
         };
         Some(StoredProgram { image, object_name, used_by, modified })
     };
-    let found = names::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name)?;
+    let found = names::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name);
+    let found = found.map_err(|error| container.unwrap_or(error))?;
     Ok(found.iter().map(crate::image_ref).collect())
 }
 

@@ -6,15 +6,19 @@ use std::error::Error;
 use std::io;
 
 use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
+use rustls::Error as Tls;
 
 use narun_core::oci::Reference;
 use narun_core::refusal::{Refusal, RefusalCode};
 
+use super::Access;
 use crate::{invalid, shown};
 
 pub(super) enum Failure {
     /// No connection could be made.
     Unreachable(String),
+    /// The server's response to the TLS handshake is not TLS.
+    NoTls,
     /// The server's certificate is invalid.
     Untrusted(String),
     /// A connection broke.
@@ -41,7 +45,10 @@ impl From<OciDistributionError> for Failure {
             BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Toomanyrequests, Unauthorized,
         };
         match error {
-            Library::RequestError(error) if is_untrusted(&error) => Self::Untrusted(cause(&error.without_url())),
+            Library::RequestError(error) if matches!(tls_error(&error), Some(Tls::InvalidCertificate(_))) => {
+                Self::Untrusted(cause(&error.without_url()))
+            }
+            Library::RequestError(error) if matches!(tls_error(&error), Some(Tls::InvalidMessage(_))) => Self::NoTls,
             Library::RequestError(error) if error.is_connect() => Self::Unreachable(cause(&error.without_url())),
             Library::RequestError(error) if error.is_redirect() || error.is_builder() => {
                 invalid(format!("cannot follow the registry's redirect: {}", cause(&error.without_url()))).into()
@@ -70,15 +77,16 @@ impl Failure {
         matches!(self, Self::Interrupted(_) | Self::RateLimited | Self::Status(408 | 500..))
     }
 
-    pub(super) fn refusal(self, reference: &Reference, has_account: bool) -> Refusal {
-        let registry = reference.registry();
-        let login = format!("`narun registry login {registry}`");
+    pub(super) fn refusal(self, reference: &Reference, access: &Access) -> Refusal {
+        let (registry, has_account) = (reference.registry(), access.account.is_some());
+        let plain = if access.is_plain_http { " --plain-http" } else { "" };
+        let login = format!("`narun registry login {registry} --username NAME{plain}`");
         let unavailable = |text: String| Refusal::new(RefusalCode::Unavailable, text);
         match self {
-            Self::Unreachable(cause) => unavailable(format!("cannot reach the registry `{registry}`: {cause}")).hint(
-                "the node itself connects to the registry; `narun registry login --plain-http` allows one without TLS, \
-                 and `narun image load` needs none",
-            ),
+            Self::Unreachable(cause) => unavailable(format!("cannot reach the registry `{registry}`: {cause}"))
+                .hint("the node itself connects to the registry; `narun image load` needs none"),
+            Self::NoTls => unavailable(format!("the registry `{registry}` does not use TLS"))
+                .hint(format!("`narun registry login {registry} --plain-http` allows unencrypted connections to it")),
             Self::Untrusted(cause) => unavailable(format!("cannot trust the registry `{registry}`: {cause}"))
                 .hint("add its CA to the certificates of the node's host, or to the node's `SSL_CERT_FILE`"),
             Self::Interrupted(cause) => unavailable(format!("the connection to `{registry}` broke: {cause}")),
@@ -108,13 +116,45 @@ pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
     shown(&std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string())
 }
 
-fn is_untrusted(error: &(dyn Error + 'static)) -> bool {
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Tls> {
     // The source of an `io::Error` skips the error that it wraps.
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     let next = wrapped.map(|wrapped| wrapped as &(dyn Error + 'static)).or(error.source());
-    matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))) || next.is_some_and(is_untrusted)
+    error.downcast_ref().or_else(|| tls_error(next?))
 }
 
 pub(super) fn is_mismatch(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<DigestError>())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use super::super::Repository;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_registry_without_tls_is_recognized() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let reference = format!("{}/app", listener.local_addr().unwrap()).parse().unwrap();
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.read_exact(&mut [0]).unwrap();
+            stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+            let _ = io::copy(&mut stream, &mut io::sink());
+        });
+        assert!(matches!(Repository::open_with(&reference, &Access::default(), false).await, Err(Failure::NoTls)));
+    }
+
+    #[test]
+    fn hints_name_plain_http_only_where_it_applies() {
+        let reference = "registry.test/app".parse().unwrap();
+        let has_flag = |failure: Failure, is_plain_http| {
+            let access = Access { account: Some(Default::default()), is_plain_http };
+            format!("{:?}", failure.refusal(&reference, &access)).contains("--plain-http")
+        };
+        assert!(has_flag(Failure::NoTls, false) && has_flag(Failure::Denied, true));
+        assert!(!has_flag(Failure::Unreachable(String::new()), false) && !has_flag(Failure::Denied, false));
+    }
 }
