@@ -465,6 +465,9 @@ pub(crate) fn settle(start: &Start<'_>) -> Result<(), LaunchError> {
             group.enter()?;
         }
         group.enter_others()?;
+        if start.plan.new_root().is_some() {
+            group.make_readable()?;
+        }
     }
     start.user.map_or(Ok(()), namespaces::User::map)
 }

@@ -2,10 +2,10 @@
 //! limits it. Shell.
 
 use std::cell::RefCell;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -101,6 +101,12 @@ impl Group {
     pub(crate) fn directory(&self) -> Result<OwnedFd, GroupError> {
         let open = File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&self.path);
         open.map(OwnedFd::from).map_err(|cause| GroupError::Enter { path: self.path.clone(), cause })
+    }
+
+    /// Lets every user read the v2 cgroup. An image has it as `/sys/fs/cgroup`, where runtimes look for their limits.
+    pub(crate) fn make_readable(&self) -> Result<(), GroupError> {
+        let changed = std::fs::set_permissions(&self.path, Permissions::from_mode(0o755));
+        changed.map_err(|cause| GroupError::Make { path: self.path.clone(), cause })
     }
 
     /// Moves the calling process into the v2 cgroup. Its future children inherit the cgroup.

@@ -254,6 +254,40 @@ fn an_image_of_buildah_runs() {
     assert_eq!(site.inside("test ! -e /gone -a new -ef same; whoami; ls; stat -c %U new"), "app new same app");
 }
 
+#[test]
+fn memory_and_process_limits_apply_in_an_image() {
+    let controllers = host::capacity().cgroup_controllers;
+    if !["memory", "pids"].iter().all(|name| controllers.iter().any(|own| own == name)) {
+        return skip("limits in container images", "the memory or the pids controller is missing");
+    }
+    let Some(site) = TestImage::busybox().and_then(|image| Site::as_root(&image)) else { return };
+    let job = |limit: &str, script: &str| {
+        let file = site.cluster.file("job.yaml", format!("image: {IMAGE}\n{limit}\n"));
+        site.node().run(&["job", "run", "--config", &file, "--", "sh", "-c", script])
+    };
+    let greedy = job("memoryMB: 16", "head -c 100000000 /dev/zero | sort >/dev/null");
+    assert_eq!(greedy.code, 137, "{greedy:?}");
+    job("user: app", "cat /sys/fs/cgroup/cgroup.procs && grep -x 0::/ /proc/self/cgroup").done();
+    let forking = job("pidsMax: 8", "for i in 1 2 3 4 5 6 7 8 9; do sleep 600 & done");
+    assert!(forking.code != 0 && format!("{forking:?}").contains("can't fork"), "{forking:?}");
+}
+
+#[test]
+fn down_keeps_the_volumes_of_images_unless_it_is_asked_to_delete_them() {
+    let Some(site) = TestImage::busybox().and_then(|image| Site::start(&image)) else { return };
+    let service = json!({ "image": IMAGE, "stop_signal": "SIGKILL", "volumes": ["data:/data"] });
+    let project = json!({ "name": "shop", "services": { "db": service }, "volumes": { "data": {} } });
+    let (node, file) = (site.node(), site.cluster.file("compose.yaml", project.to_string()));
+    node.ok(&["up", &file]);
+    node.ok(&["exec", "shop-db-0", "--", "touch", "/data/row"]);
+    node.run(&["job", "run", "--image", "shop-db"]).refused(2, &["`shop-db` runs the container image `docker://"]);
+    for (options, files) in [("-y", "row\n"), ("-yv", "")] {
+        node.ok(&["down", "shop", options]);
+        node.ok(&["up", &file]);
+        assert_eq!(node.ok(&["exec", "shop-db-0", "--", "ls", "/data"]), files);
+    }
+}
+
 /// The tests that also run without root.
 mod any_user {
     use super::*;

@@ -31,6 +31,7 @@ use super::sessions::Sessions;
 use super::{failed, reports, request_of};
 use crate::keeper::message::{Event, Request};
 use crate::keeper::socket::Socket;
+use crate::sandbox::root;
 
 /// A request with its file descriptors.
 pub(super) type Outgoing = (Request, Vec<OwnedFd>);
@@ -154,7 +155,10 @@ impl Connection {
             Request::Kill { run } if self.is_running(run) || self.pending.contains_key(run) => {
                 self.kills.insert(*run);
             }
-            Request::Acknowledge { run } if !self.is_running(run) => drop(self.runs.remove(run)),
+            Request::Acknowledge { run } if !self.is_running(run) => {
+                self.runs.remove(run);
+                root::discard_in_background(self.place.dir.path(), run);
+            }
             Request::KeepSockets { services } => self.listening = Some(services.clone()),
             _ => {}
         }

@@ -33,7 +33,7 @@ use super::mounts::Provided;
 use crate::launch::Start;
 use crate::systemd;
 
-pub(crate) use overlay::{Overlay, Scratch, sweep};
+pub(crate) use overlay::{Overlay, Scratch, discard_in_background, sweep};
 
 /// Why a program cannot run in its image.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,8 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::CloneFlags;
@@ -25,6 +27,9 @@ use crate::sandbox::mounts;
 
 /// The subdirectory of a keeper's directory with one directory per run in an image.
 const ROOTS: &str = "keeper.roots";
+
+/// The name prefix of a writable layer that the node is removing.
+const GONE: &str = ".gone-";
 
 /// The name prefix of a volume that is being filled. No volume's name starts with it.
 const FILLING: &str = ".filling-";
@@ -48,6 +53,24 @@ impl Drop for Scratch {
 /// Removes the writable layers that a dead keeper left. Its instances must be gone.
 pub(crate) fn sweep(keeper_dir: &Path) {
     discard(&keeper_dir.join(ROOTS));
+}
+
+/// Takes over the removal of a finished run's writable layer, which may have millions of files. The node calls this
+/// before it acknowledges the run, because the keeper has no second thread. The keeper then finds nothing to remove.
+pub(crate) fn discard_in_background(keeper_dir: &Path, run: &RunId) {
+    /// Held while layers are removed, so that no two threads remove the same one.
+    static REMOVAL: Mutex<()> = Mutex::new(());
+    let roots = keeper_dir.join(ROOTS);
+    if fs::rename(roots.join(run.to_string()), roots.join(format!("{GONE}{run}"))).is_err() {
+        return;
+    }
+    // This also removes the layers that are left after a restart of the node, or after a thread could not be created.
+    let _ = thread::Builder::new().spawn(move || {
+        let _alone = REMOVAL.lock();
+        let entries = fs::read_dir(roots).into_iter().flatten().flatten();
+        let gone = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(GONE.as_bytes()));
+        gone.for_each(|entry| discard(&entry.path()));
+    });
 }
 
 fn discard(path: &Path) {
