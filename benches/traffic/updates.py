@@ -1,6 +1,6 @@
 """Failed requests through one ingress of three hosts, during planned operations and when a host dies.
 
-  trial.py NARUN FOLDER OPERATIONS PART...
+  updates.py NARUN FOLDER OPERATIONS PART...
 
 The backend is nginx, which drops its connections on SIGTERM. It has no health check and no held socket. All requests
 are POSTs with a body, which the proxy does not repeat once they have reached an instance.
