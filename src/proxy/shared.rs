@@ -79,7 +79,7 @@ impl Shared {
             .collect();
         let counters = statistics::carry_over(&self.snapshot().counters, &table.routes);
         let snapshot = Snapshot { router: Router::new(&table.routes), counters, services, table };
-        // Whoever sees the new table also sees which runs it withdraws.
+        // A reader of the new table also sees which runs it withdraws.
         self.snapshot.send_modify(|current| {
             self.runs.set_serving(&snapshot.table);
             *current = Arc::new(snapshot);

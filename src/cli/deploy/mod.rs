@@ -45,7 +45,7 @@ use spec::{indented, parsed_tagged, text_of};
 use upload::Content;
 use wait::WaitArgs;
 
-/// Stands in for the tag of a folder that has not been read yet, or of a container image.
+/// A placeholder for the tag of a folder that has not been read yet, or of a container image.
 const UNTAGGED: &str = "latest";
 
 /// Deploy a service or a schedule

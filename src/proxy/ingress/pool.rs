@@ -25,7 +25,7 @@ use crate::shared::{Shared, lock};
 use crate::stream::Stream;
 use crate::tunnel::Tunnels;
 
-/// Node.js closes an idle connection after 5 s. Whoever closes first can lose a request that is on its way.
+/// Node.js closes an idle connection after 5 s. A request that is sent during that close would be lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// How often idle connections are checked, while there are any.

@@ -58,7 +58,7 @@ impl Caller {
 }
 
 /// The connections that have not authenticated yet. At the limit, the oldest one is closed, so that idle connections
-/// of strangers cannot keep members out.
+/// of non-members cannot lock members out.
 #[derive(Default)]
 pub(super) struct Handshakes(Mutex<VecDeque<CancellationToken>>);
 
