@@ -79,6 +79,24 @@ pub enum Feature {
     Traffic,
     /// Earlier versions cannot run container images.
     Containers,
+    /// Earlier versions take no snapshots, and know no generations of volumes.
+    Snapshots,
+    /// Earlier versions neither store nor serve copies of logs.
+    LogCopies,
+    /// Earlier versions ignore the run-time settings.
+    Settings,
+    /// Earlier versions neither send notifications nor read their targets.
+    Notifications,
+    /// Earlier versions export nothing by OTLP.
+    Telemetry,
+    /// Earlier versions cannot replace their binary, restart or power off on request.
+    Upgrades,
+    /// Earlier voters cannot read the commands of Terraform states.
+    States,
+    /// Earlier versions cannot parse `terraform`, `helm` and `kubernetes` steps.
+    ToolSteps,
+    /// Earlier versions ignore the `checkout` of a job and the queues of a node.
+    JobCheckouts,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -115,6 +133,15 @@ impl Feature {
             | Self::ShortVariables
             | Self::Traffic
             | Self::Containers
+            | Self::Snapshots
+            | Self::LogCopies
+            | Self::Settings
+            | Self::Notifications
+            | Self::Telemetry
+            | Self::Upgrades
+            | Self::States
+            | Self::ToolSteps
+            | Self::JobCheckouts
             | Self::Apps
             | Self::AuditHistory
             | Self::Releases

@@ -1,0 +1,1 @@
+//! Writes and reads snapshots of volumes, on nodes and in buckets.

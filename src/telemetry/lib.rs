@@ -1,0 +1,1 @@
+//! Exports logs, metrics and traces by OTLP.

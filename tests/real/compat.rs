@@ -1,0 +1,1 @@
+//! The protocols and commands of the tools that narun replaces.

@@ -1,0 +1,1 @@
+//! `narun upgrade`, and restarts of nodes.

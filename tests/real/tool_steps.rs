@@ -1,0 +1,1 @@
+//! `terraform`, `helm` and `kubernetes` steps.

@@ -1,0 +1,1 @@
+//! Restoring, moving and failing over volumes.
