@@ -1,7 +1,10 @@
 //! Assigns ports to this node's instances. Shell: asks the kernel whether a port is free.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use narun_core::confinement::{Network, Protocol};
 use narun_core::ids::RunId;
@@ -15,15 +18,29 @@ use crate::network;
 /// The ports assigned to runs. They must be remembered because a program does not listen immediately.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    given: BTreeMap<u16, RunId>,
+    given: BTreeMap<u16, Given>,
+}
+
+#[derive(Debug)]
+struct Given {
+    run: RunId,
+    _reservation: Option<UnixDatagram>,
+}
+
+/// Reserves a port against other nodes on this host, which prefer the same port for an instance of the same name. Like
+/// a port, an abstract socket belongs to the network namespace and ends with its process.
+fn reserve(port: u16) -> io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("narun/port/{port}"))?)
 }
 
 impl Ports {
-    /// Recovers the assignments from a keeper's table.
-    pub(super) fn of(kept: &[Kept]) -> Self {
+    /// Replaces the assignments with those in a keeper's table.
+    pub(super) fn adopt(&mut self, kept: &[Kept]) {
+        self.given.clear();
         let alive = kept.iter().filter(|kept| kept.ended.is_none());
         let ports = alive.flat_map(|kept| kept.plan.ports.iter().map(|port| (port.port, kept.plan.run)));
-        Self { given: ports.filter_map(|(port, run)| Some((port?, run))).collect() }
+        let given = |(port, run): (Option<u16>, _)| Some((port?, Given { run, _reservation: reserve(port?).ok() }));
+        self.given.extend(ports.filter_map(given));
     }
 
     /// Assigns a program's ports and adds them to its environment. Fails if a requested port is in use.
@@ -41,16 +58,27 @@ impl Ports {
                 true => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok(),
                 false => !is_shared || !is_in_use(port),
             };
+            let mut reservation = None;
+            let is_available = |port: u16| {
+                if self.given.contains_key(&port) || !is_free(port) {
+                    return false;
+                }
+                match is_shared.then(|| reserve(port)) {
+                    Some(Err(error)) if error.kind() == io::ErrorKind::AddrInUse => return false,
+                    reserved => reservation = reserved.and_then(Result::ok),
+                }
+                true
+            };
             let chosen = match port.wanted {
                 // The keeper reports a conflict, and lets the runs of one instance share a published port.
                 Some(wanted) if port.published.is_some() || is_free(wanted) => wanted,
                 Some(wanted) => return Err(Reason::PortInUse { port: wanted, name: port.name.clone() }.to_string()),
-                None => choose(&plan.instance, &port.name, |port| !self.given.contains_key(&port) && is_free(port))
+                None => choose(&plan.instance, &port.name, is_available)
                     .ok_or_else(|| format!("this node has no free port for `{}`", port.name))?,
             };
             port.port = Some(chosen);
             if is_shared {
-                self.given.insert(chosen, plan.run);
+                self.given.insert(chosen, Given { run: plan.run, _reservation: reservation });
             }
         }
         plan.tell_ports();
@@ -59,7 +87,7 @@ impl Ports {
 
     /// Releases the ports of a finished run.
     pub(super) fn ended(&mut self, run: &RunId) {
-        self.given.retain(|_, of| of != run);
+        self.given.retain(|_, given| given.run != *run);
     }
 }
 
@@ -91,5 +119,17 @@ mod tests {
         assert_eq!(ask(3, Some(used)).unwrap().0, used);
         ports.ended(&RunId([1; 16]));
         assert!(!ports.given.contains_key(&first));
+    }
+
+    #[test]
+    fn two_nodes_on_one_host_do_not_give_a_port_twice_before_its_program_listens() {
+        let ask = |ports: &mut Ports| {
+            let port = GivenPort { name: "slow".into(), wanted: None, port: None, published: None };
+            let mut plan = LaunchPlan { ports: vec![port], ..plan(Path::new("/bin/true")) };
+            ports.give(&mut plan).unwrap();
+            plan.ports[0].port.unwrap()
+        };
+        let (mut one, mut other) = (Ports::default(), Ports::default());
+        assert_ne!(ask(&mut one), ask(&mut other));
     }
 }
