@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Buf;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -65,6 +66,8 @@ pub(crate) struct Ingress {
     connections: AtomicUsize,
     /// The number of connections for which the file descriptors suffice, if a third of them has a request open.
     connections_possible: u64,
+    /// The file descriptors that connections to instances may take. One HTTP/2 client can need many of them.
+    upstream_files: Arc<Semaphore>,
 }
 
 /// A connection that is ready for its first request.
@@ -83,11 +86,13 @@ impl Ingress {
         https_port: Option<u16>,
         files_max: u64,
     ) -> Result<Arc<Self>, Error> {
+        let files = files_max.saturating_sub(FILES_RESERVED);
         Ok(Arc::new(Self {
             acceptor: certificates.server_config()?.into(),
             pool: Pool::new(shared.workers.count()),
             connections: AtomicUsize::new(0),
-            connections_possible: files_max.saturating_sub(FILES_RESERVED) / 4 * 3,
+            connections_possible: files / 4 * 3,
+            upstream_files: Arc::new(Semaphore::new((files / 4).min(u32::MAX.into()) as usize)),
             shared,
             tunnels,
             certificates,

@@ -14,7 +14,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use narun_core::ids::RunId;
 use narun_core::traffic::Port;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::body::RequestBody;
@@ -58,7 +58,7 @@ struct Endpoint {
 }
 
 impl Connection {
-    pub(super) async fn new(stream: Stream, is_http2: bool) -> hyper::Result<Self> {
+    pub(super) async fn new(stream: Stream, is_http2: bool, file: Option<OwnedSemaphorePermit>) -> hyper::Result<Self> {
         let io = TokioIo::new(stream);
         let sender = if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -67,11 +67,14 @@ impl Connection {
                 .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX);
             builder.max_header_list_size(HEAD_LEN_MAX).max_send_buf_size(BUFFER_LEN_MAX);
             let (requests, connection) = builder.handshake(io).await?;
-            tokio::spawn(connection);
+            tokio::spawn(holding(file, connection));
             Sender::Http2(requests)
         } else {
             let (requests, connection) = http1::Builder::new().max_buf_size(BUFFER_LEN_MAX).handshake(io).await?;
-            Sender::Http1 { requests, _task: AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades())) }
+            Sender::Http1 {
+                requests,
+                _task: AbortOnDropHandle::new(tokio::spawn(holding(file, connection.with_upgrades()))),
+            }
         };
         Ok(Self { sender, endpoint: None })
     }
@@ -92,6 +95,10 @@ impl Connection {
         let Sender::Http2(requests) = &self.sender else { return None };
         Some(Self { sender: Sender::Http2(requests.clone()), endpoint: self.endpoint.clone() })
     }
+}
+
+async fn holding<T>(_file: Option<OwnedSemaphorePermit>, connection: impl Future<Output = T>) -> T {
+    connection.await
 }
 
 /// Each thread has its own connections. An HTTP/1.1 connection leaves the pool for a request; an HTTP/2 one stays.

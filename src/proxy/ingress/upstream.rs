@@ -11,6 +11,7 @@ use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use narun_core::ids::ServiceName;
 use narun_core::traffic::{FailureCause, Port};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::body::{IdleTimer, RequestBody};
 use super::client::Client;
@@ -74,7 +75,11 @@ pub(super) async fn send_to_service(
         let is_new = pooled.is_none();
         let connected = match pooled {
             Some(connection) => Ok(connection),
-            None => Box::pin(connect(client, &lease, port, is_http2)).await,
+            None => {
+                let overloaded = |_| Failed::new(FailureCause::Overloaded, "the proxy has no free file descriptor");
+                let file = ingress.upstream_files.clone().try_acquire_owned().map_err(overloaded)?;
+                Box::pin(connect(client, &lease, port, is_http2, file)).await
+            }
         };
         let mut connection = match connected {
             Ok(connection) => connection,
@@ -113,7 +118,7 @@ pub(super) async fn send_to_api(
     if shared.sessions.load(SeqCst) == 0 {
         return Err(Failed::new(FailureCause::Refused, "the node is not running").into());
     }
-    let mut connection = Connection::new(stream, false).await.map_err(|error| failure(&error))?;
+    let mut connection = Connection::new(stream, false, None).await.map_err(|error| failure(&error))?;
     match attempt(&mut connection, request, timer).await {
         Ok(response) => Ok(Answered { response, connection, lease: None }),
         Err(Unanswered::Unsent(_, failed) | Unanswered::Lost(failed)) => Err(failed.into()),
@@ -121,9 +126,15 @@ pub(super) async fn send_to_api(
     }
 }
 
-async fn connect(client: &Client, lease: &Lease, port: &Port, is_http2: bool) -> Result<Connection, Failed> {
+async fn connect(
+    client: &Client,
+    lease: &Lease,
+    port: &Port,
+    is_http2: bool,
+    file: OwnedSemaphorePermit,
+) -> Result<Connection, Failed> {
     let stream = dial::open(&client.ingress.tunnels, lease, port, true).await?;
-    let mut connection = Connection::new(stream, is_http2).await.map_err(|error| {
+    let mut connection = Connection::new(stream, is_http2, Some(file)).await.map_err(|error| {
         lease.run.eject(port);
         failure(&error).at(&lease.run)
     })?;

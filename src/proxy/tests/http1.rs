@@ -164,6 +164,20 @@ async fn connections_above_the_limit_get_503() {
 }
 
 #[tokio::test]
+async fn requests_above_the_file_descriptors_for_instances_get_503() {
+    let proxy = Proxy::start().await;
+    let mut open = Vec::new();
+    // A quarter of what the reserve leaves of the test's 1,024 descriptors.
+    for _ in 0..128 {
+        open.push((proxy.client(GET).await, proxy.accept().await));
+    }
+    assert_eq!(proxy.client(GET).await.status().await, 503);
+    let (mut client, mut instance) = open.pop().unwrap();
+    instance.serve().await;
+    client.ok().await;
+}
+
+#[tokio::test]
 async fn an_upgrade_carries_bytes_and_half_closes_and_counts_as_a_request() {
     let mut proxy = Proxy::start().await;
     let mut client = proxy.client(&format!("GET / HTTP/1.1\r\nHost: a.test\r\n{UPGRADE}")).await;
