@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -25,6 +25,7 @@ use narun_engine::certificates::ForProxy;
 use narun_engine::effect::ProxyControl;
 use narun_engine::input::Input;
 use narun_secrets::vault::Vault;
+use narun_sys::frames;
 
 use crate::certificate_keys::Keyring;
 use crate::shells::Proxies;
@@ -183,8 +184,7 @@ impl Link {
             };
             // The bytes may hold private keys.
             let bytes = SecretValue::new(minicbor::to_vec(&message).expect("encoding into memory cannot fail"));
-            writer.write_u32(u32::try_from(bytes.expose().len()).map_err(io::Error::other)?).await?;
-            writer.write_all(bytes.expose()).await?;
+            frames::write(&mut writer, bytes.expose()).await?;
         }
     }
 }
@@ -196,12 +196,7 @@ async fn receive(
     responses: mpsc::Sender<Vec<RouteStatistics>>,
 ) -> io::Result<()> {
     loop {
-        let len = reader.read_u32().await? as usize;
-        if len > MESSAGE_LEN_MAX {
-            return Err(io::Error::other(format!("a message has {len} bytes; the limit is {MESSAGE_LEN_MAX}")));
-        }
-        let mut bytes = vec![0; len];
-        reader.read_exact(&mut bytes).await?;
+        let bytes = frames::read(&mut reader, MESSAGE_LEN_MAX).await?;
         // Sending fails only when the node is stopping, or for statistics that nobody has requested.
         match minicbor::decode(&bytes) {
             Ok(FromProxy::Status(status)) => drop(inputs.send(Input::Proxy(run, status)).await),

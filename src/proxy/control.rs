@@ -12,7 +12,8 @@ use narun_core::ids::NodeKey;
 use narun_core::secret_value::SecretValue;
 use narun_core::traffic::{FromProxy, MESSAGE_LEN_MAX, Status, ToProxy};
 use narun_identity::Identity;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use narun_sys::frames;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 
@@ -153,21 +154,12 @@ impl Control {
 
 /// The bytes are wiped after use, because they can contain keys.
 pub(crate) async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<SecretValue> {
-    let len = reader.read_u32().await? as usize;
-    if len > MESSAGE_LEN_MAX {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    let mut bytes = vec![0; len];
-    let result = reader.read_exact(&mut bytes).await;
-    let bytes = SecretValue::new(bytes);
-    result.map(|_| bytes)
+    frames::read(reader, MESSAGE_LEN_MAX).await.map(SecretValue::new)
 }
 
 pub(crate) async fn write(
     writer: &mut (impl AsyncWrite + Unpin),
     message: impl minicbor::Encode<()>,
 ) -> io::Result<()> {
-    let bytes = minicbor::to_vec(message).map_err(io::Error::other)?;
-    let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    writer.write_all(&[&len.to_be_bytes()[..], &bytes].concat()).await
+    frames::write(writer, &minicbor::to_vec(message).map_err(io::Error::other)?).await
 }

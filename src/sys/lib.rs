@@ -1,10 +1,11 @@
-//! Small pieces that several shells share: system errors as text, sockets and event channels. Shell.
+//! Small pieces that several shells share: system errors as text, sockets, frames and event channels. Shell.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("narun runs on Linux only: it needs cgroup v2, pidfds and SOCK_SEQPACKET sockets");
 
 pub mod cause;
 pub mod events;
+pub mod frames;
 pub mod inet;
 pub mod socket;
 #[cfg(feature = "testing")]

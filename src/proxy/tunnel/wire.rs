@@ -9,12 +9,13 @@ use std::io;
 use minicbor::{Decode, Encode};
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::traffic::Port;
+use narun_sys::frames;
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// The maximum length of a message: a list of 10,000 runs with the longest names is smaller.
-const MESSAGE_LEN_MAX: u32 = 4 << 20;
+const MESSAGE_LEN_MAX: usize = 4 << 20;
 
 /// An idle tunnel sends a probe after this many seconds, and repeats it at the same interval. This keeps the state of
 /// firewalls on the path, and closes the tunnels of a host that is gone.
@@ -66,23 +67,12 @@ pub(super) struct Beat {
 }
 
 pub(super) async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Encode<()>) -> io::Result<()> {
-    let mut bytes = vec![0; 4];
-    minicbor::encode(message, &mut bytes).map_err(io::Error::other)?;
-    let len = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
-    bytes[..4].copy_from_slice(&len.to_be_bytes());
-    stream.write_all(&bytes).await?;
-    stream.flush().await
+    frames::write(stream, &minicbor::to_vec(message).map_err(io::Error::other)?).await
 }
 
 /// Reads one message, and no byte after it.
 pub(super) async fn receive<T: for<'a> Decode<'a, ()>>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let len = stream.read_u32().await?;
-    if len > MESSAGE_LEN_MAX {
-        return Err(io::Error::other(format!("a message of {len} bytes exceeds the limit of {MESSAGE_LEN_MAX}")));
-    }
-    let mut bytes = vec![0; len as usize];
-    stream.read_exact(&mut bytes).await?;
-    minicbor::decode(&bytes).map_err(io::Error::other)
+    minicbor::decode(&frames::read(stream, MESSAGE_LEN_MAX).await?).map_err(io::Error::other)
 }
 
 pub(super) fn set_options(socket: &TcpStream) -> io::Result<()> {
