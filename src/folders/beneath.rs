@@ -9,6 +9,8 @@
 
 pub mod resolve;
 
+mod attributes;
+
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
@@ -94,7 +96,7 @@ impl Folder {
     }
 
     /// Like [`entry`](Self::entry), but fails with `EXDEV` on a mount point, including a bind mount.
-    pub(crate) fn entry_on_same_mount(&self, name: &OsStr) -> io::Result<Entry> {
+    pub fn entry_on_same_mount(&self, name: &OsStr) -> io::Result<Entry> {
         Entry::of(self.open_at(Path::new(name), OFlag::O_PATH | OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_NO_XDEV)?)
     }
 
@@ -160,12 +162,12 @@ impl Folder {
     }
 
     /// Like [`link`](Self::link), with another name.
-    pub(crate) fn link_as(&self, name: &OsStr, (into, new_name): (&Self, &OsStr)) -> io::Result<()> {
+    pub fn link_as(&self, name: &OsStr, (into, new_name): (&Self, &OsStr)) -> io::Result<()> {
         Ok(linkat(&self.0, single(name)?, &into.0, single(new_name)?, AtFlags::empty())?)
     }
 
     /// Creates a FIFO, or a device with the number 0.
-    pub(crate) fn create_node(&self, name: &OsStr, kind: SFlag) -> io::Result<()> {
+    pub fn create_node(&self, name: &OsStr, kind: SFlag) -> io::Result<()> {
         Ok(mknodat(&self.0, single(name)?, kind, FILE_MODE, 0)?)
     }
 
@@ -207,7 +209,7 @@ impl Folder {
     }
 
     /// Opens the directory for calls that do not accept `O_PATH`.
-    pub(crate) fn reopen(&self) -> io::Result<File> {
+    pub fn reopen(&self) -> io::Result<File> {
         self.open_at(Path::new("."), OFlag::O_RDONLY | OFlag::O_DIRECTORY, ResolveFlag::empty())
     }
 
@@ -256,6 +258,12 @@ impl Entry {
         self.check_regular()?;
         // A program that holds a lease on the file (fcntl(2)) must not block narun.
         File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path_of(&self.file))
+    }
+
+    /// Opens a regular file for writing, and keeps its content.
+    pub fn write(&self) -> io::Result<File> {
+        self.check_regular()?;
+        File::options().write(true).open(path_of(&self.file))
     }
 
     /// Truncates a regular file and opens it for writing.

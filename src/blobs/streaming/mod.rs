@@ -1,5 +1,6 @@
-//! Blob transfers with 0.4.0 nodes: the verified streaming of `iroh-blobs`, on `/narun/blobs/1`. Shell.
+//! The verified streaming of `iroh-blobs`, on `/narun/blobs/1`: parts of blobs, and transfers with 0.4.0 nodes. Shell.
 
+mod range;
 mod wire;
 
 use std::fs::File;
@@ -52,11 +53,11 @@ pub(crate) async fn fetch(
     part.set_len(start).await.map_err(failed)?;
     store.check_space(size - start)?;
 
-    let mut next = match request(exchange, from, hash, start..size).await {
+    let mut next = match request(exchange, from, hash, size, ChunkRanges::bytes(start..)).await {
         Ok(next) => next,
         Err(fault) => return Ok(Err(fault)),
     };
-    let repair = Throttle::new(exchange.limits.repair_rate());
+    let repair = Throttle::new(exchange.limits().repair_rate());
     let (part, write_back) = (Arc::new(part.into_std().await), Arc::new(WriteBack::of(&path)));
     while let BlobContentNext::More((rest, item)) = next {
         let Order { urgency, is_cancelled, .. } = *orders.borrow();
@@ -96,21 +97,22 @@ pub(crate) async fn fetch(
     Ok(Ok(()))
 }
 
-/// Requests the rest of a blob and reads the first item.
+/// Requests ranges of a blob and reads the first item.
 async fn request(
     exchange: &Exchange,
     from: NodeKey,
     hash: BlobHash,
-    range: std::ops::Range<u64>,
+    size: u64,
+    ranges: ChunkRanges,
 ) -> Result<BlobContentNext<Receiver<StreamReader>>, Fault> {
     let (reader, writer) = exchange.transport.open(from, Protocol::Blobs).await.map_err(broken)?.split();
     let (reader, writer) = (Receiver::new(reader, STALL_MAX), Sender::new(writer, STALL_MAX));
-    let request = GetRequest::blob_ranges(Hash::from_bytes(hash.0), ChunkRanges::bytes(range.start..));
+    let request = GetRequest::blob_ranges(Hash::from_bytes(hash.0), ranges);
     let connected = AtConnected::new(tokio::time::Instant::now(), reader, writer, request, Default::default());
     let ConnectedNext::StartRoot(root) = connected.next().await.map_err(broken)? else { return Err(Fault::Lacks) };
     match root.next().next().await {
-        Ok((content, size)) if size == range.end => Ok(content.next().await),
-        Ok((_, size)) => Err(Fault::Wrong(format!("the size is {size} bytes, expected {}", range.end))),
+        Ok((content, found)) if found == size => Ok(content.next().await),
+        Ok((_, found)) => Err(Fault::Wrong(format!("the size is {found} bytes, expected {size}"))),
         Err(AtBlobHeaderNextError::NotFound { .. }) => Err(Fault::Lacks),
         Err(error) => Err(broken(error)),
     }

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::stat::SFlag;
 
-use super::attributes::{Attributes, modified, set_modified};
+use super::attributes::{Attributes, modified};
 use super::entries::{Entries, Item, Kind, invalid};
 use super::stack::{Found, Merged, Stack};
 use crate::beneath::Folder;
@@ -210,7 +210,7 @@ impl Layer<'_> {
         remove_in(&folder, name)?;
         create(&folder)?;
         attributes.map_or(Ok(()), |attributes| attributes.apply(&folder.entry(name)?))?;
-        set_modified(&before, modified(&before))
+        before.set_modified(modified(&before))
     }
 
     fn check_count(&self, count: usize) -> io::Result<()> {

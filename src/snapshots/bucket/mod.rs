@@ -1,0 +1,217 @@
+//! Snapshots in an S3 bucket. Shell.
+//!
+//! ```text
+//! keys/KEY.age                 the bucket's key, encrypted with the passphrase
+//! snapshots/SERIES/ID          a `Label`, encrypted with the bucket's key; written last
+//! packs/SERIES/HASH            a pack or root
+//! packs/SERIES/HASH.damaged    a check found this object damaged, so no new snapshot may use it
+//! locks/SERIES/RANDOM.SIDE     see `lock`
+//! ```
+//!
+//! A *series* is the snapshots of one volume. They share packs only with each other. `SERIES` is a keyed hash of the
+//! series' name.
+
+mod client;
+mod lock;
+mod series;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::{Decode, Encode};
+use zeroize::Zeroizing;
+
+use narun_core::ids::BlobHash;
+use narun_core::secret_value::SecretValue;
+use narun_core::time::Wall;
+use narun_crdt::target::Location;
+use narun_secrets::export;
+
+use self::client::Client;
+pub use self::client::Credentials;
+pub use self::series::{Pruned, Series, Upload};
+use crate::{Error, Key, Object, Progress, parallel};
+
+/// An open bucket. Cheap to clone.
+#[derive(Clone)]
+pub struct Bucket {
+    client: Client,
+    key: Key,
+}
+
+/// Describes a complete snapshot, and has the key to read it.
+#[derive(Clone, Debug, Encode, Decode)]
+#[cbor(map)]
+pub struct Label {
+    #[n(0)]
+    pub series: String,
+    #[n(1)]
+    pub id: String,
+    #[n(2)]
+    pub taken_at: Wall,
+    /// The total size of the files.
+    #[n(3)]
+    pub bytes: u64,
+    /// The writer's own description.
+    #[cbor(n(4), with = "minicbor::bytes")]
+    pub record: Vec<u8>,
+    #[n(5)]
+    root: Object,
+    #[n(6)]
+    key: SecretValue,
+}
+
+impl Label {
+    /// The public name of the key that encrypts the snapshot.
+    pub fn key_name(&self) -> String {
+        Key::from_bytes(self.key.expose()).map(|key| key.name()).unwrap_or_default()
+    }
+}
+
+/// The result of checking one snapshot.
+#[derive(Debug)]
+pub struct Checked {
+    pub id: String,
+    /// Unknown if the label is damaged.
+    pub series: Option<String>,
+    pub damage: Option<String>,
+}
+
+impl Bucket {
+    /// Opens a bucket whose key is known, without any request. Must be called inside a Tokio runtime.
+    pub fn new(location: &Location, credentials: &Credentials, key: Key) -> Result<Self, Error> {
+        Ok(Self { client: Client::new(location, credentials)?, key })
+    }
+
+    /// Opens a bucket that contains backups, with their passphrase.
+    pub fn unlock(location: &Location, credentials: &Credentials, passphrase: &str) -> Result<Self, Error> {
+        let client = Client::new(location, credentials)?;
+        let key = read_key(&client, passphrase)?.ok_or_else(|| Error::NoBackups(client.name.clone()))?;
+        Ok(Self { client, key })
+    }
+
+    /// Like [`unlock`](Self::unlock), but gives a new bucket a key. Also returns whether the bucket was new.
+    pub fn unlock_or_create(
+        location: &Location,
+        credentials: &Credentials,
+        passphrase: &str,
+    ) -> Result<(Self, bool), Error> {
+        let client = Client::new(location, credentials)?;
+        if let Some(key) = read_key(&client, passphrase)? {
+            return Ok((Self { client, key }, false));
+        }
+        let bucket = Self { client, key: Key::generate() };
+        let (client, lock) = (&bucket.client, export::Lock::Passphrase(passphrase.to_owned().into()));
+        let failed = |cause| Error::Bucket { what: "create the key of", bucket: client.name.clone(), cause };
+        client.put(&bucket.key_path(), export::lock(bucket.key.expose(), &lock).map_err(failed)?.into())?;
+        if client.list("keys")?.iter().filter(|file| file.name.ends_with(".age")).count() > 1 {
+            client.delete(&bucket.key_path())?;
+            return Err(failed("another client created one at the same time; try again".to_owned()));
+        }
+        bucket.check_key().map(|()| (bucket, true))
+    }
+
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
+    fn key_path(&self) -> String {
+        format!("keys/{}.age", self.key.name())
+    }
+
+    /// Fails unless the bucket still has its key. Without that file, the passphrase is useless.
+    pub fn check_key(&self) -> Result<(), Error> {
+        let file = self.client.get(&self.key_path())?;
+        file.map(drop).ok_or_else(|| Error::KeyReplaced(self.client.name.clone()))
+    }
+
+    pub fn series(&self, name: &str) -> Series {
+        Series::new(self.clone(), name.to_owned(), self.key.hide(name))
+    }
+
+    /// Every snapshot's series, without its name, and ID.
+    fn find_all(&self) -> Result<Vec<(Series, String)>, Error> {
+        let found = self.client.list("snapshots")?;
+        let parts = found.iter().filter_map(|found| found.name.split_once('/'));
+        Ok(parts.map(|(hidden, id)| (self.series_in(hidden), id.to_owned())).collect())
+    }
+
+    fn series_in(&self, directory: &str) -> Series {
+        Series::new(self.clone(), String::new(), directory.to_owned())
+    }
+
+    /// The snapshots of all series, oldest first. Those with a damaged label are left out; `check` reports them.
+    pub fn snapshots(&self) -> Result<Vec<Label>, Error> {
+        labels_of(&self.find_all()?)
+    }
+
+    /// The series that have a snapshot with this ID, as a user has typed it. There is at least one.
+    fn with_id(&self, id: &str) -> Result<Vec<(Series, String)>, Error> {
+        let found: Vec<_> = self.find_all()?.into_iter().filter(|(_, it)| it.eq_ignore_ascii_case(id.trim())).collect();
+        let none = || Error::NoSnapshot { bucket: self.client.name.clone(), id: id.escape_debug().to_string() };
+        if found.is_empty() { Err(none()) } else { Ok(found) }
+    }
+
+    /// The snapshots with an ID: one for each volume of an instance.
+    pub fn find(&self, id: &str) -> Result<Vec<Label>, Error> {
+        self.with_id(id)?.iter().map(|(series, id)| series.label(id)).collect()
+    }
+
+    /// Deletes the snapshots with an ID, even damaged ones. Their packs stay until the bucket is pruned.
+    pub fn forget(&self, id: &str) -> Result<(), Error> {
+        self.with_id(id)?.iter().try_for_each(|(series, id)| series.forget(id))
+    }
+
+    /// Reads everything back, each pack once. Fails only if the bucket cannot be read.
+    pub fn check(&self, progress: &Progress) -> Result<Vec<Checked>, Error> {
+        self.check_key()?;
+        let (mut verdicts, mut results) = (BTreeMap::<BlobHash, Option<String>>::new(), Vec::new());
+        for (series, id) in self.find_all()? {
+            let label = series.label(&id);
+            let name = label.as_ref().ok().map(|label| label.series.clone());
+            let damage = match label.and_then(|label| series.check(&label, &mut verdicts, progress)) {
+                Err(Error::NoSnapshot { .. }) => continue,
+                Err(error) if error.is_damage() => Some(error.to_string()),
+                damage => damage?,
+            };
+            // Retention may have deleted the snapshot in the meantime.
+            if damage.is_none() || series.ids()?.contains(&id) {
+                results.push(Checked { id, series: name, damage });
+            }
+            progress.add_file()?;
+        }
+        Ok(results)
+    }
+
+    /// Prunes every series.
+    pub fn prune(&self) -> Result<Pruned, Error> {
+        let packs = self.client.list("packs")?;
+        let directories: BTreeSet<&str> = packs.iter().filter_map(|pack| Some(pack.name.split_once('/')?.0)).collect();
+        directories.into_iter().try_fold(Pruned::default(), |all, directory| {
+            let Pruned { bytes, deferred } = self.series_in(directory).prune()?;
+            Ok(Pruned { bytes: all.bytes + bytes, deferred: all.deferred + deferred })
+        })
+    }
+}
+
+/// Reads the labels that are intact and still there, oldest first.
+fn labels_of(snapshots: &[(Series, String)]) -> Result<Vec<Label>, Error> {
+    let labels = parallel::map(snapshots, parallel::REQUESTS, |(series, id)| match series.label(id) {
+        Err(Error::Label { .. } | Error::NoSnapshot { .. }) => Ok(None),
+        label => label.map(Some),
+    })?;
+    let mut labels: Vec<Label> = labels.into_iter().flatten().collect();
+    labels.sort_by_key(|label| label.taken_at);
+    Ok(labels)
+}
+
+/// Returns `None` if the bucket has no key.
+fn read_key(client: &Client, passphrase: &str) -> Result<Option<Key>, Error> {
+    let Some(file) = client.list("keys")?.into_iter().find(|file| file.name.ends_with(".age")) else { return Ok(None) };
+    let sealed = client.get(&format!("keys/{}", file.name))?.unwrap_or_default();
+    let failed = |cause| Error::Passphrase { bucket: client.name.clone(), cause };
+    let plain = export::unlock(&sealed, &export::Key::Passphrase(Zeroizing::new(passphrase.to_owned())));
+    Key::from_bytes(&plain.map_err(failed)?).map(Some).ok_or_else(|| failed("the key file is invalid".to_owned()))
+}

@@ -1,0 +1,259 @@
+//! The snapshots of one volume in a bucket: uploading, opening, checking and pruning. Shell.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use narun_core::ids::BlobHash;
+use narun_core::secret_value::SecretValue;
+use narun_core::time::Wall;
+
+use super::client::Client;
+use super::lock::{ABANDONED_AFTER, Lock, Side};
+use super::{Bucket, Label, labels_of};
+use crate::keys::Purpose;
+use crate::read::read_root;
+use crate::store::{from_any_copy, get_verified, hash_of};
+use crate::{Error, Key, Keys, Object, Progress, Snapshot, Store, Written, parallel};
+
+/// How often a waiting upload looks whether pruning has finished.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The suffix of the marker of a damaged object.
+const DAMAGED: &str = ".damaged";
+
+/// The snapshots of one volume. Cheap to clone.
+#[derive(Clone)]
+pub struct Series {
+    bucket: Bucket,
+    name: String,
+    packs: Arc<Packs>,
+}
+
+/// The objects of a series. Writing to it requires a lock.
+struct Packs {
+    client: Client,
+    /// The series' component of paths.
+    directory: String,
+}
+
+/// A snapshot that is being written. Nothing in its series is pruned until it is committed or dropped.
+pub struct Upload {
+    series: Series,
+    id: String,
+    lock: Lock,
+}
+
+/// The result of pruning.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Pruned {
+    /// The size of the deleted objects.
+    pub bytes: u64,
+    /// The number of series that were left alone because of an upload.
+    pub deferred: usize,
+}
+
+impl Series {
+    pub(super) fn new(bucket: Bucket, name: String, directory: String) -> Self {
+        Self { packs: Arc::new(Packs { client: bucket.client.clone(), directory }), bucket, name }
+    }
+
+    fn client(&self) -> &Client {
+        &self.bucket.client
+    }
+
+    fn lock(&self, side: Side) -> Result<Lock, Error> {
+        Lock::take(self.client(), format!("locks/{}", self.packs.directory), side)
+    }
+
+    fn label_path(&self, id: &str) -> String {
+        format!("snapshots/{}/{id}", self.packs.directory)
+    }
+
+    /// Starts a snapshot. Waits if the series is being pruned.
+    pub fn begin(&self, id: &str) -> Result<Arc<Upload>, Error> {
+        let (lock, started) = (self.lock(Side::Upload)?, Instant::now());
+        self.bucket.check_key()?;
+        while lock.meets(Side::Prune)? {
+            if started.elapsed() > 2 * ABANDONED_AFTER {
+                return Err(Error::Locked(self.client().name.clone()));
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(Arc::new(Upload { series: self.clone(), id: id.to_owned(), lock }))
+    }
+
+    /// The IDs of the complete snapshots.
+    pub fn ids(&self) -> Result<Vec<String>, Error> {
+        Ok(self.client().list(&self.label_path(""))?.into_iter().map(|found| found.name).collect())
+    }
+
+    /// The snapshots with an intact label, oldest first.
+    pub fn snapshots(&self) -> Result<Vec<Label>, Error> {
+        labels_of(&self.ids()?.into_iter().map(|id| (self.clone(), id)).collect::<Vec<_>>())
+    }
+
+    pub(super) fn label(&self, id: &str) -> Result<Label, Error> {
+        let (bucket, id) = (self.client().name.clone(), id.to_owned());
+        let Some(sealed) = self.client().get(&self.label_path(&id))? else {
+            return Err(Error::NoSnapshot { bucket, id });
+        };
+        let label = self.bucket.key.open(Purpose::Label, &sealed).and_then(|plain| minicbor::decode(&plain).ok());
+        let is_here = |label: &Label| label.id == id && self.bucket.key.hide(&label.series) == self.packs.directory;
+        label.filter(is_here).ok_or(Error::Label { bucket, id })
+    }
+
+    /// Opens a snapshot. It needs no key but the bucket's.
+    pub fn open(&self, id: &str) -> Result<Snapshot, Error> {
+        let label = self.label(id)?;
+        Snapshot::open(self.packs.clone(), &keys_of(&label)?, label.root)
+    }
+
+    /// The packs and the root of a snapshot.
+    fn objects(&self, id: &str) -> Result<Vec<Object>, Error> {
+        let label = self.label(id)?;
+        let (_, root) = read_root(&*self.packs, &keys_of(&label)?, label.root)?;
+        Ok(root.packs.iter().map(|pack| pack.object).chain([label.root]).collect())
+    }
+
+    /// Deletes a snapshot. Its packs stay until the series is pruned.
+    pub fn forget(&self, id: &str) -> Result<(), Error> {
+        self.client().delete(&self.label_path(id))
+    }
+
+    /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing if it cannot read
+    /// the list of some snapshot's packs.
+    pub fn prune(&self) -> Result<Pruned, Error> {
+        let lock = self.lock(Side::Prune)?;
+        let pruned = if lock.meets(Side::Upload)? { Ok(Pruned { bytes: 0, deferred: 1 }) } else { self.sweep(&lock) };
+        lock.release();
+        pruned
+    }
+
+    fn sweep(&self, lock: &Lock) -> Result<Pruned, Error> {
+        let used = parallel::map(&self.ids()?, parallel::REQUESTS, |id| match self.objects(id) {
+            Err(Error::NoSnapshot { .. }) => Ok(Vec::new()),
+            objects => objects,
+        })?;
+        let used: BTreeSet<BlobHash> = used.into_iter().flatten().map(|object| object.hash).collect();
+        let mut unused = self.client().list(&self.packs.path(""))?;
+        unused.retain(|found| found.name.trim_end_matches(DAMAGED).parse().is_ok_and(|hash| !used.contains(&hash)));
+        parallel::map(&unused, parallel::REQUESTS, |found| {
+            lock.check()?;
+            self.client().delete(&self.packs.path(&found.name))
+        })?;
+        Ok(Pruned { bytes: unused.iter().map(|found| found.size).sum(), deferred: 0 })
+    }
+
+    /// Checks the packs of a snapshot that have no verdict yet. Returns the first damage.
+    pub(super) fn check(
+        &self,
+        label: &Label,
+        verdicts: &mut BTreeMap<BlobHash, Option<String>>,
+        progress: &Progress,
+    ) -> Result<Option<String>, Error> {
+        let snapshot = Snapshot::open(self.packs.clone(), &keys_of(label)?, label.root)?;
+        let hashes = || snapshot.packs.all().iter().map(|pack| pack.object.hash);
+        let new: Vec<_> = hashes().enumerate().filter(|(_, hash)| !verdicts.contains_key(hash)).collect();
+        verdicts.extend(parallel::map(&new, parallel::TRANSFERS, |(index, hash)| {
+            match snapshot.packs.check(*index, progress) {
+                Err(error) if error.is_damage() => Ok((*hash, Some(error.to_string()))),
+                checked => checked.map(|()| (*hash, None)),
+            }
+        })?);
+        match hashes().find_map(|hash| verdicts[&hash].clone()) {
+            None => snapshot.check_listing().map(|()| None),
+            damage => Ok(damage),
+        }
+    }
+}
+
+impl Upload {
+    /// Returns whether the bucket has all of an earlier snapshot, so that it can be this snapshot's parent.
+    pub fn is_sound(&self, id: &str) -> Result<bool, Error> {
+        match self.series.objects(id) {
+            Err(error) if error.is_damage() || matches!(error, Error::NoSnapshot { .. }) => Ok(false),
+            objects => Ok(self.series.packs.lacking(&objects?)?.is_empty()),
+        }
+    }
+
+    /// Copies the objects that the bucket lacks or that are damaged there.
+    pub fn copy_from(&self, source: &dyn Store, objects: &[Object], progress: &Progress) -> Result<(), Error> {
+        let packs = &self.series.packs;
+        let copy = |(object, is_marked): &(Object, bool)| {
+            self.put(from_any_copy(source, *object, || get_verified(source, *object))?)?;
+            if *is_marked {
+                packs.client.delete(&packs.path(format!("{}{DAMAGED}", object.hash)))?;
+            }
+            progress.add_bytes(object.size)
+        };
+        parallel::map(&packs.lacking(objects)?, parallel::TRANSFERS, copy).map(drop)
+    }
+
+    /// Makes the snapshot visible, after confirming that the bucket has all of it. `key` is the writer's key.
+    pub fn commit(&self, key: &Key, written: &Written, taken_at: Wall, record: Vec<u8>) -> Result<(), Error> {
+        let Self { series, id, lock } = self;
+        if let Some((object, is_marked)) = series.packs.lacking(&written.objects())?.first() {
+            return Err(if *is_marked { Error::Damaged(object.hash) } else { Error::Missing(object.hash) });
+        }
+        let (key, &Written { root, bytes, .. }) = (SecretValue::new(key.expose().to_vec()), written);
+        let label = Label { series: series.name.clone(), id: id.clone(), taken_at, bytes, record, root, key };
+        let plain = SecretValue::new(minicbor::to_vec(&label).expect("writing to a vector cannot fail"));
+        lock.check()?;
+        series.client().put(&series.label_path(id), series.bucket.key.seal(Purpose::Label, plain.expose()).into())?;
+        lock.release();
+        Ok(())
+    }
+}
+
+impl Store for Upload {
+    fn put(&self, bytes: Bytes) -> Result<BlobHash, Error> {
+        self.lock.check()?;
+        self.series.packs.put(bytes)
+    }
+
+    fn get(&self, object: Object, range: Range<u64>) -> Result<Bytes, Error> {
+        self.series.packs.get(object, range)
+    }
+}
+
+impl Packs {
+    fn path(&self, name: impl std::fmt::Display) -> String {
+        format!("packs/{}/{name}", self.directory)
+    }
+
+    /// The objects that are absent, have the wrong size or are marked as damaged, each with whether it is marked.
+    fn lacking(&self, objects: &[Object]) -> Result<Vec<(Object, bool)>, Error> {
+        let sizes: BTreeMap<_, _> =
+            self.client.list(&self.path(""))?.into_iter().map(|it| (it.name, it.size)).collect();
+        let lacks = |object: &Object| {
+            let is_marked = sizes.contains_key(&format!("{}{DAMAGED}", object.hash));
+            (is_marked || sizes.get(&object.hash.to_string()) != Some(&object.size)).then_some((*object, is_marked))
+        };
+        Ok(objects.iter().filter_map(lacks).collect())
+    }
+}
+
+impl Store for Packs {
+    fn put(&self, bytes: Bytes) -> Result<BlobHash, Error> {
+        let hash = hash_of(&bytes);
+        self.client.put(&self.path(hash), bytes).map(|()| hash)
+    }
+
+    fn get(&self, object: Object, range: Range<u64>) -> Result<Bytes, Error> {
+        self.client.get_range(&self.path(object.hash), range)?.ok_or(Error::Missing(object.hash))
+    }
+
+    fn discard(&self, object: Object) -> bool {
+        // The keys may permit only reading.
+        let _ = self.client.put(&self.path(format!("{}{DAMAGED}", object.hash)), "damaged".into());
+        false
+    }
+}
+
+fn keys_of(label: &Label) -> Result<Keys, Error> {
+    Key::from_bytes(label.key.expose()).map(Keys::from).ok_or(Error::Format)
+}

@@ -1,0 +1,121 @@
+//! Uploads, pruning and checks, in a bucket in memory. `tests/real/buckets.rs` uses real servers.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use object_store::memory::InMemory;
+use tokio::runtime::Runtime;
+
+use super::*;
+use crate::tests::{KEY, Volume, described, noise, restored};
+use crate::{Store, Written};
+
+fn bucket(runtime: &Runtime) -> Bucket {
+    let _inside = runtime.enter();
+    let location = Location::parse("s3://bucket/some/prefix", None, None).unwrap();
+    let bucket = Bucket {
+        client: Client::of(Arc::new(InMemory::new()), &location, "id".to_owned().into()),
+        key: Key::generate(),
+    };
+    // A real key file takes a second to make.
+    bucket.client.put(&bucket.key_path(), "key".into()).unwrap();
+    bucket
+}
+
+fn upload(series: &Series, id: &str, source: &dyn Store, written: &Written) {
+    let upload = series.begin(id).unwrap();
+    upload.copy_from(source, &written.objects(), &Progress::default()).unwrap();
+    upload.commit(&KEY, written, Wall(0), Vec::new()).unwrap();
+}
+
+fn damage(bucket: &Bucket) -> Vec<(String, bool)> {
+    bucket.check(&Progress::default()).unwrap().into_iter().map(|it| (it.id, it.damage.is_some())).collect()
+}
+
+#[test]
+fn pruning_waits_for_an_upload_and_then_frees_what_no_snapshot_uses() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let bucket = bucket(&runtime);
+    let series = bucket.series("db-0/data");
+    fs::write(volume.at("db"), noise(1, 200_000)).unwrap();
+    let (first, _) = volume.snapshot();
+    upload(&series, "1", &*volume.store, &first);
+    fs::write(volume.at("log"), "more").unwrap();
+    let ((second, _), running) = (volume.snapshot(), series.begin("2").unwrap());
+    running.copy_from(&*volume.store, &second.objects(), &Progress::default()).unwrap();
+
+    series.forget("1").unwrap();
+    assert_eq!(bucket.prune().unwrap(), Pruned { bytes: 0, deferred: 1 });
+    running.commit(&KEY, &second, Wall(0), Vec::new()).unwrap();
+    assert_eq!(bucket.prune().unwrap(), Pruned { bytes: first.root.size, deferred: 0 });
+    assert_eq!(described(restored(&series.open("2").unwrap()).unwrap().path()), described(volume.dir.path()));
+
+    bucket.forget("2").unwrap();
+    bucket.prune().unwrap();
+    assert_eq!(bucket.client.list("").unwrap().len(), 1, "only the key is left");
+}
+
+#[test]
+fn constant_pruning_harms_no_snapshot() {
+    let (runtime, mut volume, is_done) = (Runtime::new().unwrap(), Volume::new(), AtomicBool::new(false));
+    let series = bucket(&runtime).series("db-0/data");
+    fs::write(volume.at("constant"), noise(1, 100_000)).unwrap();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for round in 0..6 {
+                fs::write(volume.at("changing"), noise(2 + round, 20_000)).unwrap();
+                let (written, _) = volume.snapshot();
+                // The packs that this upload would skip are unused at the moment.
+                series.forget("only").unwrap();
+                upload(&series, "only", &*volume.store, &written);
+                series.open("only").unwrap().check(&Progress::default()).unwrap();
+            }
+        });
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                series.prune().unwrap();
+                std::thread::sleep(std::time::Duration::from_millis(5));
+            }
+        });
+        let result = writer.join();
+        is_done.store(true, Ordering::Relaxed);
+        result.unwrap();
+    });
+}
+
+#[test]
+fn a_damaged_pack_is_reported_avoided_and_repaired_by_the_next_copy() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let bucket = bucket(&runtime);
+    let series = bucket.series("db-0/data");
+    fs::write(volume.at("db"), noise(1, 200_000)).unwrap();
+    let (written, _) = volume.snapshot();
+    upload(&series, "1", &*volume.store, &written);
+    let pack = written.packs[0];
+    let mut bytes = volume.store.get(pack, 0..pack.size).unwrap().to_vec();
+    bytes[9] ^= 1;
+    bucket.client.put(&format!("packs/{}/{}", bucket.key.hide("db-0/data"), pack.hash), bytes.into()).unwrap();
+
+    assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
+    assert!(!series.begin("2").unwrap().is_sound("1").unwrap());
+    upload(&series, "2", &*volume.store, &written);
+    assert_eq!(damage(&bucket), [("1".to_owned(), false), ("2".to_owned(), false)]);
+}
+
+#[test]
+fn nothing_is_committed_without_its_packs_or_pruned_beside_a_damaged_label() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let bucket = bucket(&runtime);
+    let (series, (written, _)) = (bucket.series("db-0/data"), volume.snapshot());
+    let early = series.begin("1").unwrap();
+    assert!(matches!(early.commit(&KEY, &written, Wall(0), Vec::new()), Err(Error::Missing(_))));
+    early.copy_from(&*volume.store, &written.objects(), &Progress::default()).unwrap();
+    early.commit(&KEY, &written, Wall(0), Vec::new()).unwrap();
+
+    bucket.client.put(&format!("snapshots/{}/1", bucket.key.hide("db-0/data")), "noise".into()).unwrap();
+    assert!(matches!(series.prune(), Err(Error::Label { .. })) && bucket.snapshots().unwrap().is_empty());
+    assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
+    bucket.client.delete(&bucket.key_path()).unwrap();
+    assert!(matches!(series.begin("2"), Err(Error::KeyReplaced(_))));
+}

@@ -1,0 +1,150 @@
+//! One pass over a directory. Shell.
+//!
+//! A file is skipped if its stamp is unchanged and was *settled* when the file was read. Two kinds of writes leave a
+//! stamp unchanged: a write within the same tick of the file system's clock, and a write to a memory-mapped page that
+//! is already dirty. So a stamp is settled only if it was old, and the file's pages were written back before the read.
+
+use std::ffi::OsString;
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
+
+use narun_folders::beneath::{self, Folder};
+
+use super::chunker::Chunker;
+use super::compare::{Spool, compare};
+use crate::error::failed;
+use crate::format::listing::{Body, Cursor, Entry, Extent, Listing, is_kept};
+use crate::{Error, Progress};
+
+/// The age from which a stamp is settled: the tick of the coarsest file systems, and longer than one write(2) takes.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// The nesting limit, well beyond real directory trees. Each level uses a file descriptor.
+const DEPTH_MAX: usize = 200;
+
+/// The length limit of a path. A restore opens files by their paths, which the kernel limits to 4,095 bytes.
+const PATH_LEN_MAX: usize = 4_000;
+
+pub(super) struct Scan<'a> {
+    old: Cursor<'a>,
+    new: Listing,
+    chunker: &'a mut Chunker,
+    /// Present in the last pass.
+    spool: Option<&'a mut Spool>,
+    progress: &'a Progress,
+    /// Whether writing back a file's pages makes the next write through a mapping change the stamp.
+    can_settle: bool,
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn new(
+        old: &'a Listing,
+        chunker: &'a mut Chunker,
+        spool: Option<&'a mut Spool>,
+        progress: &'a Progress,
+    ) -> Self {
+        Self { old: old.cursor(), new: Listing::default(), chunker, spool, progress, can_settle: false }
+    }
+
+    pub(super) fn run(mut self, folder: &Folder) -> Result<Listing, Error> {
+        let path = Path::new("");
+        let top = folder.as_entry().map_err(failed("read", path))?;
+        let kind = fstatfs(&top).map_err(failed("read", path))?.filesystem_type();
+        // A frozen program must not wait for the disk.
+        self.can_settle = self.spool.is_none() && ![TMPFS_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&kind);
+        self.visit(top, path, 0)?;
+        Ok(self.new)
+    }
+
+    fn visit(&mut self, found: beneath::Entry, path: &Path, depth: usize) -> Result<(), Error> {
+        self.progress.add_file()?;
+        let failed = failed::<io::Error>("read", path);
+        if depth > DEPTH_MAX || path.as_os_str().len() > PATH_LEN_MAX {
+            let limits = format!("a path may have at most {DEPTH_MAX} components and {PATH_LEN_MAX} bytes");
+            return Err(failed(io::Error::other(limits)));
+        }
+        let (metadata, old) = (found.metadata(), self.old.find(path));
+        if let Some(old) = old.as_ref().filter(|old| self.is_unchanged(old, metadata)) {
+            self.new.push(old);
+            return Ok(());
+        }
+        let mut is_settled = false;
+        let body = match metadata.file_type() {
+            kind if kind.is_dir() => Body::Folder,
+            kind if kind.is_file() => {
+                let file = found.read().map_err(&failed)?;
+                is_settled = self.can_settle && is_old(metadata) && write_back(&file);
+                Body::File(self.read(&file, metadata, old.as_ref().map_or(&[], Entry::extents), path)?)
+            }
+            kind if kind.is_symlink() => {
+                Body::Link(found.link_target().map_err(&failed)?.as_os_str().as_bytes().to_vec().into())
+            }
+            kind if kind.is_fifo() => Body::Fifo,
+            // Sockets and devices mean nothing on another host.
+            _ => return Ok(()),
+        };
+        let extended = found.extended(is_kept).map_err(&failed)?;
+        self.new.push(&Entry {
+            path: path.as_os_str().as_bytes().to_vec().into(),
+            body,
+            mode: metadata.mode() & 0o7777,
+            owner: (metadata.uid(), metadata.gid()),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            extended: extended.into_iter().map(|(name, value)| (name.into_bytes().into(), value.into())).collect(),
+            stamp: (metadata.ino(), (metadata.ctime(), metadata.ctime_nsec())),
+            is_settled,
+            is_linked: metadata.is_file() && metadata.nlink() > 1,
+        });
+        if metadata.is_dir() { self.visit_all(&found.into_folder().map_err(&failed)?, path, depth) } else { Ok(()) }
+    }
+
+    fn visit_all(&mut self, folder: &Folder, path: &Path, depth: usize) -> Result<(), Error> {
+        let mut names = match folder.names().and_then(Iterator::collect::<io::Result<Vec<OsString>>>) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names.map_err(failed("list", path))?,
+        };
+        names.sort_unstable();
+        for name in names {
+            let path = path.join(&name);
+            match folder.entry_on_same_mount(&name) {
+                Ok(found) => self.visit(found, &path, depth + 1)?,
+                // A mount point, or a file that was removed in the meantime.
+                Err(error) if matches!(error.kind(), io::ErrorKind::CrossesDevices | io::ErrorKind::NotFound) => {}
+                Err(error) => return Err(failed("read", &path)(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn is_unchanged(&self, old: &Entry, metadata: &Metadata) -> bool {
+        old.is_settled
+            && metadata.is_file()
+            && old.stamp == (metadata.ino(), (metadata.ctime(), metadata.ctime_nsec()))
+            && (old.size(), old.modified) == (metadata.len(), (metadata.mtime(), metadata.mtime_nsec()))
+            && self.chunker.can_reuse(old.extents())
+    }
+
+    fn read(&mut self, file: &File, metadata: &Metadata, old: &[Extent], path: &Path) -> Result<Vec<Extent>, Error> {
+        let extents = compare((file, metadata, path), old, self.chunker, self.spool.as_deref_mut(), self.progress)?;
+        if self.spool.is_some() { Ok(extents) } else { self.chunker.cut_rest(&extents, file, path) }
+    }
+}
+
+fn is_old(metadata: &Metadata) -> bool {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Duration::new(metadata.ctime().try_into().unwrap_or(0), metadata.ctime_nsec() as u32) + SETTLED_AFTER < now
+}
+
+/// Writes back the dirty pages of a file, which makes them read-only in all mappings. Returns whether that worked.
+fn write_back(file: &File) -> bool {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call has no pointer arguments. Unlike fdatasync(2), it costs nothing for a clean file.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
+}
