@@ -7,7 +7,7 @@
 use std::io::{Read, Write};
 use std::sync::{Mutex, PoisonError};
 
-use age::secrecy::SecretString;
+use age::secrecy::{ExposeSecret, SecretString};
 use age::{pq, scrypt, x25519};
 use zeroize::Zeroizing;
 
@@ -53,6 +53,12 @@ pub fn lock(plain: &[u8], lock: &Lock) -> Result<Vec<u8>, String> {
     let mut writer = encryptor.map_err(|e| e.to_string())?.wrap_output(&mut sealed).map_err(|e| e.to_string())?;
     writer.write_all(plain).and_then(|()| writer.finish().map(drop)).map_err(|error| error.to_string())?;
     Ok(sealed)
+}
+
+/// Generates a key. Returns the text of its identity file, and its public key.
+pub fn generate() -> (Zeroizing<String>, String) {
+    let identity = x25519::Identity::generate();
+    (Zeroizing::new(format!("{}\n", identity.to_string().expose_secret())), identity.to_public().to_string())
 }
 
 fn recipient(text: &str) -> Result<Box<dyn age::Recipient>, String> {

@@ -143,7 +143,7 @@ impl Export {
         if !self.recipient.is_empty() {
             return Ok(SecretsExport { recipients: self.recipient.clone(), passphrase: None, without });
         }
-        let passphrase = passphrase(self.passphrase_file.as_deref(), true)?;
+        let passphrase = passphrase_for("the secrets", self.passphrase_file.as_deref(), true)?;
         Ok(SecretsExport { recipients: Vec::new(), passphrase: Some(Hidden::new(passphrase.to_string())), without })
     }
 }
@@ -155,6 +155,8 @@ async fn omitted(client: &Client) -> BTreeSet<String> {
         Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
     };
     let settings = client.routes().await.into_iter().flatten().filter_map(setting);
+    let state = |name| format!("the state `{name}`; copy it with `narun state pull` and `narun state push`");
+    let settings = settings.chain(client.states().await.into_iter().flatten().map(|it| state(it.name)));
     settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
 }
 
@@ -198,7 +200,7 @@ pub(crate) fn key_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
 }
 
 /// Reads the passphrase from a file or the terminal. A new passphrase must be typed twice.
-pub(crate) fn passphrase(file: Option<&Path>, is_new: bool) -> Result<Zeroizing<String>, Failure> {
+pub(crate) fn passphrase_for(what: &str, file: Option<&Path>, is_new: bool) -> Result<Zeroizing<String>, Failure> {
     if let Some(path) = file {
         let text = key_file(path)?;
         let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
@@ -208,16 +210,16 @@ pub(crate) fn passphrase(file: Option<&Path>, is_new: bool) -> Result<Zeroizing<
         };
     }
     if !io::stdin().is_terminal() {
-        return Err(Failure::failed("the secrets require a passphrase, but standard input is not a terminal")
+        return Err(Failure::failed(format!("{what} require a passphrase, but standard input is not a terminal"))
             .hint("use --passphrase-file to read it from a file"));
     }
     let ask = |question: &str| {
         let typed = rpassword::prompt_password(question).map(Zeroizing::new);
         typed.map_err(|error| Failure::failed(format!("cannot prompt for the passphrase: {error}")))
     };
-    let typed = ask("Passphrase for the secrets (not shown): ")?;
+    let typed = ask(&format!("Passphrase for {what} (not shown): "))?;
     if typed.is_empty() {
-        return Err(Failure::failed("no passphrase was entered").hint("use --no-secrets to omit the secrets"));
+        return Err(Failure::failed("no passphrase was entered; nothing was changed"));
     }
     if is_new && *ask("Repeat the passphrase: ")? != *typed {
         return Err(Failure::failed("the passphrases do not match; nothing was written"));

@@ -20,7 +20,7 @@ use narun_secrets::export::{Key, unlock, wants_passphrase};
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::Workflow;
 
-use super::export::{apps, key_file, passphrase};
+use super::export::{apps, key_file, passphrase_for};
 use super::export_format::{
     BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedPart, ExportedSecret,
     ExportedService, ExportedWorkflow, FORMAT, SECRETS,
@@ -76,9 +76,9 @@ pub(crate) struct Import {
 }
 
 /// An opened and indexed export.
-struct Package {
+pub(super) struct Package {
     file: File,
-    catalog: Catalog,
+    pub(super) catalog: Catalog,
     secrets: Option<Vec<u8>>,
     /// The offset and size of each blob in the file.
     blobs: BTreeMap<String, (u64, u64)>,
@@ -86,26 +86,26 @@ struct Package {
 
 /// The planned or applied change to one object.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-struct Change {
-    kind: &'static str,
-    name: String,
-    change: &'static str,
+pub(super) struct Change {
+    pub(super) kind: &'static str,
+    pub(super) name: String,
+    pub(super) change: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    note: Option<String>,
+    pub(super) note: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
+    pub(super) error: Option<String>,
+}
+
+impl Change {
+    pub(super) fn of(kind: &'static str, name: String, note: String) -> Self {
+        Self { kind, name, change: "new", note: Some(note), error: None }
+    }
 }
 
 impl Import {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
-        let mut package = Package::open(&self.from)?;
-        if self.no_secrets {
-            package.catalog.secrets.clear();
-        }
-        let nodes = Nodes::read(&self.nodes)?;
-        nodes.apply(&mut package.catalog)?;
-        let mut changes = self.changes(&client, &package.catalog).await?;
+        let (mut package, mut changes) = self.plan(&client).await?;
         if self.dry_run {
             // Secrets can be checked only with a key.
             if self.identity.is_some() || self.passphrase_file.is_some() || package.secrets.is_none() {
@@ -126,10 +126,35 @@ impl Import {
             note("nothing was changed");
             return Ok(());
         }
-        let values = self.values(&package)?;
-        self.carry_out(connection, &client, &mut package, &values, &mut changes).await?;
+        self.apply(connection, &client, &mut package, &mut changes).await?;
         output.answer(&changes, || text(&changes))?;
         failed(&changes, "could not be imported")
+    }
+
+    /// The import of a backup's export. It starts nothing.
+    pub(super) fn of_backup(export: &Path, identity: &Path, nodes: Vec<String>) -> Self {
+        let (from, identity) = (export.to_owned(), Some(identity.to_owned()));
+        Self {
+            from,
+            dry_run: false,
+            yes: true,
+            nodes,
+            stopped: true,
+            identity,
+            passphrase_file: None,
+            no_secrets: false,
+        }
+    }
+
+    /// Opens the export, and compares it with the cluster.
+    pub(super) async fn plan(&self, client: &Client) -> Result<(Package, Vec<Change>), Failure> {
+        let mut package = Package::open(&self.from)?;
+        if self.no_secrets {
+            package.catalog.secrets.clear();
+        }
+        Nodes::read(&self.nodes)?.apply(&mut package.catalog)?;
+        let changes = self.changes(client, &package.catalog).await?;
+        Ok((package, changes))
     }
 
     /// Computes the changes that the import would make.
@@ -231,21 +256,22 @@ impl Import {
         };
         let key = match &self.identity {
             Some(path) => Key::Identities(key_file(path)?),
-            None => Key::Passphrase(passphrase(self.passphrase_file.as_deref(), false)?),
+            None => Key::Passphrase(passphrase_for("the secrets", self.passphrase_file.as_deref(), false)?),
         };
         let plain = unlock(sealed, &key);
         let plain = plain.map_err(|error| Failure::failed(format!("cannot decrypt the secrets: {error}")))?;
         serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the secrets are corrupt: {error}")))
     }
 
-    async fn carry_out(
+    /// Makes the planned changes, and records the error of each.
+    pub(super) async fn apply(
         &self,
         connection: &Connection,
         client: &Client,
         package: &mut Package,
-        values: &[PlainSecret],
         changes: &mut [Change],
     ) -> Result<(), Failure> {
+        let values = &self.values(package)?;
         let timeout = connection.timeout().unwrap_or(TIMEOUT_DEFAULT);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let catalog = package.catalog.clone();
@@ -573,17 +599,17 @@ fn spooled(mut from: impl Read) -> io::Result<File> {
 }
 
 /// Returns an error if any change failed.
-fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
+pub(super) fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
     let failure = |change: &Change| Some(format!("\n  {} `{}`: {}", change.kind, change.name, change.error.as_ref()?));
     let failures: Vec<String> = changes.iter().filter_map(failure).collect();
     match failures.len() {
         0 => Ok(()),
         count => Err(Failure::failed(format!("{count} of the items {what}:{}", failures.concat()))
-            .hint("fix the errors and import the file again; items already imported are left unchanged")),
+            .hint("fix the errors and repeat the command; items already imported are left unchanged")),
     }
 }
 
-fn text(changes: &[Change]) -> String {
+pub(super) fn text(changes: &[Change]) -> String {
     let row = |change: &Change| {
         let what = if change.error.is_some() { "failed" } else { change.change };
         [what.to_owned(), change.kind.to_owned(), change.name.clone(), change.note.clone().unwrap_or_default()]

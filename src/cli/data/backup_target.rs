@@ -1,0 +1,235 @@
+//! `narun backup-target`. Wiring.
+
+use clap::{Args, Subcommand};
+use futures::TryStreamExt;
+
+use narun_client::Client;
+use narun_client::wire::Hidden;
+use narun_client::wire::targets::{self as wire, BackupSchedule, NewBackupTarget, StoredSnapshot, TargetPruned};
+
+use super::bucket::{Access, Extract};
+use crate::connection::Connection;
+use crate::console::confirm::confirmed;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::progress::Progress;
+use crate::console::table::table;
+use crate::console::words;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum BackupTarget {
+    Add(Add),
+    /// List the backup targets
+    ///
+    /// Columns: NAME URL ENDPOINT SCHEDULE BACKUPS LAST_RUN. JSON keys: name, url, endpoint, region, schedule,
+    /// timezone, keep, next_at, backups, last_run.
+    #[command(alias = "ls", after_long_help = "Example:\n  narun backup-target list")]
+    List,
+    /// List the snapshots and backups in a target
+    ///
+    /// Reads the bucket, so it also shows what other clusters have stored. Columns: ID TAKEN OF NODE SIZE. JSON keys:
+    /// id, taken_at, volume, node, size, key, cluster, backup.
+    #[command(after_long_help = "Example:\n  narun backup-target snapshots offsite")]
+    Snapshots {
+        /// Name of the target
+        name: String,
+    },
+    /// Read everything in a target back and verify it
+    ///
+    /// Exits with 1 if anything is damaged. Damaged packs are marked, so that later snapshots do not depend on them.
+    /// JSON is an array of objects with the keys id, of and damage.
+    #[command(after_long_help = "Example:\n  narun backup-target check offsite")]
+    Check {
+        /// Name of the target
+        name: String,
+    },
+    /// Make a snapshot of another cluster available to `narun volume restore`
+    ///
+    /// Retention does not apply to it. `narun volume snapshots delete` deletes it from the bucket. JSON: as for
+    /// `snapshots`.
+    #[command(after_long_help = "Example:\n  narun backup-target adopt offsite 3f9c2a71b0de")]
+    Adopt {
+        /// Name of the target
+        name: String,
+        /// ID of the snapshot
+        id: String,
+    },
+    /// Delete a backup, or a snapshot of another cluster, from a target
+    ///
+    /// JSON keys: freed, deferred.
+    #[command(after_long_help = "Example:\n  narun backup-target forget offsite 3f9c2a71b0de")]
+    Forget {
+        /// Name of the target
+        name: String,
+        /// ID of the backup or snapshot
+        id: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Delete the data that no snapshot in a target uses
+    ///
+    /// Retention does this by itself. Use this command to free the space of a failed upload. It is safe while snapshots
+    /// are being taken. JSON keys: freed, deferred.
+    #[command(after_long_help = "Example:\n  narun backup-target prune offsite")]
+    Prune {
+        /// Name of the target
+        name: String,
+    },
+    Extract(Extract),
+    /// Remove a target from the cluster
+    ///
+    /// The bucket keeps its content. JSON keys: name, existed.
+    #[command(alias = "rm", after_long_help = "Example:\n  narun backup-target delete offsite")]
+    Delete {
+        /// Name of the target
+        name: String,
+        /// Remove it even if services name it, or snapshots are stored only there
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+/// Add an S3 bucket as a target for snapshots and backups
+///
+/// The bucket must exist. If it has no backups, the passphrase becomes the one that protects them; otherwise it must be
+/// that passphrase. narun does not store it: keep it and the bucket's keys outside the cluster, because a restore on
+/// new hosts needs them. JSON keys: name, initialized.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun backup-target add offsite s3://backups/narun --region eu-central-1
+  narun backup-target add nas s3://backups --endpoint https://nas.lan:9000 --passphrase-file /root/backup.key")]
+pub(crate) struct Add {
+    /// Name for `backup.to` and `--target`
+    name: String,
+    #[command(flatten)]
+    access: Access,
+    /// Change the keys or the address of an existing target
+    #[arg(long)]
+    replace: bool,
+}
+
+impl BackupTarget {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = || connection.client();
+        match self {
+            Self::Add(add) => add.run(&client()?, output).await,
+            Self::List => list(&client()?, output).await,
+            Self::Snapshots { name } => print_stored(&client()?.stored_snapshots(&name).await?, output),
+            Self::Check { name } => check(&client()?, &name, output).await,
+            Self::Adopt { name, id } => print_stored(&client()?.adopt_snapshot(&name, &id).await?, output),
+            Self::Forget { name, id, yes } => {
+                if !confirmed(&format!("Delete `{id}` from `{name}`? This cannot be undone."), yes)? {
+                    note("nothing was changed");
+                    return Ok(());
+                }
+                print_pruned(&client()?.forget_snapshot(&name, &id).await?, output)
+            }
+            Self::Prune { name } => print_pruned(&client()?.prune_backup_target(&name).await?, output),
+            Self::Extract(extract) => extract.run(output).await,
+            Self::Delete { name, force } => {
+                let answer = client()?.delete_backup_target(&name, force).await?;
+                output.answer(&answer, || match answer.existed {
+                    true => format!("removed the target `{name}`; the bucket keeps its content\n"),
+                    false => format!("there is no target `{name}`\n"),
+                })
+            }
+        }
+    }
+}
+
+impl Add {
+    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let Self { name, access, replace } = self;
+        let location = access.location()?;
+        let ((access_key, secret_key), passphrase) = (access.keys()?, access.passphrase(!replace)?);
+        let (url, passphrase) = (location.to_string(), Hidden::new(passphrase.to_string()));
+        let (endpoint, region) = (location.endpoint.clone(), Some(location.region.clone()));
+        let new = NewBackupTarget { name, url, endpoint, region, access_key, secret_key, passphrase, replace };
+        let answer = client.add_backup_target(&new).await?;
+        if answer.initialized {
+            note("note: keep the passphrase outside the cluster; without it, nothing can be restored on new hosts");
+        }
+        let state = if answer.initialized { "is ready for backups" } else { "has backups, which the passphrase opens" };
+        output.answer(&answer, || format!("added the target `{}`: `{location}` {state}\n", answer.name))
+    }
+}
+
+async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
+    let targets = client.backup_targets().await?;
+    if targets.is_empty() {
+        note("no backup targets; `narun backup-target add` adds one");
+    }
+    let row = |it: &wire::BackupTarget| {
+        let last = it.last_run.as_ref().map(|run| {
+            let error = run.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+            format!("{} {}{error}", words::seconds(&run.started_at), run.state)
+        });
+        let (endpoint, schedule) = (it.endpoint.clone().unwrap_or_default(), it.schedule.clone().unwrap_or_default());
+        [it.name.clone(), it.url.clone(), endpoint, schedule, it.backups.len().to_string(), last.unwrap_or_default()]
+    };
+    let head = ["NAME", "URL", "ENDPOINT", "SCHEDULE", "BACKUPS", "LAST_RUN"];
+    output.answer(&targets, || table(head, targets.iter().map(row)))
+}
+
+/// Changes when the cluster is backed up to a target.
+pub(super) async fn schedule(
+    client: &Client,
+    name: &str,
+    change: &BackupSchedule,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let target = client.schedule_backups(name, change).await?;
+    output.answer(&target, || {
+        let when = match &target.next_at {
+            Some(next) => format!("the next backup to `{name}` is at {}", words::seconds(next)),
+            None => format!("backups to `{name}` have no schedule"),
+        };
+        format!("{when}; the last {} are kept\n", target.keep)
+    })
+}
+
+pub(super) fn print_stored(all: &[StoredSnapshot], output: &mut Output) -> Result<(), Failure> {
+    if all.is_empty() {
+        note("the bucket has no snapshots");
+    }
+    let row = |it: &StoredSnapshot| {
+        let is_partial = it.backup.as_ref().is_some_and(|backup| !backup.incomplete.is_empty());
+        let cluster =
+            it.cluster.as_ref().map(|id| format!("cluster {id}{}", if is_partial { " (incomplete)" } else { "" }));
+        let (of, node) = (cluster.or(it.volume.clone()).unwrap_or_default(), it.node.clone().unwrap_or_default());
+        [it.id.clone(), words::seconds(&it.taken_at), of, node, words::size(it.size)]
+    };
+    output.answer(&all, || table(["ID", "TAKEN", "OF", "NODE", "SIZE"], all.iter().map(row)))
+}
+
+fn print_pruned(pruned: &TargetPruned, output: &mut Output) -> Result<(), Failure> {
+    if pruned.deferred > 0 {
+        note(format!("note: skipped {} with an upload in progress", words::count(pruned.deferred, "volume")));
+    }
+    output.answer(pruned, || format!("freed {}\n", words::size(pruned.freed)))
+}
+
+async fn check(client: &Client, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let (mut events, progress) = (client.check_backup_target(name).await?, Progress::open_ended(name));
+    let (mut done, mut results) = (0, Vec::new());
+    while let Some(event) = events.try_next().await? {
+        progress.sent(event.done.saturating_sub(std::mem::replace(&mut done, event.done)) as usize);
+        results = event.snapshots.unwrap_or_default();
+    }
+    progress.done();
+    let damaged =
+        results.iter().filter_map(|it| Some([it.id.clone(), it.of.clone().unwrap_or_default(), it.damage.clone()?]));
+    let (damaged, all) = (damaged.collect::<Vec<_>>(), words::count(results.len(), "snapshot"));
+    let count = damaged.len();
+    output.answer(&results, || match count {
+        0 => format!("read {} of {all}: no damage\n", words::size(done)),
+        _ => table(["ID", "OF", "DAMAGE"], damaged),
+    })?;
+    match count {
+        0 => Ok(()),
+        _ => Err(Failure::failed(format!("{count} of {all} in `{name}` cannot be restored completely"))
+            .hint("take new snapshots now; they do not depend on the damaged packs")),
+    }
+}

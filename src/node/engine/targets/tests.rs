@@ -1,0 +1,96 @@
+use std::time::Duration;
+
+use narun_core::refusal::Refusal;
+use narun_crdt::target::{Location, Run, RunState, secret_of};
+
+use super::runs::RETRY_AFTER;
+use super::{Request, Response};
+use crate::input::{NewSecret, SealedSecret};
+use crate::solo_cluster::name;
+use crate::tests::{Node, exchange, two_nodes};
+use crate::{effect, input};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal> {
+    match node.request(input::Request::BackupTargets(Box::new(request)))? {
+        effect::Response::BackupTargets(response) => Ok(response),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
+    let new = NewSecret { name: secret_of(&name(target)), description: None, services: None, nodes: None };
+    let (version, readers) = node.engine.next_sealing(&new)?;
+    let sealed =
+        SealedSecret { new, version, readers: readers.into_iter().map(|(it, _)| it).collect(), sealed: vec![1] };
+    let sealed = Some(Box::new((Location::parse("s3://bucket", None, None).unwrap(), key.to_owned(), sealed)));
+    ask(node, Request::Put { name: name(target), may_replace, sealed })
+}
+
+fn schedule(node: &mut Node, expression: &str) -> Result<Response, Refusal> {
+    ask(
+        node,
+        Request::Schedule { name: name("s3"), expression: Some(expression.to_owned()), timezone: None, keep: None },
+    )
+}
+
+fn last(node: &Node) -> Option<Run> {
+    node.engine.targets.all[&name("s3")].history.last.clone()
+}
+
+fn finish(node: &mut Node, state: RunState) {
+    let run = Some((last(node).unwrap().id, state));
+    ask(node, Request::Report { name: name("s3"), run, backups: None }).unwrap();
+}
+
+#[test]
+fn a_name_keeps_its_backups_and_backups_have_one_name() {
+    let mut node = Node::founder();
+    put(&mut node, "s3", "key", false).unwrap();
+    schedule(&mut node, "0 3 * * *").unwrap();
+    for (target, key, may_replace) in
+        [("s3", "key", false), ("s3", "other", true), ("twin", "key", false), ("nodes", "new", false)]
+    {
+        assert!(put(&mut node, target, key, may_replace).is_err(), "{target} {key}");
+    }
+    put(&mut node, "s3", "key", true).unwrap();
+    assert!(node.engine.targets.all[&name("s3")].target.schedule.is_some() && schedule(&mut node, "nightly").is_err());
+    for existed in [true, false] {
+        assert_eq!(
+            ask(&mut node, Request::Delete { name: name("s3"), force: false }),
+            Ok(Response::Deleted { existed })
+        );
+    }
+}
+
+#[test]
+fn a_failed_scheduled_backup_is_a_problem_and_is_retried_twice() {
+    let mut node = Node::founder();
+    put(&mut node, "s3", "key", false).unwrap();
+    schedule(&mut node, "0 3 * * *").unwrap();
+    let (slot, _) = node.engine.targets.all[&name("s3")].next_attempt(&name("s3")).unwrap();
+    assert_eq!(last(&node), None);
+    node.jump(slot.since(node.now.wall));
+    for attempt in 1..=3 {
+        assert_eq!(last(&node).map(|run| (run.attempt, run.state)), Some((attempt, RunState::Volumes)));
+        assert!(ask(&mut node, Request::BackUp(name("s3"))).is_err(), "one run at a time");
+        finish(&mut node, RunState::Failed("no space".to_owned()));
+        assert!(node.engine.cluster_backup_problems().any(|problem| problem.message.contains("no space")));
+        node.jump(RETRY_AFTER);
+    }
+    assert!(!last(&node).unwrap().state.is_open());
+    node.jump(24 * HOUR);
+    finish(&mut node, RunState::Complete);
+    assert_eq!((last(&node).unwrap().attempt, node.engine.cluster_backup_problems().count()), (1, 0));
+}
+
+#[test]
+fn only_one_of_two_nodes_starts_a_scheduled_backup() {
+    let (mut a, mut b) = two_nodes();
+    put(&mut a, "s3", "key", false).unwrap();
+    schedule(&mut a, "* * * * * *").unwrap();
+    exchange(&mut a, &mut b);
+    [&mut a, &mut b].into_iter().for_each(|node| node.wait(Duration::from_millis(1_100)));
+    assert_eq!([last(&a), last(&b)].iter().flatten().count(), 1);
+}

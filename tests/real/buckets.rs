@@ -1,0 +1,250 @@
+//! Backup targets with real S3 servers: MinIO, and `rclone serve s3`, which checks less.
+
+use std::fs;
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use serde_json::{Value, json};
+
+use crate::cluster::{Answer, Cluster, Node, eventually, narun, program, text};
+use crate::host::is_root;
+use crate::netns::Namespace;
+use crate::skip::skip;
+
+const ADDRESS: &str = "127.0.0.1:9000";
+const ACCESS_KEY: &str = "test-access-key";
+const SECRET_KEY: &str = "test-secret-key";
+const URL: &str = "s3://backups/some/prefix";
+
+/// The size of rclone's disk.
+const DISK_LEN: usize = 24 << 20;
+
+/// An S3 server with the bucket `backups`, and the files with which a user opens it.
+struct Server {
+    process: Child,
+    dir: tempfile::TempDir,
+}
+
+impl Server {
+    /// Runs a test beside a server, in a network that has only loopback.
+    fn with(name: &str, test: impl FnOnce(&Self) + Send) {
+        if !is_root() || ["ip", "unshare", name].iter().any(|name| program(name).is_none()) {
+            return skip(std::thread::current().name().unwrap_or_default(), &format!("needs root and {name}"));
+        }
+        let network = Namespace::new().unwrap();
+        network.ip("link set lo up\n");
+        network.inside(|| test(&Self::start(name)));
+    }
+
+    fn start(name: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let script = match name {
+            "minio" => format!("mkdir -p disk/backups && exec minio server disk --quiet --address {ADDRESS}"),
+            _ => format!(
+                "mkdir disk && mount -t tmpfs -o size={DISK_LEN} none disk && mkdir disk/backups && exec rclone serve s3 \
+                 disk --config '' --dir-cache-time 0 --addr {ADDRESS} --auth-key {ACCESS_KEY},{SECRET_KEY}"
+            ),
+        };
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", &script]).current_dir(&dir).env("HOME", dir.path());
+        command.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]).stdout(Stdio::null()).stderr(Stdio::null());
+        let server = Self { process: command.spawn().unwrap(), dir };
+        // As an editor on Windows saves them.
+        fs::write(server.file("secret"), format!("\u{feff}{SECRET_KEY}\r\n")).unwrap();
+        fs::write(server.file("passphrase"), "correct horse\r\n").unwrap();
+        fs::write(server.file("wrong"), "something else").unwrap();
+        eventually("the server to listen", || TcpStream::connect(ADDRESS).ok());
+        server
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.dir.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// Appends the options that open the bucket, with these files for the secret key and the passphrase.
+    fn opening(&self, words: &[&str], secret: &str, passphrase: &str) -> Vec<String> {
+        let (endpoint, secret, passphrase) = (format!("http://{ADDRESS}"), self.file(secret), self.file(passphrase));
+        let options = ["--endpoint", &endpoint, "--access-key", ACCESS_KEY];
+        let files = ["--secret-key-file", &secret, "--passphrase-file", &passphrase];
+        [words, &options, &files].concat().into_iter().map(str::to_owned).collect()
+    }
+
+    fn add_to(&self, node: &Node) -> String {
+        let add = self.opening(&["backup-target", "add", "offsite", URL], "secret", "passphrase");
+        // MinIO listens before it is ready.
+        eventually("the target to be added", || Some(node.run(&add)).filter(|answer| answer.code == 0)).done()
+    }
+
+    fn extract(&self, options: &[&str]) -> Answer {
+        narun(&self.opening(&[&["backup-target", "extract", URL], options].concat(), "secret", "passphrase"))
+    }
+
+    /// The objects that rclone stores, by size.
+    fn objects(&self) -> Vec<(u64, PathBuf)> {
+        fn collect(path: &Path, all: &mut Vec<(u64, PathBuf)>) {
+            match fs::read_dir(path) {
+                Ok(entries) => entries.flatten().for_each(|entry| collect(&entry.path(), all)),
+                Err(_) => all.extend(fs::metadata(path).map(|found| (found.len(), path.to_owned()))),
+            }
+        }
+        let mut all = Vec::new();
+        collect(Path::new(&format!("/proc/{}/cwd/disk/backups", self.process.id())), &mut all);
+        all.sort();
+        all
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes
+}
+
+/// Deploys `db` on n1, and returns the directory of its volume.
+fn deploy(cluster: &Cluster, script: &str, more: &str) -> PathBuf {
+    let volumes = "volumes: [{name: data, path: data, backup: {to: offsite, consistency: none}}]";
+    let spec = cluster.file("db.yaml", format!("name: db\ntag: v1\nnodes: [{{name: n1}}]\n{volumes}\n{more}\n"));
+    cluster[0].ok(&["deploy", "--config", &spec, &cluster.script("db", script), "--wait"]);
+    for node in &cluster.nodes {
+        eventually("the volume to be known", || node.json(&["volume", "list"]).get(0).map(drop));
+    }
+    cluster[0].layout.volumes().join("db-0/data")
+}
+
+fn take(node: &Node) -> Value {
+    node.json(&["volume", "snapshot", "db-0"])[0].clone()
+}
+
+#[test]
+fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
+    Server::with("minio", |server| {
+        let mut old = Cluster::start(2);
+        assert!(server.add_to(&old[1]).contains("ready for backups"));
+        let add =
+            |url, secret| old[0].run(&server.opening(&["backup-target", "add", "other", url], secret, "passphrase"));
+        let denied = add(URL, "wrong").refused(1, &["denied access", "SignatureDoesNotMatch"]);
+        assert!(!denied.contains(ACCESS_KEY));
+        add("s3://missing", "secret").refused(1, &["NoSuchBucket"]);
+
+        old[0].feed(&["secret", "set", "password"], "hunter2").done();
+        old[0].ok(&["files", "add", "motd", &old.file("motd", "welcome")]);
+        eventually("the target on n1", || old[0].json(&["backup-target", "list"]).get(0).map(drop));
+        let script = "echo \"$(cat motd) $(printf %s \"$PASSWORD\" | wc -c) $(cat data/orders)\"; exec sleep 600";
+        let more =
+            "env: [{name: PASSWORD, valueFromSecret: password}]\nmounts: [{path: motd, source: {objectStore: motd}}]";
+        let volume = deploy(&old, script, more);
+        fs::write(volume.join("table"), noise(1, 3 << 20)).unwrap();
+        fs::write(volume.join("orders"), "first").unwrap();
+        let first = old[1].json(&["backup", "--target", "offsite"]);
+        assert_eq!((first["snapshots"].as_array().unwrap().len(), &first["incomplete"]), (1, &json!([])));
+
+        fs::write(volume.join("orders"), "second").unwrap();
+        old[1].ok(&["backup", "--target", "offsite", "--schedule", "*/3 * * * * *", "--keep", "1"]);
+        let target = || old[1].json(&["backup-target", "list"])[0].clone();
+        let is_replaced = |backups: &Value| backups.as_array().unwrap().iter().all(|it| it["id"] != first["id"]);
+        eventually("a scheduled backup to replace the first", || is_replaced(&target()["backups"]).then_some(()));
+        old[1].ok(&["backup", "--target", "offsite", "--schedule", ""]);
+        eventually("the last run", || (target()["last_run"]["state"] == "complete").then_some(()));
+        assert!(old[0].ok(&["backup-target", "check", "offsite"]).contains("no damage"));
+        let audit = old[1].ok(&["audit"]);
+        assert!([old[0].log(), old[1].log(), audit].iter().all(|it| !it.contains(SECRET_KEY) && !it.contains("horse")));
+        ["n1", "n2"].into_iter().for_each(|name| old.named(name).die());
+
+        let mut new = Cluster::empty();
+        new.admit(new.host("fresh"));
+        let wrong = server.opening(&["backup-target", "add", "offsite", URL], "secret", "wrong");
+        new[0].run(&wrong).refused(1, &["the passphrase is wrong"]);
+        assert!(server.add_to(&new[0]).contains("has backups"));
+        new[0].run(&["restore", "--target", "offsite", "--dry-run"]).refused(1, &["--node n1=NEW"]);
+        new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
+        new[0].running("db", 1);
+        let lines =
+            eventually("the first line", || Some(new[0].messages(&["--app", "db"])).filter(|lines| !lines.is_empty()));
+        assert!(lines.iter().any(|line| line == "welcome 7 second"), "{lines:?}");
+        let volume = new[0].layout.volumes().join("db-0/data");
+        assert!(fs::read(volume.join("table")).unwrap() == noise(1, 3 << 20));
+
+        // Repeating the command takes nothing away, and neither does the new cluster's retention.
+        fs::write(volume.join("orders"), "third").unwrap();
+        new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
+        assert_eq!(fs::read_to_string(volume.join("orders")).unwrap(), "third");
+        new[0].ok(&["backup", "--target", "offsite", "--keep", "1"]);
+        new[0].ok(&["backup", "--target", "offsite"]);
+        let stored = new[0].json(&["backup-target", "snapshots", "offsite"]);
+        assert_eq!(stored.as_array().unwrap().iter().filter(|it| it["cluster"].is_string()).count(), 2, "{stored}");
+        new[0].ok(&["backup-target", "check", "offsite"]);
+    });
+}
+
+#[test]
+fn a_full_bucket_a_kill_and_a_damaged_pack_harm_no_other_snapshot() {
+    Server::with("rclone", |server| {
+        let mut cluster = Cluster::start(1);
+        server.add_to(&cluster[0]);
+        let volume = deploy(&cluster, "exec sleep 600", "");
+        fs::write(volume.join("table"), noise(1, 2 << 20)).unwrap();
+        let first = text(&take(&cluster[0])["id"]);
+        fs::write(volume.join("private-name"), "private content").unwrap();
+        assert!(take(&cluster[0])["added"].as_u64().unwrap() < 64 << 10);
+        for (_, path) in server.objects() {
+            let seen = [path.to_str().unwrap().as_bytes(), &fs::read(&path).unwrap()].concat();
+            assert!(!seen.windows(7).any(|bytes| bytes == b"private" || bytes == b"db-0/da"));
+        }
+
+        fs::write(volume.join("large"), noise(2, DISK_LEN)).unwrap();
+        cluster[0].run(&["volume", "snapshot", "db-0"]).refused(1, &["cannot write to `s3://backups/some/prefix`"]);
+        eventually("the failed upload to be pruned", || {
+            cluster[0].ok(&["backup-target", "prune", "offsite"]);
+            (server.objects().iter().map(|(size, _)| size).sum::<u64>() < 3 << 20).then_some(())
+        });
+
+        // This snapshot cannot finish either, so the node dies in the middle of it.
+        let mut client = cluster[0].command(&["volume", "snapshot", "db-0"]).stderr(Stdio::null()).spawn().unwrap();
+        let has_lock = || server.objects().iter().any(|(_, path)| path.extension().is_some_and(|it| it == "upload"));
+        eventually("the upload to start", || has_lock().then_some(()));
+        cluster.named("n1").crash();
+        client.wait().unwrap();
+        cluster.named("n1").start();
+        fs::remove_file(volume.join("large")).unwrap();
+        assert!(cluster[0].ok(&["backup-target", "check", "offsite"]).contains("of 2 snapshots: no damage"));
+        let copy = server.file("copy");
+        server.extract(&["--snapshot", &first, "--to", &copy]).done();
+        assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(1, 2 << 20));
+        server.extract(&["--to", &copy]).refused(1, &["is not empty"]);
+
+        let (_, pack) = server.objects().into_iter().find(|(size, _)| *size > 2 << 20).unwrap();
+        fs::File::options().write(true).open(pack).unwrap().write_all_at(b"damage", 1 << 20).unwrap();
+        cluster[0].run(&["backup-target", "check", "offsite"]).refused(1, &["2 of 2 snapshots"]);
+        server.extract(&["--to", &server.file("bad")]).refused(1, &["is damaged", "is incomplete"]);
+        eventually("a snapshot after the restart", || {
+            (cluster[0].run(&["volume", "snapshot", "db-0"]).code == 0).then_some(())
+        });
+        let healed = server.file("healed");
+        server.extract(&["--volume", "db-0/data", "--path", "table", "--to", &healed]).done();
+        assert!(fs::read(Path::new(&healed).join("table")).unwrap() == noise(1, 2 << 20));
+
+        cluster[0].run(&["backup-target", "delete", "offsite"]).refused(1, &["`db`"]);
+        cluster[0].ok(&["backup-target", "delete", "offsite", "--force"]);
+        assert_eq!(server.extract(&[]).done().matches("db-0/data").count(), 3);
+    });
+}
+
+#[test]
+fn the_web_ui_adds_a_target_and_backs_up_the_cluster() {
+    Server::with("rclone", |_| {
+        let more = json!({ "url": URL, "endpoint": format!("http://{ADDRESS}"), "keys": [ACCESS_KEY, SECRET_KEY] });
+        crate::page::drive(&mut Cluster::start(1), "targets.mjs", more);
+    });
+}
