@@ -3,6 +3,7 @@
 #
 #   scripts/vm.sh setup [systemd]                fetch what is needed: qemu, busybox, two kernels of Debian (never installed); also a small
 #                                                Debian with systemd, for `-s`, and lintian
+#   scripts/vm.sh setup arm64                    fetch qemu, kernel 6.12 and a small Debian for `-a`
 #   scripts/vm.sh run [OPTIONS] -- PROGRAM ARG...  run PROGRAM in it as root, print what it prints, exit as it exits
 #     -k 6.1|6.12    which kernel: Landlock's interface is at version 2 in the one and 6 in the other (default 6.12)
 #     -p PATH        also pack this file or folder, at the same path; a program with the libraries that it needs; may be repeated
@@ -11,6 +12,9 @@
 #     -t SECONDS     how long it may take (default 300; then exit code 124)
 #     -q MIB         with project quotas: ext4 of this size at /quotas, and XFS at /quotas-xfs
 #     -s             in a Debian that systemd has started, with dpkg (kernel 6.12 only)
+#     -a             on arm64, with Debian's shell, core utilities and Python (kernel 6.12 only); PROGRAM is a script or built for arm64
+#     -n TAP         with -a: connect the guest's eth0 to this tap device
+#   scripts/vm.sh unpack ARCH DIR PACKAGE...     unpack Debian's packages for ARCH into DIR, without their dependencies
 #
 # All of it lives in memory: the guest's root is an initramfs of what was packed. The emulation runs compiled code at half speed or
 # so, and starts processes fifty times slower: good for finding out what is right, never how fast it is.
@@ -27,6 +31,10 @@ declare -rA MODULES=(
 )
 # For file systems in files, with quotas.
 readonly QUOTA_MODULES="loop quota_tree quota_v2 libcrc32c xfs"
+# The arm64 kernel's modules for its output and its network.
+readonly ARM64_MODULES="failover net_failover virtio_net"
+# The programs that the tests run.
+readonly ARM64_PACKAGES=bash,busybox-static,coreutils,dash,libc-bin,libgcc-s1,python3,util-linux
 # The guest ended without a word.
 readonly EXIT_SILENT=125
 
@@ -45,6 +53,11 @@ setup() {
     export DEBIAN_FRONTEND=noninteractive
     mkdir -p "$HOME_DIR/packages"
     apt-get update -qq
+    if [[ ${1-} == arm64 ]]; then
+        apt-get install -y -qq --no-install-recommends qemu-system-arm cpio mmdebstrap >/dev/null
+        fetch_arm64
+        return
+    fi
     # Kernels of later releases stand among the backports of security.
     apt-get install -y -qq --no-install-recommends qemu-system-x86 cpio xfsprogs zstd >/dev/null
     (cd "$HOME_DIR/packages" && apt-get download -qq busybox-static 2>/dev/null)
@@ -70,6 +83,55 @@ fetch_debian() {
     (cd "$root" && find . -print0 | cpio --null -o -H newc --quiet) >"$root.new"
     mv "$root.new" "$root.cpio"
     echo "Debian $release: $(du -m "$root.cpio" | cut -f1) MB"
+    rm -rf "$root"
+}
+
+# apt_for ARCH TOOL ARG...: runs an apt tool with package lists of its own, so that this host needs no foreign architecture.
+apt_for() {
+    local state=$HOME_DIR/apt-$1 tool=$2
+    local options=(-o "APT::Architecture=$1" -o "APT::Architectures=$1" -o "Dir::State::Lists=$state/lists"
+        -o "Dir::Cache=$state" -o Dir::State::Status=/dev/null -o APT::Sandbox::User=root)
+    shift 2
+    if [[ ! -e $state/updated ]]; then
+        mkdir -p "$state/lists/partial"
+        apt-get "${options[@]}" update -qq >&2
+        touch "$state/updated"
+    fi
+    "$tool" "${options[@]}" "$@"
+}
+
+unpack() {
+    local architecture=$1 into=$2 downloads package
+    shift 2
+    mkdir -p "$into"
+    downloads=$(mktemp -d -p "$into")
+    (cd "$downloads" && apt_for "$architecture" apt-get download -qq "$@")
+    for package in "$downloads"/*.deb; do
+        dpkg-deb -x "$package" "$into"
+    done
+    rm -r "$downloads"
+}
+
+# The kernel, and a Debian whose packages are only unpacked: their scripts could not run on this host.
+fetch_arm64() {
+    local home=$HOME_DIR/arm64 root=$HOME_DIR/arm64/root package release folder
+    [[ -s $home/debian.cpio ]] && return
+    rm -rf "$home"
+    package=$(apt_for arm64 apt-cache depends linux-image-6.12-cloud-arm64 | awk '$1 == "Depends:" { print $2; exit }')
+    unpack arm64 "$home" "$package"
+    cp "$home"/boot/vmlinuz-* "$home/vmlinux"
+    release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+    mmdebstrap --quiet --mode=root --variant=extract --architectures=arm64 --include="$ARM64_PACKAGES" "$release" "$root" >/dev/null
+    rm -rf "$root"/usr/share/{doc,info,locale,man} "$root"/usr/lib/*/gconv "$root"/var/{cache,lib}/apt "${root:?}/dev"
+    for folder in bin sbin lib; do
+        [[ -d $root/$folder && ! -L $root/$folder ]] || continue
+        cp -a "$root/$folder" "$root/usr/"
+        rm -r "${root:?}/$folder"
+        ln -s "usr/$folder" "$root/$folder"
+    done
+    (cd "$root" && find . -print0 | cpio --null -o -H newc --quiet) >"$home/new.cpio"
+    mv "$home/new.cpio" "$home/debian.cpio"
+    echo "Debian $release for arm64: $(du -m "$home/debian.cpio" | cut -f1) MB"
     rm -rf "$root"
 }
 
@@ -107,8 +169,8 @@ uncompress() {
 # run
 
 run() {
-    local kernel=6.12 memory=1024 limit=300 systemd='' quotas='' paths=() variables=() option OPTARG OPTIND
-    while getopts k:p:e:m:t:q:s option; do
+    local kernel=6.12 memory=1024 limit=300 systemd='' quotas='' arm64='' tap='' paths=() variables=() option OPTARG OPTIND
+    while getopts k:p:e:m:t:q:san: option; do
         case $option in
         k) kernel=$OPTARG ;;
         p) paths+=("$OPTARG") ;;
@@ -117,13 +179,19 @@ run() {
         t) limit=$OPTARG ;;
         q) quotas=$OPTARG ;;
         s) systemd=yes ;;
+        a) arm64=yes ;;
+        n) tap=$OPTARG ;;
         *) usage >&2 && exit 2 ;;
         esac
     done
     shift $((OPTIND - 1))
     (($# > 0)) || fail "which program?"
     [[ -n ${PACKAGES[$kernel]:-} ]] || fail "no kernel $kernel; there are ${!PACKAGES[*]}"
-    [[ -s $HOME_DIR/$kernel/vmlinux ]] || fail "there is no kernel yet; run \`scripts/vm.sh setup\` first"
+    if [[ -n $arm64 ]]; then
+        [[ $kernel == 6.12 && -z $systemd$quotas ]] || fail "-a works only with kernel 6.12, and without -s and -q"
+        kernel=arm64
+    fi
+    [[ -s $HOME_DIR/$kernel/vmlinux ]] || fail "there is no kernel yet; run \`scripts/vm.sh setup${arm64:+ arm64}\` first"
 
     work=$(mktemp -d -t narun-vm.XXXXXX)
     trap 'rm -rf "$work"' EXIT
@@ -133,6 +201,10 @@ run() {
         boot "$kernel" "$memory" "$limit" /usr/lib/systemd/systemd
     fi
     mkdir -p "$work"/root/{dev,etc,modules,proc,root,run,sys,tmp,usr,var}
+    if [[ -n $arm64 ]]; then
+        on_arm64 "$@"
+        boot arm64 "$memory" "$limit" /init
+    fi
     # As Debian has it.
     local folder
     for folder in bin sbin lib lib64; do
@@ -162,16 +234,31 @@ archive() {
     (cd "$work/root" && find . -print0 | cpio --null -o -H newc --quiet)
 }
 
-# Packs PROGRAM and the paths without their libraries, which Debian has; a service runs it once the system is up.
-beside_debian() {
-    local path units=$work/root/etc/systemd/system
-    mkdir -p "$units/multi-user.target.wants"
+# Packs PROGRAM and the paths without their libraries, which Debian has.
+pack_for_debian() {
+    local path
     for path in "$1" "${paths[@]}"; do
         path=$(readlink -f "$path")
         mkdir -p "$work/root$(dirname "$path")"
         cp -a "$path" "$work/root$path"
     done
     program "$work/root/program" "$@"
+}
+
+on_arm64() {
+    pack_for_debian "$@"
+    # shellcheck disable=SC2086  # Several words.
+    pack_modules arm64 $ARM64_MODULES
+    users
+    init "$work/root/init"
+    cat "$HOME_DIR/arm64/debian.cpio" - < <(archive) >"$work/initramfs"
+}
+
+# A service runs PROGRAM once the system is up.
+beside_debian() {
+    local units=$work/root/etc/systemd/system
+    mkdir -p "$units/multi-user.target.wants"
+    pack_for_debian "$@"
     cat >"$work/root/report" <<'REPORT'
 #!/bin/sh
 /program >/dev/vport0p1 2>&1 </dev/null
@@ -308,18 +395,24 @@ boots=0
 
 boot() {
     local kernel=$1 memory=$2 limit=$3 init=$4 printer status=0
+    local machine=(qemu-system-x86_64 -cpu max) console=ttyS0
+    # `-cpu max` would emulate pointer authentication, which is several times slower.
+    [[ $kernel != arm64 ]] || machine=(qemu-system-aarch64 -M virt -cpu cortex-a72) console=ttyAMA0
+    # The guest finds its ports by the number of their device, so the network card comes last.
+    local network=()
+    [[ -z $tap ]] || network=(-netdev "tap,id=net,ifname=$tap,script=no,downscript=no" -device "virtio-net-pci,netdev=net,romfile=")
     boots=$((boots + 1))
     rm -f "$work/output" "$work/status"
     mkfifo "$work/output"
     cat "$work/output" &
     printer=$!
-    timeout "$limit" qemu-system-x86_64 -accel tcg,thread=multi -cpu max -smp 2 -m "$memory" \
+    timeout "$limit" "${machine[@]}" -accel tcg,thread=multi -smp 2 -m "$memory" \
         -nodefaults -no-user-config -display none -no-reboot \
         -kernel "$HOME_DIR/$kernel/vmlinux" -initrd "$work/initramfs" \
-        -append "console=ttyS0 quiet panic=-1 rdinit=$init psi=1 nokaslr no_timer_check tsc=reliable" \
+        -append "console=$console quiet panic=-1 rdinit=$init psi=1 nokaslr no_timer_check tsc=reliable" \
         -serial "file:$work/console" -device virtio-serial-pci \
         -chardev "file,id=output,path=$work/output" -device virtserialport,chardev=output,nr=1 \
-        -chardev "file,id=status,path=$work/status" -device virtserialport,chardev=status,nr=2 </dev/null || status=$?
+        -chardev "file,id=status,path=$work/status" -device virtserialport,chardev=status,nr=2 "${network[@]}" </dev/null || status=$?
     # Whoever reads the pipe must see its end, though nobody may ever have opened it.
     timeout 1 sh -c ": >'$work/output'" || true
     wait "$printer"
@@ -337,6 +430,7 @@ boot() {
 
 case ${1:-} in
 setup) setup "${2-}" ;;
+unpack) shift; unpack "$@" ;;
 run) shift; run "$@" ;;
 -h | --help) usage ;;
 *) usage >&2 && exit 2 ;;
