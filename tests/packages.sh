@@ -179,6 +179,18 @@ systemctl daemon-reload
 systemctl restart narun.service
 same_instance "a failed restart"
 
+step "narun upgrade beside the package"
+former=$(main_process)
+cp /usr/bin/narun /root/new
+"$(dirname "$0")/set-version.sh" /root/new 90.0.0
+narun upgrade /root/new --digest "$(sha256sum </root/new | cut -d' ' -f1)" --timeout 10m
+rm /root/new
+[[ $(main_process) == "$former" ]] || fail "the upgrade has changed the main process"
+dpkg --verify narun | grep /usr/bin && fail "the upgrade has changed the package's binary"
+systemctl restart narun.service
+[[ $(narun node list) == *90.0.0* ]] || fail "the package's older binary runs after a restart"
+same_instance "\`narun upgrade\`"
+
 step "stop for good"
 narun stop
 is_gone || fail "an instance runs after \`narun stop\`"
