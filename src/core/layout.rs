@@ -113,6 +113,11 @@ impl Layout {
         self.root.join("binaries")
     }
 
+    /// The binaries of narun that upgrades have brought.
+    pub fn versions(&self) -> PathBuf {
+        self.root.join("versions")
+    }
+
     /// Uploads and other unfinished files.
     pub fn scratch(&self) -> PathBuf {
         self.root.join("tmp")
@@ -159,6 +164,16 @@ impl Layout {
         self.deleted_volumes().join(format!("{}@{}@{}", folder_of(&id.instance, id.origin), id.name, at.0))
     }
 
+    /// The volumes that restores and moves are unpacking, one directory per instance.
+    pub fn staged_volumes(&self) -> PathBuf {
+        self.volumes().join(".staged")
+    }
+
+    /// The folder into which a volume is unpacked before it replaces the volume.
+    pub fn staged_volume(&self, id: &VolumeId) -> PathBuf {
+        self.staged_volumes().join(id.instance.to_string()).join(id.name.as_str())
+    }
+
     /// The folder of a volume.
     pub fn volume(&self, id: &VolumeId) -> PathBuf {
         self.volumes().join(folder_of(&id.instance, id.origin)).join(id.name.as_str())
@@ -182,6 +197,16 @@ impl Layout {
     /// The logs, one directory per instance.
     pub fn logs(&self) -> PathBuf {
         self.root.join("logs")
+    }
+
+    /// The copies of other nodes' logs, one directory per node.
+    pub fn log_copies(&self) -> PathBuf {
+        self.root.join("log-copies")
+    }
+
+    /// What waits to be exported by OTLP, and how far the export has come.
+    pub fn telemetry(&self) -> PathBuf {
+        self.root.join("telemetry")
     }
 
     /// The log segments of an instance.

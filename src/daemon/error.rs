@@ -119,6 +119,9 @@ pub enum RunError {
     /// The node's own executable cannot be found, so the keeper cannot be started.
     #[error("cannot find narun's own executable: {0}")]
     OwnProgram(std::io::Error),
+    /// The node has stopped for a restart, and no binary can be executed.
+    #[error("cannot restart the node: {}", why(.0))]
+    Replace(std::io::Error),
     /// The first ticket cannot be created.
     #[error("cannot create the first ticket: {0}")]
     FirstTicket(Refusal),

@@ -1,8 +1,10 @@
 //! The signals and requests that stop a node. Shell.
 
+use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
+use crate::binary::Successor;
 use crate::service_manager;
 
 /// What to stop.
@@ -10,6 +12,8 @@ use crate::service_manager;
 pub(crate) enum Ending {
     /// Only the node. Its instances stay with the keeper (SIGTERM, for a restart or an upgrade).
     NodeOnly,
+    /// Only the node, whose process then executes a [`Successor`].
+    Replaced,
     /// Instances, keepers and node (Ctrl-C, `narun stop`, SIGTERM while the host shuts down).
     Everything,
 }
@@ -25,30 +29,49 @@ impl Ending {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::NodeOnly => "node only; the keeper holds the instances",
+            Self::Replaced => "node only, to restart it; the keeper holds the instances",
             Self::Everything => "instances, keeper and node",
         }
     }
 }
 
-/// The stop triggers: SIGTERM, SIGINT and the API's stop request. They are captured from the moment of creation.
+/// The stop triggers: SIGTERM, SIGINT, the API's stop request and the engine's request for a successor. They are
+/// captured from the moment of creation.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     stop_asked: mpsc::Receiver<()>,
+    successor_asked: mpsc::Receiver<Successor>,
+    successor: Option<Successor>,
 }
 
 impl Signals {
-    pub(crate) fn listen(stop_asked: mpsc::Receiver<()>) -> Self {
-        Self { terminate: listen(SignalKind::terminate()), interrupt: listen(SignalKind::interrupt()), stop_asked }
+    pub(crate) fn listen(stop_asked: mpsc::Receiver<()>, successor_asked: mpsc::Receiver<Successor>) -> Self {
+        let (terminate, interrupt) = (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
+        Self { terminate, interrupt, stop_asked, successor_asked, successor: None }
     }
 
     /// Waits for the first trigger.
-    pub(crate) async fn wait(mut self) -> Ending {
+    pub(crate) async fn wait(&mut self) -> Ending {
         tokio::select! {
             _ = self.terminate.recv() => Ending::NodeOnly,
             _ = self.interrupt.recv() => Ending::Everything,
             Some(()) = self.stop_asked.recv() => Ending::Everything,
+            Some(successor) = self.successor_asked.recv() => {
+                self.successor = Some(successor);
+                Ending::Replaced
+            }
         }
+    }
+
+    pub(crate) fn has_successor(&self) -> bool {
+        self.successor.is_some()
+    }
+
+    /// The requested successor, unless the node was told to stop while it wound down.
+    pub(crate) fn into_successor(mut self) -> Option<Successor> {
+        let successor = self.successor.take();
+        successor.filter(|_| self.wait().now_or_never().is_none())
     }
 }
 

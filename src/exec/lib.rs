@@ -67,6 +67,8 @@ pub(crate) mod pidfd;
 pub(crate) mod probe;
 pub mod proc;
 pub(crate) mod program;
+pub mod replace;
 pub(crate) mod sandbox;
 pub(crate) mod shortcut;
+pub(crate) mod tree_usage;
 pub(crate) mod verified;

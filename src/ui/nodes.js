@@ -6,9 +6,11 @@ import { look } from "./live.js";
 import { output } from "./output.js";
 import { act, button, dialog, reveal } from "./dialogs.js";
 import { field, form, lines } from "./forms.js";
+import { USAGE_HEAD, departed, hostCharts, usageCells } from "./hosts.js";
 import { condition, fact, kindOf, mark, may, table, waiting } from "./parts.js";
 import { why } from "./service.js";
 import { services } from "./services.js";
+import * as upgrade from "./upgrade.js";
 import { ago, count, exact, size } from "./words.js";
 
 /** @typedef {import("./types").ClusterNode} ClusterNode */
@@ -22,6 +24,7 @@ export function page() {
   const live = look("v1/nodes", { when: CHANGES });
   /** @type {ClusterNode[]} */
   const all = live.value ?? [];
+  const usageOf = usageCells();
   return {
     title: "Nodes",
     content: [
@@ -30,14 +33,28 @@ export function page() {
         null,
         h("h1", null, "Nodes"),
         h("p", null, live.value ? count(all.length, "node") : ""),
-        h("div.do", null, may("ticket.manage") && h("button.primary", { onclick: invite }, "Add a node")),
+        h(
+          "div.do",
+          null,
+          may("cluster.upgrade") && h("button", { onclick: upgrade.start }, "Upgrade"),
+          may("ticket.manage") && h("button.primary", { onclick: invite }, "Add a node"),
+        ),
       ),
+      upgrade.progress(),
       live.value
         ? table({
             id: "nodes",
             items: all,
             empty: "No nodes.",
-            head: ["Node", "State", ["Instances", "num"], ["Host", "wide"], ["Labels", "wide"], ["Version", "wide"]],
+            head: [
+              "Node",
+              "State",
+              ["Instances", "num"],
+              ...USAGE_HEAD,
+              ["Host", "wide"],
+              ["Labels", "wide"],
+              ["Version", "wide"],
+            ],
             row: (node) =>
               h(
                 "tr",
@@ -50,6 +67,7 @@ export function page() {
                 ),
                 h("td", { title: exact(node.since) }, state(node), h("small", null, ago(node.since))),
                 h("td.num", null, String(node.instances)),
+                usageOf(node.name),
                 h(
                   "td.wide.soft",
                   null,
@@ -60,6 +78,7 @@ export function page() {
               ),
           })
         : waiting(live),
+      departed(),
     ],
   };
 }
@@ -131,6 +150,19 @@ export function detail(name) {
                 })),
           may("node.control") && h("button", { onclick: () => label(node) }, "Labels"),
           may("node.manage") &&
+            node.status === "alive" && [
+              button("Restart", post("restart"), {
+                done: `\`${name}\` is restarting`,
+                ask: `Restart the process of \`${name}\`? Its instances keep running, except singletons.`,
+              }),
+              node.drain &&
+                button("Power off", post("poweroff"), {
+                  kind: "danger",
+                  done: `\`${name}\` powers off once its work has finished`,
+                  ask: `Power off the host of \`${name}\`? narun cannot power it on again.`,
+                }),
+            ],
+          may("node.manage") &&
             button("Remove", remove, {
               kind: "danger",
               ask: `Remove the node \`${name}\` from the cluster? It stops all its instances, and can only rejoin as a new node.`,
@@ -151,6 +183,7 @@ export function detail(name) {
         fact("API", node.http ?? "this host only"),
         fact("Labels", labels(node)),
       ),
+      hostCharts(name),
       may("service.read") &&
         table({
           id: "instances",

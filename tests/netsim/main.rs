@@ -21,20 +21,24 @@ mod host;
 mod node_process;
 
 mod agreement;
+mod binaries;
 mod blobs;
 mod clock;
 mod disk;
 mod files;
 mod ledger_disk;
 mod network;
+mod notifications;
 mod processes;
 mod program;
 mod proxies;
 mod signatures;
+mod snapshots;
 mod steps;
 
 mod outbox;
 mod random;
+mod staging;
 mod stamps;
 mod trace;
 
@@ -50,10 +54,13 @@ mod invariants;
 mod journal;
 
 mod random_apps;
+mod random_failovers;
 mod random_operators;
 mod random_rollouts;
 mod random_seeds;
 mod random_slots;
+mod random_snapshots;
+mod random_states;
 mod random_traffic;
 mod releases;
 mod scenarios;

@@ -343,6 +343,11 @@ impl World {
                     panic!("the loop of {} returned although nobody stopped it", host.name)
                 }
             }
+            if host.running.is_none() && host.binaries.is_replaced() {
+                host.start().await;
+                // Until its first turn, the node shows nothing.
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
         }
         invariants::all_along(self);
         let violations = self.trace.violations();

@@ -222,6 +222,19 @@ await dialog.getByLabel("Labels").fill("zone=a");
 await button("Store", dialog).click();
 await eventually("the label", async () => (await json(node, "node", "info", "n2")).labels.zone === "a");
 
+// A restart, and an upgrade whose binary the node refuses.
+const started = async () => (await json(node, "node", "info", "n2")).started_at;
+const startedBefore = await started();
+await agree("Restart");
+await eventually("the restart", async () => (await started()) !== startedBefore);
+await go(page, "nodes");
+await button("Upgrade").click();
+await dialog.getByLabel("Binaries").setInputFiles({ name: "narun", mimeType: "text/plain", buffer: Buffer.from("x") });
+await dialog.getByLabel("Digests").fill(`${"0".repeat(64)}  narun`);
+await button("Upgrade", dialog).click();
+await page.getByText("does not have the given digest").waitFor();
+await page.keyboard.press("Escape");
+
 // Files and secrets.
 await go(page, "files");
 await drop("site.conf", "hello");

@@ -46,7 +46,7 @@ pub(crate) async fn ready(State(state): State<ApiState>) -> (StatusCode, Json<He
 
 /// `GET /v1/version`
 pub(crate) async fn version() -> Json<Version> {
-    Json(Version { version: env!("CARGO_PKG_VERSION").to_owned(), api: API_VERSION })
+    Json(Version { version: narun_core::version::own().to_owned(), api: API_VERSION })
 }
 
 /// `GET /v1/status`
@@ -131,7 +131,7 @@ fn status_of(view: &View, problems: &[view::Problem], network: &dyn NetworkBacke
         key: view.me.key.to_string(),
         cluster: view.me.cluster.to_string(),
         boot: view.me.boot,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: narun_core::version::own().to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
         services: view.services.iter().map(|service| count(view, service)).collect(),
         problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).collect(),

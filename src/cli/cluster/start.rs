@@ -1,10 +1,13 @@
 //! `narun start` and `narun join`: run this host's node. Wiring.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::process::CommandExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use nix::sys::signal::{Signal, raise};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -16,6 +19,7 @@ use narun_blobs::limits::{Limit, Limits};
 use narun_core::ids::{NAME_LEN_MAX, NodeName};
 use narun_crdt::node_settings::is_address;
 use narun_crdt::ticket::Ticket;
+use narun_daemon::binary::{self, Arrival, Process, Successor};
 use narun_daemon::{RunError, service_manager};
 use narun_node::config::{Dns, Http, JoinOptions, Origin, Ready, StartOptions};
 use narun_node::host;
@@ -61,6 +65,15 @@ pub(crate) struct Start {
     /// Create a new cluster even if this data directory previously held a node
     #[arg(long)]
     new_cluster: bool,
+    /// Stop again as soon as the node serves
+    #[arg(long, hide = true)]
+    self_test: bool,
+    /// Return to the previous binary unless the node becomes healthy
+    #[arg(long, hide = true)]
+    on_trial: bool,
+    /// Why the binary on trial has returned to this one
+    #[arg(long, value_name = "REASON", hide = true)]
+    trial_failed: Option<String>,
     #[command(flatten)]
     host: Host,
 }
@@ -147,29 +160,39 @@ struct Host {
     /// Configuration file with these settings, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The text of that file, once it has been read
+    #[arg(skip)]
+    config_text: Option<String>,
+    /// Stop the node and its instances when the parent process exits
+    #[arg(long, hide = true)]
+    stop_with_parent: bool,
     #[command(flatten)]
     ingress: Ingress,
 }
 
 impl Start {
     pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
-        let options = StartOptions { begins_cluster: self.new_cluster, ..self.host.options(connection)? };
-        run_node(Node::Start(options))
+        let mut options = StartOptions { begins_cluster: self.new_cluster, ..self.host.prepare(connection)? };
+        if self.self_test {
+            options.announce = Box::new(|_| stop_everything());
+        }
+        let arrival = if self.on_trial { Arrival::OnTrial } else { Arrival::Ordinary };
+        run_node(Node::Start(options), self.trial_failed.map_or(arrival, Arrival::TrialFailed))
     }
 }
 
 impl Join {
     pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
         let ticket = self.ticket()?;
-        let mut start = self.host.options(connection)?;
+        let mut start = self.host.prepare(connection)?;
         if self.no_start {
             start.announce = Box::new(|ready| {
                 announce(ready);
-                // SIGINT also stops the keeper, so that the next keeper runs under the service manager.
-                let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGINT);
+                // The next keeper must run under the service manager.
+                stop_everything();
             });
         }
-        run_node(Node::Join(JoinOptions { start, ticket }))
+        run_node(Node::Join(JoinOptions { start, ticket }), Arrival::Ordinary)
     }
 
     fn ticket(&self) -> Result<Ticket, Failure> {
@@ -197,7 +220,27 @@ impl Join {
     }
 }
 
+/// Stops the node that runs in this process, and its keeper.
+fn stop_everything() {
+    let _ = raise(Signal::SIGINT);
+}
+
 impl Host {
+    /// Returns the options, unless a newer binary in the data directory takes over this command.
+    fn prepare(mut self, connection: &Connection) -> Result<StartOptions, Failure> {
+        if self.stop_with_parent {
+            nix::sys::prctl::set_pdeathsig(Signal::SIGINT).map_err(Failure::failed)?;
+        }
+        self.config_text = self.config.as_deref().map(config_text).transpose()?;
+        let consumed = self.config_text.clone().filter(|_| self.config.as_deref() == Some(Path::new("-")));
+        let options = self.options(connection)?;
+        let newer = binary::newer(&options.data_dir);
+        if let Err(why) = newer.and_then(|newer| newer.map_or(Ok(()), |newer| hand_over(&newer, consumed))) {
+            note(format!("warning: {why}; running the installed version instead"));
+        }
+        Ok(options)
+    }
+
     fn options(self, connection: &Connection) -> Result<StartOptions, Failure> {
         if connection.timeout().is_some() {
             return Err(Failure::usage("`--timeout` does not apply here: a node runs until it is stopped"));
@@ -205,7 +248,8 @@ impl Host {
         if connection.wants_json() {
             return Err(Failure::usage("`--output json` does not apply here: a node prints a log, not results"));
         }
-        let file = self.config.as_deref().map(read_config).transpose()?.unwrap_or_default();
+        let file = self.config.as_deref().zip(self.config_text.as_deref());
+        let file = file.map(|(file, text)| parse_config(file, text)).transpose()?.unwrap_or_default();
         let proxy = self.ingress.options(&file)?;
         let name = match self.name.or(file.name) {
             Some(text) => Some(NodeName::new(&text).map_err(|error| Failure::usage(format!("`--name`: {error}")))?),
@@ -320,10 +364,30 @@ fn label(text: &str) -> Result<(String, String), Failure> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn read_config(file: &Path) -> Result<NodeFile, Failure> {
-    let cannot = |cause: String| Failure::usage(format!("cannot use configuration {}: {cause}", shown(file)));
-    let text = input_file::read(file, CONFIG_LEN_MAX).map_err(cannot)?;
-    NodeFile::parse(&text).map_err(|mistakes| match mistakes.iter().count() {
+/// Executes another binary with this command line. `consumed` is what this process has read from standard input.
+fn hand_over(binary: &Path, consumed: Option<String>) -> Result<(), String> {
+    let failed = |error: io::Error| format!("cannot run `{}`: {error}", binary.display());
+    let mut command = std::process::Command::new(binary);
+    if let Some(text) = consumed {
+        // A pipe holds `CONFIG_LEN_MAX` bytes.
+        let (reader, mut writer) = io::pipe().map_err(failed)?;
+        writer.write_all(text.as_bytes()).map_err(failed)?;
+        command.stdin(reader);
+    }
+    Err(failed(command.args(std::env::args_os().skip(1)).exec()))
+}
+
+fn unusable_config(file: &Path, cause: &str) -> Failure {
+    Failure::usage(format!("cannot use configuration {}: {cause}", shown(file)))
+}
+
+fn config_text(file: &Path) -> Result<String, Failure> {
+    input_file::read(file, CONFIG_LEN_MAX).map_err(|cause| unusable_config(file, &cause))
+}
+
+fn parse_config(file: &Path, text: &str) -> Result<NodeFile, Failure> {
+    let cannot = |cause: String| unusable_config(file, &cause);
+    NodeFile::parse(text).map_err(|mistakes| match mistakes.iter().count() {
         1 => cannot(mistakes.to_string()),
         _ => cannot(format!("\n{}", indented(&mistakes))),
     })
@@ -373,14 +437,16 @@ enum Node {
 }
 
 impl Node {
-    fn log(&self) -> &OwnLog {
+    fn options(&self) -> &StartOptions {
         match self {
-            Self::Start(options) | Self::Join(JoinOptions { start: options, .. }) => &options.log,
+            Self::Start(options) | Self::Join(JoinOptions { start: options, .. }) => options,
         }
     }
 }
 
-fn run_node(node: Node) -> Result<(), Failure> {
+fn run_node(node: Node, arrival: Arrival) -> Result<(), Failure> {
+    let StartOptions { data_dir, api_socket, .. } = node.options();
+    let process = Process::new(data_dir, api_socket.clone(), arrival).map_err(Failure::failed)?;
     let said = std::env::var("NARUN_LOG").ok().filter(|said| !said.trim().is_empty());
     let filter = said.as_deref().map_or(Ok(None), |said| log_filter(said).map(Some));
     let shown = match &filter {
@@ -388,9 +454,16 @@ fn run_node(node: Node) -> Result<(), Failure> {
         _ => log_filter(LOG_DEFAULT).expect("the default is a filter"),
     };
     let ansi = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let log = node.log().clone();
+    let log = node.options().log.clone();
     // Initialization fails only in tests, where a subscriber may already be installed.
-    let _ = registry().with(fmt::layer().with_writer(log.clone()).with_ansi(ansi).with_filter(shown)).try_init();
+    let _ = registry()
+        .with(
+            fmt::layer()
+                .with_writer(log.clone())
+                .with_ansi(ansi)
+                .with_filter(narun_node::log_level::replaceable(shown)),
+        )
+        .try_init();
     if let Err(wrong) = filter {
         tracing::warn!("NARUN_LOG: {wrong}; using the default log level");
     }
@@ -401,9 +474,17 @@ fn run_node(node: Node) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
-    let ended = runtime.block_on(wired(node)).map_err(Failure::failed);
+    let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(wired(node, &process))));
     log.flush();
-    ended
+    let successor = match ended {
+        Ok(Ok(None)) => return Ok(()),
+        Ok(Ok(Some(successor))) => successor,
+        Ok(Err(error)) if process.is_on_trial() => Successor::Previous { reason: error.to_string() },
+        Ok(Err(error)) => return Err(Failure::failed(error)),
+        Err(_) if process.is_on_trial() => Successor::Previous { reason: "it panicked".to_owned() },
+        Err(panic) => resume_unwind(panic),
+    };
+    Err(Failure::failed(process.replace(&successor)))
 }
 
 /// Parses `NARUN_LOG`: a level, or per-module levels such as `info,openraft=debug`.
@@ -420,16 +501,20 @@ fn log_filter(text: &str) -> Result<Targets, String> {
 }
 
 /// The one place where the command line hands over to the node.
-async fn wired(node: Node) -> Result<(), RunError> {
+async fn wired(node: Node, process: &Process) -> Result<Option<Successor>, RunError> {
     match node {
-        Node::Start(options) => narun_daemon::start(options).await,
-        Node::Join(options) => narun_daemon::join(options).await,
+        Node::Start(options) => narun_daemon::start(options, process).await,
+        Node::Join(options) => narun_daemon::join(options, process).await,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read_config(file: &Path) -> Result<NodeFile, Failure> {
+        parse_config(file, &config_text(file)?)
+    }
 
     #[test]
     fn a_host_names_its_node() {

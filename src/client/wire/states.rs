@@ -90,6 +90,34 @@ words! {
 }
 
 words! {
+    UpgradeState {
+        /// There is no upgrade, or it was cancelled.
+        None = "none",
+        Running = "running",
+        /// A node has failed, and no further node switches.
+        Stopped = "stopped",
+        /// Only nodes that are down or unsupported are left.
+        Waiting = "waiting",
+        Complete = "complete",
+    }
+}
+
+words! {
+    UpgradeNodeState {
+        /// The node fetches and tests the binary.
+        Preparing = "preparing",
+        Ready = "ready",
+        /// The node restarts, or runs the binary on trial.
+        Switching = "switching",
+        Done = "done",
+        Failed = "failed",
+        Down = "down",
+        /// The upgrade has no binary for the node, or the node cannot upgrade itself.
+        Unsupported = "unsupported",
+    }
+}
+
+words! {
     DrainState {
         Draining = "draining",
         Drained = "drained",
@@ -287,6 +315,51 @@ words! {
         Deleting = "deleting",
         /// Its node keeps the data for a day.
         Deleted = "deleted",
+    }
+}
+
+words! {
+    /// Why an instance gets other volumes.
+    TransferKind {
+        Restore = "restore",
+        Move = "move",
+        Failover = "failover",
+    }
+}
+
+words! {
+    /// The progress of a restore, move or failover.
+    TransferState {
+        /// The volumes are copied while the instance runs.
+        Copying = "copying",
+        Stopping = "stopping",
+        /// The destination unpacks the final data.
+        Loading = "loading",
+        Switching = "switching",
+        Done = "done",
+        Failed = "failed",
+        Cancelled = "cancelled",
+    }
+}
+
+words! {
+    /// The type of an entry in a snapshot.
+    FileKind {
+        File = "file",
+        Directory = "directory",
+        Link = "link",
+        Fifo = "fifo",
+    }
+}
+
+words! {
+    /// How the content of a snapshot is sent.
+    SnapshotFormat {
+        Tar = "tar",
+        /// The bytes of one file.
+        Raw = "raw",
+        /// The stream of `narun volume restore --to`, which also has holes and extended attributes.
+        Narun = "narun",
     }
 }
 

@@ -217,15 +217,19 @@ impl JobRunner {
         self.reports.insert(attempt, report);
     }
 
-    pub(super) fn leaves_archive(&self, attempt: &RunId) -> bool {
-        self.reports.get(attempt).is_some_and(|report| report.has_archive && report.archive.is_none())
+    pub(super) fn unstored(&self, attempt: &RunId) -> Option<&'static str> {
+        self.reports.get(attempt)?.unstored()
     }
 
     pub(super) fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, String>) {
         let Some(report) = self.reports.get_mut(attempt) else { return };
         match stored {
-            Ok(archive) => report.archive = Some(archive),
-            Err(error) => (report.has_archive, report.error) = (false, Some(error)),
+            Ok(archive) if report.has_archive && report.archive.is_none() => report.archive = Some(archive),
+            Ok(plan) => report.large_plan = Some(plan),
+            Err(error) => {
+                (report.has_archive, report.has_large_plan, report.error) =
+                    (report.archive.is_some(), false, Some(error));
+            }
         }
     }
 
@@ -391,6 +395,7 @@ impl JobRunner {
 impl Runner {
     /// Sets what this node is ready to run. With `None` it accepts no jobs.
     pub fn set_offer(&mut self, offer: Option<Offer>) {
+        let offer = offer.map(|offer| if self.stopped_at.is_some() { Offer { slots: 0, ..offer } } else { offer });
         if self.jobs.offer == offer {
             return;
         }

@@ -98,6 +98,8 @@ pub struct Runner {
     known: u64,
     clock_ahead: Option<i64>,
     is_upgraded: bool,
+    /// The renewal from which this process has offered no slots, once it is about to be replaced.
+    stopped_at: Option<u64>,
     cron_jobs: BTreeMap<CronKey, CronView>,
     singletons: BTreeMap<LeaseKey, Fence>,
     /// Outstanding requests, by ID.
@@ -169,6 +171,7 @@ impl Runner {
             known: 0,
             clock_ahead: None,
             is_upgraded: false,
+            stopped_at: None,
             cron_jobs: BTreeMap::new(),
             singletons: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -240,6 +243,21 @@ impl Runner {
         let mut acts = Vec::new();
         self.ask(Topic::Close, Question::Propose(Command::Close { session }), &mut acts);
         acts.pop()
+    }
+
+    /// Claims no more slots and accepts no more jobs, because this process is about to be replaced. What a process has
+    /// claimed and not started is lost with it.
+    pub fn stop_claiming(&mut self) {
+        self.stopped_at.get_or_insert(self.session.next_round());
+        self.session.hurry();
+    }
+
+    /// Whether the ledger may still grant this process something after [`Self::stop_claiming`]. A job that the leader
+    /// assigned just before the withdrawal of the offer arrives with the renewal after it.
+    pub fn expects_grants(&self) -> bool {
+        let is_claim = |topic: &Topic| matches!(topic, Topic::Decide(..) | Topic::Next(..) | Topic::Started { .. });
+        let may_get_jobs = self.stopped_at.is_none_or(|round| self.session.answered() <= round);
+        self.is_present() && (may_get_jobs || self.asked.values().any(is_claim))
     }
 
     /// Notifies the runner that the schedule of a workflow has changed.
@@ -365,7 +383,11 @@ impl Runner {
         let (session, cron_job, spec) = (self.session.id()?, self.cron_jobs.get_mut(key)?, spec?);
         // Under `skip`, the next run is claimed only once the previous run is known to have finished.
         let is_in_doubt = spec.policy.concurrency == Concurrency::Skip && !cron_job.questions.are_runs_settled();
-        if !cron_job.is_held || is_in_doubt || !cron_job.questions.may_ask_about_slots(now.mono) {
+        if !cron_job.is_held
+            || is_in_doubt
+            || self.stopped_at.is_some()
+            || !cron_job.questions.may_ask_about_slots(now.mono)
+        {
             return None;
         }
         let decision = match slots::decision(cron_job.cursor, &cron_job.under_way, &cron_job.requests, spec, now.wall) {

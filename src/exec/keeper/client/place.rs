@@ -17,7 +17,7 @@ use narun_sys::cause::why;
 use crate::keeper::KeeperError;
 use crate::keeper::dir::{KEEPERS_MAX, KeeperDir};
 use crate::keeper::log::{self, LOG_LEN_MAX};
-use crate::keeper::message::{Event, RELEASE, Request, VERSION_NEWEST, VERSION_OLDEST};
+use crate::keeper::message::{Event, Request, VERSION_NEWEST, VERSION_OLDEST};
 use crate::keeper::socket::{self, Socket};
 use crate::launch::close_others_on_exec;
 use crate::open_files;
@@ -61,7 +61,7 @@ impl Connected {
     /// Whether the keeper has this node's version. The protocol version alone would not suffice: a release may fix the
     /// launch sequence, and workflow steps run the keeper's executable.
     pub(super) fn is_current(&self) -> bool {
-        self.version == VERSION_NEWEST && self.release.as_deref() == Some(RELEASE)
+        self.version == VERSION_NEWEST && self.release.as_deref() == Some(narun_core::version::own())
     }
 }
 

@@ -91,6 +91,11 @@ impl Proxies {
         !self.runs.is_empty()
     }
 
+    /// Whether the proxy of this version serves, or none is needed.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.failure.is_none() && self.responds_by.is_none() && self.retry_at.is_none() && !self.is_held_back
+    }
+
     /// Whether the proxy uses the files and logs of this name.
     pub(crate) fn uses(&self, name: &ServiceName) -> bool {
         name.as_str() == PROXY_SERVICE && (self.is_running() || self.wanted.is_some() || self.is_held_back)

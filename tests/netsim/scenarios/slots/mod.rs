@@ -3,10 +3,12 @@
 mod clocks;
 mod jobs;
 mod members;
+mod notifications;
 mod outages;
 mod policies;
 mod restores;
 mod takeovers;
+mod upgrades;
 
 use std::collections::BTreeSet;
 

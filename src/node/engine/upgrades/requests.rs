@@ -1,0 +1,168 @@
+//! Users' requests: start, retry or cancel an upgrade, and order a restart or a power-off. Pure.
+
+use rand::RngExt;
+
+use narun_core::ids::{NodeKey, NodeName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::version::Version;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::upgrade::{Action, Binary, Order, PowerOff, Upgrade};
+
+use super::{UpgradeState, UpgradeStatus};
+use crate::Engine;
+use crate::compat::Feature;
+use crate::effect::Response;
+use crate::out::Out;
+use crate::requests::Answer;
+
+#[derive(Clone, Debug)]
+pub enum UpgradeRequest {
+    Status,
+    Start(NewUpgrade),
+    /// Let no further node switch. The nodes that have switched keep the new version.
+    Cancel,
+    Order {
+        node: NodeName,
+        action: Action,
+    },
+    /// Return a node's response to its last order to power off.
+    PowerOffStatus(NodeName),
+}
+
+impl UpgradeRequest {
+    pub fn is_reading(&self) -> bool {
+        matches!(self, Self::Status | Self::PowerOffStatus(_) | Self::Start(NewUpgrade { dry_run: true, .. }))
+    }
+}
+
+/// Verified binaries, which are complete and durable in this node's store.
+#[derive(Clone, Debug)]
+pub struct NewUpgrade {
+    pub binaries: Vec<(Version, Binary)>,
+    /// Check everything and store nothing.
+    pub dry_run: bool,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum UpgradeResponse {
+    /// `None` if there is no upgrade.
+    Status(Option<UpgradeStatus>),
+    Started {
+        status: UpgradeStatus,
+        changed: bool,
+    },
+    Cancelled {
+        existed: bool,
+    },
+    Ordered(Order),
+    PowerOff(Option<PowerOff>),
+}
+
+fn invalid(text: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::Invalid, text)
+}
+
+impl Engine {
+    pub(crate) fn upgrade_request(&mut self, request: UpgradeRequest, out: &mut Out) -> Answer {
+        let response = match request {
+            UpgradeRequest::Status => {
+                UpgradeResponse::Status(self.upgrades.current.as_ref().map(|upgrade| self.status_of(upgrade)))
+            }
+            UpgradeRequest::Start(new) => self.start_upgrade(new, out)?,
+            UpgradeRequest::Cancel => {
+                let existed = self.upgrades.current.is_some();
+                if existed {
+                    self.write_body(&DocKey::upgrade(), None::<&Upgrade>, out);
+                }
+                UpgradeResponse::Cancelled { existed }
+            }
+            UpgradeRequest::Order { node, action } => self.order_node(&node, action, out)?,
+            UpgradeRequest::PowerOffStatus(node) => {
+                let report = self.upgrades.reports.get(&self.member(&node)?.key);
+                UpgradeResponse::PowerOff(report.and_then(|report| report.power_off.clone()))
+            }
+        };
+        Ok(Response::Upgrades(Box::new(response)))
+    }
+
+    fn start_upgrade(&mut self, new: NewUpgrade, out: &mut Out) -> Result<UpgradeResponse, Refusal> {
+        let known = self.all_know("`narun upgrade`", Feature::Upgrades);
+        known.map_err(|refusal| refusal.hint("install the new version on their hosts, and restart them"))?;
+        let (version, binaries) = one_version(new.binaries)?;
+        self.check_members(&version, &binaries)?;
+        if let Some(current) = &self.upgrades.current {
+            let status = self.status_of(current);
+            let is_same = (&current.version, &current.binaries) == (&version, &binaries);
+            match status.state {
+                UpgradeState::Running if !is_same => {
+                    let text = format!("another upgrade, to {}, is in progress", current.version);
+                    return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun upgrade --cancel` ends it"));
+                }
+                UpgradeState::Running | UpgradeState::Waiting | UpgradeState::Complete if is_same => {
+                    return Ok(UpgradeResponse::Started { status, changed: false });
+                }
+                _ => {}
+            }
+        }
+        let upgrade = Upgrade { id: self.rng.random(), version, binaries, author: self.me, at: self.now.wall };
+        if !new.dry_run {
+            self.write_body(&DocKey::upgrade(), Some(&upgrade), out);
+        }
+        Ok(UpgradeResponse::Started { status: self.status_of(&upgrade), changed: true })
+    }
+
+    /// Refuses a downgrade, and an upgrade that some member could not take part in.
+    fn check_members(&self, version: &Version, binaries: &[Binary]) -> Result<(), Refusal> {
+        let names = |is_meant: &dyn Fn(&NodeKey) -> bool| {
+            let members = self.cluster.members().iter().filter(|(key, _)| is_meant(key));
+            Some(members.map(|(_, it)| format!("`{}`", it.name)).collect::<Vec<_>>().join(", "))
+                .filter(|it| !it.is_empty())
+        };
+        if let Some(newer) = names(&|node| self.version_of(node).is_some_and(|own| own > *version)) {
+            let text = format!("cannot downgrade to {version}: a later version runs on {newer}");
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("an earlier version may not read their data"));
+        }
+        let missing = |node: &NodeKey| {
+            let platform = &self.known.facts(node)?.platform;
+            let is_needed = self.version_of(node).is_none_or(|own| own < *version);
+            (is_needed && binaries.iter().all(|binary| binary.platform != *platform)).then_some(platform)
+        };
+        let Some(platform) = self.cluster.members().keys().find_map(missing) else { return Ok(()) };
+        let nodes = names(&|node| missing(node) == Some(platform)).unwrap_or_default();
+        Err(invalid(format!("there is no binary for {platform}, the platform of {nodes}"))
+            .hint("pass one binary for each platform"))
+    }
+
+    /// Stores a new revision of a document. Without a body, the revision is empty.
+    pub(super) fn write_body<T: minicbor::Encode<()>>(&mut self, key: &DocKey, body: Option<&T>, out: &mut Out) {
+        let body = body.map(|body| minicbor::to_vec(body).expect("encoding into memory cannot fail"));
+        let (_, delta) = self.catalog.put_revision(key, self.actor(), |_| body.unwrap_or_default());
+        self.document_changed(key, out);
+        self.spread_document(delta, out);
+    }
+}
+
+/// Checks the form of the setting `upgrade.keys`. A key is 42 bytes in Base64, of which the first two are `Ed`.
+pub(crate) fn check_keys(text: &str) -> Result<(), String> {
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/".contains(&byte);
+    let is_key = |key: &str| key.len() == 56 && key.starts_with("RW") && key.bytes().all(is_base64);
+    // The text is not repeated, because it may be the secret key.
+    let expected = "invalid key: expected the second line of `minisign.pub`, which has 56 characters";
+    if text.split(',').map(str::trim).all(is_key) { Ok(()) } else { Err(expected.to_owned()) }
+}
+
+/// The version of all the binaries, and the binaries by platform.
+fn one_version(mut given: Vec<(Version, Binary)>) -> Result<(Version, Vec<Binary>), Refusal> {
+    given.sort_by(|(_, a), (_, b)| a.platform.cmp(&b.platform));
+    for pair in given.windows(2) {
+        let ((first, a), (second, b)) = (&pair[0], &pair[1]);
+        if first != second {
+            return Err(invalid(format!("the binaries have different versions: {first} and {second}")));
+        }
+        if a.platform == b.platform {
+            return Err(invalid(format!("two binaries are for {}", a.platform)));
+        }
+    }
+    let version = given.first().ok_or_else(|| invalid("an upgrade needs a binary"))?.0.clone();
+    Ok((version, given.into_iter().map(|(_, binary)| binary).collect()))
+}
