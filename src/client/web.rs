@@ -50,13 +50,18 @@ impl Web {
     /// Sends a request with an absolute URL, and returns the response whatever its status. The caller sets the time
     /// limit.
     pub async fn request(&self, request: Request<Vec<u8>>, len_max: usize) -> Result<Response<Bytes>, String> {
+        let (head, body) = self.stream(request).await?.into_parts();
+        let body = Limited::new(body, len_max).collect().await.map_err(|error| error.to_string())?;
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    /// Like [`request`](Self::request), but returns before the body has arrived.
+    pub async fn stream(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, String> {
         let (head, body) = request.into_parts();
         let (mut sender, request) = open(&head.uri, || Ok(self.0.clone())).await.map_err(|error| error.to_string())?;
         let mut request = request.method(head.method).body(full(body)).map_err(|error| chain(&error))?;
         request.headers_mut().extend(head.headers);
-        let (head, body) = sender.send_request(request).await.map_err(|error| chain(&error))?.into_parts();
-        let body = Limited::new(body, len_max).collect().await.map_err(|error| error.to_string())?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        sender.send_request(request).await.map_err(|error| chain(&error))
     }
 }
 

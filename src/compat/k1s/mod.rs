@@ -1,0 +1,203 @@
+//! The five commands of k1s. A shell.
+//!
+//! A one-time job is a job, a periodic job is a schedule, and a continuous job is a service. The cluster holds all
+//! state, so any number of listeners and command lines see the same jobs.
+
+mod config;
+mod job;
+mod server;
+
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use narun_client::wire::cron::HistoryWanted;
+use narun_client::wire::jobs::{self, ID_KEY};
+use narun_client::wire::states::{CronState, InstanceState};
+use narun_client::wire::{Deploy, Service};
+use narun_client::{Client, ClientError};
+use narun_spec::{RunMode, ServiceSpec};
+
+pub use config::port_in;
+pub use job::NewJob;
+use job::{described, id_of, name_of};
+pub use server::{send, serve};
+
+use crate::tagged::{self, LOOKUPS_AT_ONCE, TOOL_KEY};
+
+/// The port of k1s.
+pub const PORT: u16 = 4567;
+
+/// The response to a request that is not a command.
+const MALFORMED: &str = "Error processing command!\n";
+
+/// The key in `metadata` with the name of a one-time job, by which jobs cannot be filtered otherwise.
+const NAME_KEY: &str = "compat.name";
+
+/// How long a deleted job may take to exit: the default grace period plus a margin.
+const ENDS_WITHIN: Duration = Duration::from_secs(20);
+
+/// The polling interval for that exit.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Executes commands on a cluster.
+pub struct K1s {
+    client: Client,
+    /// The default of `asUser`.
+    user: Option<String>,
+    /// Held between the check that an ID is free and its use.
+    creating: Mutex<()>,
+}
+
+/// The text of an `error` response.
+struct Refused(String);
+
+impl From<ClientError> for Refused {
+    fn from(error: ClientError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<&str> for Refused {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+enum Found {
+    /// A one-time job, with its ID in narun.
+    Job(String),
+    Deployed(Box<(Service, ServiceSpec)>),
+}
+
+impl K1s {
+    pub fn new(client: Client, user: Option<String>) -> Self {
+        Self { client, user, creating: Mutex::default() }
+    }
+
+    /// The response to a command, with its line end.
+    pub async fn respond(&self, request: &Value) -> String {
+        let id = request["jobId"].as_str().ok_or(Refused::from("Job ID is required"));
+        let done = match (request["command"].as_str(), id) {
+            (None, _) => return MALFORMED.to_owned(),
+            (Some("getAllJobs"), _) => self.list().await,
+            (Some("createJob"), _) if request["job"].is_null() => Err("Invalid job data".into()),
+            (Some("createJob"), _) => match serde_json::from_value(request["job"].clone()) {
+                Ok(new) => self.create(new).await,
+                Err(_) => return MALFORMED.to_owned(),
+            },
+            (Some("getJobById" | "killJob" | "deleteJob"), Err(missing)) => Err(missing),
+            (Some("getJobById"), Ok(id)) => self.show(id).await,
+            (Some("killJob"), Ok(id)) => self.kill(id).await,
+            (Some("deleteJob"), Ok(id)) => self.delete(id).await,
+            (Some(_), _) => return "Unknown command.\n".to_owned(),
+        };
+        format!("{}\n", done.unwrap_or_else(|Refused(error)| json!({ "error": error })))
+    }
+
+    /// Services and schedules by name, then one-time jobs from the oldest to the newest.
+    async fn list(&self) -> Result<Value, Refused> {
+        let mut found: Vec<Found> = self.client.services().await?.into_iter().filter_map(deployed).collect();
+        let one_time = tagged::jobs(&self.client, "k1s", jobs::Jobs::default()).await?;
+        found.extend(one_time.into_iter().rev().map(|job| Found::Job(job.job_id)));
+        let described = futures::stream::iter(found).map(|found| self.describe(found)).buffered(LOOKUPS_AT_ONCE);
+        let described: Vec<Option<Value>> = described.try_collect().await?;
+        Ok(described.into_iter().flatten().collect())
+    }
+
+    async fn find(&self, id: &str) -> Result<Option<Found>, ClientError> {
+        let name = name_of(id);
+        if let Some(service) = tagged::unless_gone(self.client.service(&name).await)? {
+            return Ok(deployed(service));
+        }
+        let wanted = jobs::Jobs { metadata: Some(format!("{NAME_KEY}={name}")), limit: Some(1), ..Default::default() };
+        Ok(self.client.jobs(&wanted).await?.jobs.pop().map(|job| Found::Job(job.job_id)))
+    }
+
+    async fn existing(&self, id: &str) -> Result<Found, Refused> {
+        self.find(id).await?.ok_or("Job not found".into())
+    }
+
+    /// Returns `None` for a job that was deleted meanwhile.
+    async fn describe(&self, found: Found) -> Result<Option<Value>, ClientError> {
+        let (service, spec) = match found {
+            Found::Job(id) => return Ok(tagged::spec(&self.client, &id).await?.map(|spec| described(&spec, 0))),
+            Found::Deployed(deployed) => *deployed,
+        };
+        let failures = if spec.mode == RunMode::Service {
+            let failing = service.instances.iter().filter(|one| one.error.is_some());
+            let failing = failing.filter(|one| one.exit.as_ref().is_none_or(|exit| exit.code != Some(0)));
+            failing.map(|one| u64::from(one.restarts) + u64::from(one.state == InstanceState::Finished)).sum()
+        } else {
+            let history = self.client.cron_history(&service.service, &HistoryWanted::default()).await;
+            let rows = tagged::unless_gone(history)?.unwrap_or_default().rows;
+            rows.iter().filter(|row| row.state == CronState::Failed).count() as u64
+        };
+        Ok(Some(described(&spec, failures)))
+    }
+
+    async fn show(&self, id: &str) -> Result<Value, Refused> {
+        self.describe(self.existing(id).await?).await?.ok_or("Job not found".into())
+    }
+
+    async fn create(&self, new: NewJob) -> Result<Value, Refused> {
+        let id = new.id.clone().ok_or("Job ID is required")?;
+        let _creating = self.creating.lock().await;
+        if self.find(&id).await?.is_some() {
+            return Err("Job ID already exists".into());
+        }
+        let spec = new.spec(&id, self.user.as_deref()).map_err(Refused)?;
+        if let RunMode::Job(_) = spec.mode {
+            let metadata = [(TOOL_KEY, "k1s"), (NAME_KEY, spec.name.as_str()), (ID_KEY, &id)];
+            let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            self.client.submit_job(&jobs::NewJob { spec: spec.to_yaml(), metadata, ..Default::default() }).await?;
+        } else {
+            let deploy = Deploy {
+                spec: spec.to_yaml(),
+                images: Vec::new(),
+                acks: 1,
+                timeout_ms: 0,
+                dry_run: false,
+                first_lines: Default::default(),
+                files: Vec::new(),
+                stopped: false,
+                create: true,
+                given: None,
+            };
+            self.client.deploy(&deploy).await?;
+        }
+        Ok(described(&spec, 0))
+    }
+
+    async fn kill(&self, id: &str) -> Result<Value, Refused> {
+        match self.existing(id).await? {
+            Found::Job(_) => return Err("Job is not continuous or periodic".into()),
+            Found::Deployed(deployed) => drop(self.client.stop_service(&deployed.0.service).await?),
+        }
+        Ok(json!({ "message": "Job killed" }))
+    }
+
+    async fn delete(&self, id: &str) -> Result<Value, Refused> {
+        match self.existing(id).await? {
+            Found::Deployed(deployed) => drop(self.client.delete(&deployed.0.service, false).await?),
+            Found::Job(id) => {
+                let (mut job, deadline) = (self.client.cancel_job(&id).await?, Instant::now() + ENDS_WITHIN);
+                while job.ended_at.is_none() && Instant::now() < deadline {
+                    tokio::time::sleep(LOOK_EVERY).await;
+                    job = self.client.job(&id).await?;
+                }
+                self.client.delete_job(&id).await?;
+            }
+        }
+        Ok(json!({ "message": "Job deleted" }))
+    }
+}
+
+/// A service or schedule, if it is a job of k1s.
+fn deployed(service: Service) -> Option<Found> {
+    let spec = ServiceSpec::from_yaml(&service.revision.spec).ok().filter(|spec| id_of(spec).is_some())?;
+    Some(Found::Deployed(Box::new((service, spec))))
+}
