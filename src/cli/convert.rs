@@ -14,11 +14,12 @@ use crate::console::output::{Output, note};
 use crate::local::input_file::{self, shown};
 use crate::local::{env_files, home};
 
-/// Print a systemd unit, a crontab or a Procfile in narun's form
+/// Print a systemd unit, a crontab, a Procfile or a route file in narun's form
 ///
 /// A service unit becomes a specification. With a timer of the same name beside it, or given as FILE, it becomes a
-/// schedule. A Procfile, and a crontab with several entries, become an app file for `narun up`. What did not map is
-/// listed on standard error. No node is contacted. JSON keys: kind, yaml, notes.
+/// schedule. A Procfile, and a crontab with several entries, become an app file for `narun up`. A route file of
+/// `narun-gw` becomes one specification per service. What did not map is listed on standard error. No node is
+/// contacted. JSON keys: kind, yaml, notes.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -35,6 +36,9 @@ pub(crate) struct Convert {
     /// The entries of the crontab name a user, as in /etc/cron.d [default: detected]
     #[arg(long)]
     system: bool,
+    /// Host name for the routes of a route file
+    #[arg(long, value_name = "NAME", default_value = "localhost")]
+    host: String,
 }
 
 impl Convert {
@@ -45,11 +49,13 @@ impl Convert {
         let cannot = |cause: &str| Failure::failed(format!("cannot convert {}: {cause}", shown(&self.file)));
         let text = read(&self.file).map_err(|cause| cannot(&cause))?;
         let path = home::expanded(self.file.clone());
-        let kind = FileKind::of(&text).ok_or_else(|| cannot("it is not a systemd unit, a crontab or a Procfile"))?;
+        let kind = FileKind::of(&text)
+            .ok_or_else(|| cannot("it is not a systemd unit, a crontab, a Procfile or a route file"))?;
         let converted = match kind {
             FileKind::SystemdUnit => self.unit(&path, &text),
             FileKind::Crontab => self.crontab(&path, &text),
             FileKind::Procfile => self.procfile(&path, &text),
+            FileKind::Gateway => convert::gateway(&text, &self.host),
             FileKind::Compose | FileKind::Actions | FileKind::App | FileKind::Workflow => Err(kind.advice().to_owned()),
         };
         let Converted { yaml, notes } = converted.map_err(|cause| cannot(&cause))?;

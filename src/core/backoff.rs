@@ -59,6 +59,11 @@ impl Backoff {
         doubled.mul_f64(rng.random_range(1.0 - SPREAD..=1.0))
     }
 
+    /// The number of consecutive failures.
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
     /// Whether there were so many consecutive failures that only an external change will help.
     pub fn is_loop(&self) -> bool {
         self.failures >= LOOP_AFTER

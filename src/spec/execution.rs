@@ -50,6 +50,8 @@ const STOP_GRACE_SECONDS: u64 = 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Supervision {
     pub restart: Restart,
+    /// How many restarts may follow consecutive failures. `None` means no limit.
+    pub restarts_max: Option<u32>,
     /// The number of the stop signal, signal(7).
     pub stop_signal: i32,
     /// How long the instance may take to stop before its whole process tree is killed, in seconds.
@@ -58,7 +60,12 @@ pub struct Supervision {
 
 impl Default for Supervision {
     fn default() -> Self {
-        Self { restart: Restart::Always, stop_signal: SIGNALS[0].1, stop_grace_seconds: STOP_GRACE_SECONDS }
+        Self {
+            restart: Restart::Always,
+            restarts_max: None,
+            stop_signal: SIGNALS[0].1,
+            stop_grace_seconds: STOP_GRACE_SECONDS,
+        }
     }
 }
 
@@ -106,6 +113,7 @@ pub(crate) fn confinement(top: &Fields) -> Confinement {
         landlock,
         best_effort: text(top, "enforce") == Some("best-effort"),
         require_strict: text(top, "require") == Some("strict"),
+        refuses_root: false,
         reach: Reach::ALL.into_iter().find(|reach| Some(reach.word()) == text(top, "reach")),
     }
 }
@@ -190,6 +198,7 @@ pub(crate) fn supervision(top: &Fields) -> Supervision {
             .into_iter()
             .find(|restart| Some(restart.word()) == text(top, "restart"))
             .unwrap_or_default(),
+        restarts_max: whole(top, "maxRestarts").and_then(|count| count.try_into().ok()),
         stop_signal: signal.unwrap_or(otherwise.stop_signal),
         stop_grace_seconds: whole(top, "stopGraceSeconds").unwrap_or(otherwise.stop_grace_seconds),
     }
@@ -233,6 +242,9 @@ pub(crate) fn write(confinement: &Confinement, supervision: &Supervision, names_
     if supervision.restart != otherwise.restart {
         fields.insert("restart".to_owned(), json!(supervision.restart.word()));
     }
+    if let Some(count) = supervision.restarts_max {
+        fields.insert("maxRestarts".to_owned(), json!(count));
+    }
     if names_signal || supervision.stop_signal != otherwise.stop_signal {
         let name = signal_name(supervision.stop_signal);
         fields.insert("stopSignal".to_owned(), json!(format!("SIG{name}")));
@@ -257,6 +269,8 @@ pub(crate) fn written_confinement(confinement: &Confinement) -> Map<String, Valu
         best_effort,
         require_strict,
         reach,
+        // A setting of the cluster, not a field.
+        refuses_root: _,
     } = confinement;
     let mut fields = Map::new();
     let mut put = |name: &str, value: Value| drop(fields.insert(name.to_owned(), value));

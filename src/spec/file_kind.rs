@@ -4,7 +4,7 @@
 //! own errors would be hidden.
 
 use crate::ServiceSpec;
-use crate::convert::crontab;
+use crate::convert::{crontab, gateway};
 use crate::mistake::{Mistake, Mistakes};
 use crate::tree::{self, Fields, Node};
 
@@ -32,6 +32,8 @@ pub enum FileKind {
     Crontab,
     /// A workflow of GitHub Actions.
     Actions,
+    /// The route file of the NATS-based narun's gateway.
+    Gateway,
     /// narun's own file for several services.
     App,
     /// narun's own workflow file.
@@ -68,6 +70,7 @@ impl FileKind {
             Self::SystemdUnit => "systemd",
             Self::Crontab => "crontab",
             Self::Actions => "actions",
+            Self::Gateway => "gateway",
             Self::App => "app",
             Self::Workflow => "workflow",
         }
@@ -89,6 +92,7 @@ impl FileKind {
                 "this is a GitHub Actions workflow; a workflow for `narun workflow deploy` has `steps` instead of \
                  `jobs`, each of which is a job, and `needs` orders them"
             }
+            Self::Gateway => "this is a route file of `narun-gw`; `narun convert FILE` prints it as specifications",
             Self::App => "this is an app file, with several `services`; deploy it with `narun up`",
             Self::Workflow => "this is a workflow, with `steps`; deploy it with `narun workflow deploy`",
         }
@@ -113,6 +117,9 @@ fn of_yaml(top: &Fields) -> Option<FileKind> {
     };
     if has("steps") {
         return Some(FileKind::Workflow);
+    }
+    if gateway::is_one(top) {
+        return Some(FileKind::Gateway);
     }
     if entry_has("jobs", &["runs-on", "uses"]) {
         return Some(FileKind::Actions);

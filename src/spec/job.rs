@@ -8,7 +8,10 @@ use narun_core::ids::ServiceName;
 use narun_core::terminal::Size;
 
 use crate::cron::{self, CronPolicy, OnNodeLoss};
+use crate::mistake::Mistake;
 use crate::tree::{self, Fields, Node};
+use crate::workflow::recipe::Checkout;
+use crate::{RunMode, ServiceSpec, checkout};
 
 /// The queue of jobs that do not name one.
 pub const QUEUE_DEFAULT: &str = "default";
@@ -31,6 +34,24 @@ pub struct JobSpec {
     pub on_node_loss: OnNodeLoss,
     /// The size of the job's terminal, if it has one.
     pub terminal: Option<Size>,
+    /// The git repository that the job runs in.
+    pub checkout: Option<Box<Checkout>>,
+}
+
+impl ServiceSpec {
+    /// The git repository that a job runs in.
+    pub fn checkout(&self) -> Option<&Checkout> {
+        if let RunMode::Job(job) = &self.mode { job.checkout.as_deref() } else { None }
+    }
+}
+
+/// Validates the fields that have their own parser.
+pub(crate) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
+    read_checkout(top, mistakes);
+}
+
+fn read_checkout(top: &Fields, mistakes: &mut Vec<Mistake>) -> Option<Box<Checkout>> {
+    checkout::read(tree::field(top, "checkout")?, "checkout", mistakes).map(Box::new)
 }
 
 /// Reads the job fields.
@@ -43,12 +64,31 @@ pub(crate) fn read(top: &Fields) -> Option<JobSpec> {
     };
     let queue = ServiceName::new(queue.unwrap_or(QUEUE_DEFAULT)).ok()?;
     let terminal = tree::field(top, "terminal").and_then(Node::text).and_then(|size| size.parse().ok());
-    Some(JobSpec { queue, priority, max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, terminal })
+    let checkout = read_checkout(top, &mut Vec::new());
+    Some(JobSpec {
+        queue,
+        priority,
+        max_retries,
+        retry_backoff_seconds,
+        timeout_seconds,
+        on_node_loss,
+        terminal,
+        checkout,
+    })
 }
 
 /// Writes the fields that differ from their defaults.
 pub(crate) fn write(job: &JobSpec) -> Map<String, Value> {
-    let JobSpec { queue, priority, max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, terminal } = job;
+    let JobSpec {
+        queue,
+        priority,
+        max_retries,
+        retry_backoff_seconds,
+        timeout_seconds,
+        on_node_loss,
+        terminal,
+        checkout,
+    } = job;
     let mut fields = Map::from_iter([("runMode".to_owned(), json!("job"))]);
     if queue.as_str() != QUEUE_DEFAULT {
         fields.insert("queue".to_owned(), json!(queue.as_str()));
@@ -58,6 +98,9 @@ pub(crate) fn write(job: &JobSpec) -> Map<String, Value> {
     }
     if let Some(size) = terminal {
         fields.insert("terminal".to_owned(), json!(size.to_string()));
+    }
+    if let Some(given) = checkout {
+        fields.insert("checkout".to_owned(), checkout::write(given));
     }
     cron::write_failures(&mut fields, (*max_retries, *retry_backoff_seconds, *timeout_seconds), *on_node_loss);
     fields

@@ -41,7 +41,7 @@ export function place(wish) {
 
 /** @param {{ text?: string, isTerminal?: boolean, queue?: string }} [before] */
 export function runCommand({ text = "", isTerminal = false, queue } = {}) {
-  const wish = { name: nameInScope("command"), text, isTerminal, node: "", user: ownUser() };
+  const wish = { name: nameInScope("command"), text, isTerminal, node: "", user: ownUser(), repository: "", ref: "" };
   const run = (/** @type {() => void} */ close) => {
     const spec = {
       name: wish.name.trim(),
@@ -50,6 +50,7 @@ export function runCommand({ text = "", isTerminal = false, queue } = {}) {
       command: "/bin/sh",
       args: ["-c", wish.text],
       ...(queue && { queue }),
+      ...(wish.repository.trim() && { checkout: { repository: wish.repository.trim(), ref: wish.ref.trim() } }),
       ...(wish.node && { nodes: [{ name: wish.node }] }),
       ...(wish.user && { user: wish.user.trim() }),
       ...(wish.isTerminal && { terminal: TERMINAL, env: [{ name: "TERM", value: "xterm-256color" }] }),
@@ -73,6 +74,12 @@ export function runCommand({ text = "", isTerminal = false, queue } = {}) {
       ),
       scope().length > 0 && field("Name", line(wish, "name", { required: true }), scopeHelp()),
       h("div.columns", null, ...place(wish)),
+      h(
+        "div.columns",
+        null,
+        field("Git repository", line(wish, "repository", { placeholder: "none" })),
+        field("Branch, tag or commit", line(wish, "ref", { placeholder: "the default branch" })),
+      ),
       check(wish, "isTerminal", "Use an interactive terminal"),
     ),
   ]);

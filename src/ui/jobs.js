@@ -267,7 +267,8 @@ export function page() {
 }
 
 /** Whether "Run a command" can edit the job without its specification. @param {Job} job */
-const isCommand = ({ name, argv = [] }) => name === "command" && argv[0] === "/bin/sh" && argv[1] === "-c";
+const isCommand = ({ name, argv = [], checkout }) =>
+  name === "command" && !checkout && argv[0] === "/bin/sh" && argv[1] === "-c";
 
 /** The submitter, whom the node has verified, and the owner that the client has named, if that differs. @param {Job} job */
 function submitter({ submitted_by: holder, owner }) {
@@ -344,6 +345,7 @@ export function detail(id) {
         null,
         fact("Node", job.node ?? ""),
         fact("Queue", job.queue),
+        job.checkout && fact("Checkout", job.checkout),
         fact("Submitted", `${ago(job.submitted_at)}${submitter(job)}`, exact(job.submitted_at)),
         fact("Duration", took(job.started_at, job.ended_at)),
         job.attempts_max > 1 && fact("Attempt", `${job.attempt} of ${job.attempts_max}`),

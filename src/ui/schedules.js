@@ -215,7 +215,9 @@ export function detail(name) {
                   "td",
                   { title: row.error ?? "" },
                   row.trigger === "asked" ? `${row.status}, manual` : row.status,
-                  row.error && h("small", null, row.error),
+                  row.error
+                    ? h("small", null, row.error)
+                    : row.status === "failure" && h("small", null, `exited with code ${row.exit_code}`),
                 ),
                 h("td.wide.soft", null, row.node ?? ""),
                 h("td.num", null, took(row.started_at, row.ended_at)),

@@ -3,13 +3,16 @@
 //! A proxy with its own sign-in makes browsers send its `Authorization` header with every request, or adds that header
 //! itself. Such a header must not hide a session, or the token in a webhook's URL.
 
-use axum::http::header::{ACCEPT, AUTHORIZATION};
+use axum::http::header::{ACCEPT, AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use axum::http::{Method, Request, Uri};
 
 use narun_core::ids::ClusterId;
 use narun_crdt::access::{Bearer, TokenError};
 
 use super::sign_in::{KEY_HEADER, bearer_of};
+
+/// The prefix of the WebSocket subprotocol that carries a token, because a browser cannot set other headers.
+const TOKEN_PROTOCOL: &str = "narun-token.";
 
 /// Why a request has no token.
 #[derive(PartialEq, Debug)]
@@ -21,25 +24,40 @@ pub(super) enum Absent {
     Malformed(String),
 }
 
-/// The token from the `Authorization` header, else from a webhook's query, else from the session.
+/// The token from the `Authorization` header, a WebSocket subprotocol or a webhook's query, else from the session.
 pub(super) fn token<B>(request: &Request<B>, is_webhook: bool, cluster: ClusterId) -> Result<Bearer, Absent> {
     let headers = request.headers().get_all(AUTHORIZATION).iter();
     let in_headers = headers.map(|value| {
         let header = value.to_str().unwrap_or_default().trim();
         // Prometheus 2.42 omits the scheme in service discovery requests.
         let (scheme, text) = header.split_once(' ').unwrap_or(("bearer", header));
-        if scheme.eq_ignore_ascii_case("bearer") { parse(text) } else { Err(Absent::OtherScheme) }
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return parse(text);
+        }
+        // OpenTofu and Terraform send only `Basic`. Any other password is for a proxy.
+        let password = basic_password(header).filter(|_| request.uri().path().starts_with("/v1/states/"));
+        password.and_then(|password| parse(&password).ok()).ok_or(Absent::OtherScheme)
     });
     // Most webhook senders can be configured with a URL, but not with a header.
     let in_query = parameter(request.uri(), "token").filter(|_| is_webhook).map(parse);
     let mut absent = Absent::NoCredentials;
-    for found in in_headers.chain(in_query) {
+    let protocols = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let protocols = protocols.flat_map(|list| list.split(','));
+    let in_protocols = protocols.filter_map(|protocol| protocol.trim().strip_prefix(TOKEN_PROTOCOL)).map(parse);
+    for found in in_headers.chain(in_protocols).chain(in_query) {
         match found {
             Ok(bearer) => return Ok(bearer),
             Err(reason) => absent = reason,
         }
     }
     bearer_of(request.headers(), key_in_query(request), cluster).ok_or(absent)
+}
+
+/// The password in an `Authorization` header with the scheme `Basic` (RFC 7617).
+pub(super) fn basic_password(header: &str) -> Option<String> {
+    let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = String::from_utf8(data_encoding::BASE64.decode(encoded.trim().as_bytes()).ok()?).ok()?;
+    Some(decoded.split_once(':')?.1.to_owned())
 }
 
 fn parse(text: &str) -> Result<Bearer, Absent> {

@@ -35,7 +35,7 @@ use narun_spec::{CronScope, RunMode};
 use crate::ApiState;
 use crate::access::State;
 use crate::cluster::ledger::name_of;
-use crate::explain::cron::{barred, history_of, rows, summary};
+use crate::explain::cron::{barred, history_of, nats_values, rows, summary};
 use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, refused, unanswered};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::part;
@@ -70,6 +70,7 @@ pub(crate) async fn history(
         Err(answer) => own(&state, &view, &name, there.is_ok(), node, &answer).await?,
     };
     history.rows.truncate(wanted.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
+    nats_values::apply(&view, name.as_str(), &mut history.rows);
     if let Ok(service) = there {
         history.barred = barred::barred(&view, service);
     }
@@ -142,6 +143,7 @@ async fn last_rows(state: &ApiState, view: &View, service: &ServiceView, count: 
         .collect();
     rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
     rows.truncate(count);
+    nats_values::apply(view, service.name.as_str(), &mut rows);
     Some(rows)
 }
 

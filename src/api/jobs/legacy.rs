@@ -3,10 +3,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::extract::Path;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocketUpgrade};
+use axum::extract::{Path, Request};
 use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::Next;
 use axum::response::Response;
 use axum::{Extension, Json};
 use futures::{SinkExt, StreamExt};
@@ -14,19 +15,22 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use narun_client::wire::ErrorBody;
 use narun_client::wire::jobs::NewJob;
-use narun_client::wire::legacy_jobs::{Command, NewCommand, Version};
+use narun_client::wire::legacy_jobs::{Command, CommandDeleted, NewCommand, Version};
 use narun_client::wire::sessions::JobEvents;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::logs::events::What;
+use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, JobQuery, JobState, PAGE_MAX, Watched};
 use narun_ledger::question::Question;
 
 use super::follow::{Followed, Heard};
+use super::sessions::upgraded;
 use super::{find, spec_of};
 use crate::access::{Detail, State, Subject};
 use crate::server::error::{ApiError, Body, invalid};
-use crate::server::stream::{gone, no_websocket};
+use crate::server::stream::gone;
 use crate::{ApiState, Ending};
 
 /// The job name that identifies jobs submitted through this API.
@@ -38,12 +42,40 @@ const LISTED_MAX: usize = 1_000;
 /// How long a deleted job may take to exit: the default grace period plus a margin.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
+/// How long a response waits for process IDs, which are in the logs on the commands' nodes.
+const PIDS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How many of the newest commands in a list get their process ID, besides the running ones: more than fit on a screen.
+const PIDS_LISTED_MAX: usize = 50;
+
+/// Number of logs that are read concurrently.
+const PIDS_AT_ONCE: usize = 16;
+
+/// Maximum size of an error response, whose text may repeat parts of the request.
+const ERROR_LEN_MAX: usize = 4 << 20;
+
+/// Middleware that gives the errors of these routes srun's form, in which `error` is the message.
+pub(crate) async fn errors_as_text(request: Request, next: Next) -> Response {
+    let is_of_srun = request.uri().path().starts_with("/api/");
+    let response = next.run(request).await;
+    if !is_of_srun || response.status().as_u16() < 400 {
+        return response;
+    }
+    let (mut head, body) = response.into_parts();
+    let mut bytes = axum::body::to_bytes(body, ERROR_LEN_MAX).await.unwrap_or_default();
+    if let Ok(ErrorBody { error }) = serde_json::from_slice(&bytes) {
+        bytes = json!({ "error": error.message, "code": error.code, "hint": error.hint }).to_string().into();
+    }
+    head.headers.remove(axum::http::header::CONTENT_LENGTH);
+    Response::from_parts(head, bytes.into())
+}
+
 /// `GET /api/version`
 pub(crate) async fn version() -> Json<Version> {
     Json(Version {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        git_commit: String::new(),
-        build_date: String::new(),
+        git_commit: option_env!("NARUN_GIT_COMMIT").unwrap_or("unknown").to_owned(),
+        build_date: option_env!("NARUN_BUILD_DATE").unwrap_or("unknown").to_owned(),
     })
 }
 
@@ -53,12 +85,49 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Comma
     let mut commands = Vec::new();
     loop {
         let page = super::page(&state, query.clone()).await?;
-        commands.extend(page.jobs.iter().filter_map(command_of));
+        commands.extend(page.jobs.into_iter().filter_map(|job| Some((command_of(&job)?, job))));
         query.before = page.next;
         if page.next.is_none() || commands.len() >= LISTED_MAX {
-            return Ok(Json(commands));
+            break;
         }
     }
+    let deadline = Instant::now() + PIDS_WITHIN;
+    let commands = commands.into_iter().enumerate().map(|(index, (command, job))| {
+        let state = state.clone();
+        async move {
+            match index < PIDS_LISTED_MAX || job.state() == JobState::Running {
+                true => Command { pid: pid_of(state, job, false, deadline).await, ..command },
+                false => command,
+            }
+        }
+    });
+    Ok(Json(futures::stream::iter(commands).buffered(PIDS_AT_ONCE).collect().await))
+}
+
+/// The process ID from the log of the last attempt, or 0. `awaits_start` also waits for a queued job.
+async fn pid_of(state: ApiState, job: Job, awaits_start: bool, deadline: Instant) -> u32 {
+    let wanted = JobEvents { attempt: Some(job.run.attempt.max(1)), follow: awaits_start, ..JobEvents::default() };
+    let mut followed = Followed::begin(state, job, wanted, mpsc::channel(1).1);
+    while let Ok(Some(heard)) = tokio::time::timeout_at(deadline, followed.next()).await {
+        match heard {
+            Heard::Event(_, event) => match event.what {
+                What::Happened(Happened::Started(pid)) => return pid,
+                What::Output(narun_exec::logs::Stream::Stdout, _) => break,
+                _ => {}
+            },
+            Heard::Notice(_) | Heard::OutputMissing(_) | Heard::Live | Heard::Over(_) => {}
+        }
+    }
+    0
+}
+
+/// A command with its process ID.
+async fn shown(state: &ApiState, id: &str, awaits_start: bool) -> Result<Json<Command>, ApiError> {
+    let job = find(state, id).await?;
+    let not_found = || format!("job `{}` was not submitted through this API", job.run.id);
+    let command = command_of(&job).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))?;
+    let pid = pid_of(state.clone(), job, awaits_start, Instant::now() + PIDS_WITHIN).await;
+    Ok(Json(Command { pid, ..command }))
 }
 
 /// `POST /api/jobs`
@@ -75,22 +144,24 @@ pub(crate) async fn run(
     if let Some(user) = state.access.only_user() {
         spec["user"] = json!(user);
     }
+    if let Some(node) = new.node {
+        spec["nodes"] = json!([{ "name": node }]);
+    }
     let new = NewJob { spec: spec.to_string(), ..NewJob::default() };
     let (subject, detail, Json(submitted)) = super::submit(State(state.clone()), HeaderMap::new(), Body(new)).await?;
-    let job = find(&state, &submitted.job_id).await?;
-    Ok((StatusCode::CREATED, subject, detail, Json(shown(&job)?)))
+    Ok((StatusCode::CREATED, subject, detail, shown(&state, &submitted.job_id, true).await?))
 }
 
 /// `GET /api/jobs/{id}`
 pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
-    let job = find(&state, &id).await?;
-    Ok(Json(shown(&job)?))
+    shown(&state, &id, false).await
 }
 
 /// `POST /api/jobs/{id}/stop`
 pub(crate) async fn stop(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
     drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
-    info(State(state), Path(id)).await
+    let Json(command) = shown(&state, &id, false).await?;
+    Ok(Json(Command { message: Some("Job stopped successfully".to_owned()), ..command }))
 }
 
 /// `POST /api/jobs/{id}/restart`: stops the job if it is running, and submits its command as a new job
@@ -104,11 +175,14 @@ pub(crate) async fn restart(
         drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
     }
     let (subject, detail, Json(again)) = super::retry(State(state.clone()), Path(id)).await?;
-    Ok((subject, detail, info(State(state), Path(again.job_id)).await?))
+    Ok((subject, detail, shown(&state, &again.job_id, true).await?))
 }
 
 /// `DELETE /api/jobs/{id}`: stops the job if it is running, and deletes it
-pub(crate) async fn delete(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+pub(crate) async fn delete(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<CommandDeleted>, ApiError> {
     let mut job = find(&state, &id).await?;
     if job.run.end.is_none() {
         drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
@@ -120,7 +194,7 @@ pub(crate) async fn delete(State(state): State<ApiState>, Path(id): Path<String>
         }
     }
     drop(super::delete(State(state), Path(id)).await?);
-    Ok(StatusCode::NO_CONTENT)
+    Ok(Json(CommandDeleted { message: "Job removed successfully".to_owned() }))
 }
 
 /// `GET /api/jobs/{id}/logs`: a WebSocket that streams the output, and closes when the job finishes.
@@ -130,7 +204,7 @@ pub(crate) async fn logs(
     Path(id): Path<String>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, ApiError> {
-    let upgrade = upgrade.map_err(no_websocket)?;
+    let upgrade = upgraded(upgrade)?;
     let job = find(&state, &id).await?;
     Ok(upgrade.on_upgrade(async move |socket| {
         let (mut out, told) = socket.split();
@@ -174,12 +248,7 @@ fn text_of(rest: &mut Vec<u8>, bytes: &[u8]) -> String {
     text
 }
 
-fn shown(job: &Job) -> Result<Command, Refusal> {
-    let not_found = || format!("job `{}` was not submitted through this API", job.run.id);
-    command_of(job).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))
-}
-
-/// Converts a job to srun's format. Returns `None` for jobs that were not submitted through this API.
+/// Converts a job to srun's format, without `pid`. Returns `None` for jobs that were not submitted through this API.
 fn command_of(job: &Job) -> Option<Command> {
     let spec = spec_of(&job.new.body).ok().filter(|spec| spec.name.as_str() == NAME)?;
     let status = match job.state() {
@@ -197,6 +266,7 @@ fn command_of(job: &Job) -> Option<Command> {
         started_at: run.started.unwrap_or(job.new.at).to_string(),
         completed_at: run.end.as_ref().map(|end| end.at.to_string()),
         exit_code: run.end.as_ref().and_then(|end| end.code),
+        message: None,
     })
 }
 

@@ -36,7 +36,7 @@ use narun_ledger::job::{
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::RunEnd;
 use narun_ledger::workflow_run::{StepOf, approval};
-use narun_spec::workflow::recipe::Recipe;
+use narun_spec::workflow::recipe::{Checkout, Recipe};
 use narun_spec::workflow::{STEP_COMMAND, STEP_PROGRAM};
 use narun_spec::{RunMode, ServiceSpec};
 
@@ -287,15 +287,23 @@ async fn may_repeat(state: &ApiState, job: &Job) -> Result<(), Refusal> {
     }
 }
 
-/// Finds the job with this ID prefix.
-pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<Job, Refusal> {
-    let digits = digits.trim().to_ascii_lowercase();
-    if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+/// Finds the job with this ID prefix or the newest job that its submitter gave this ID.
+pub(crate) async fn find(state: &ApiState, id: &str) -> Result<Job, Refusal> {
+    let digits = id.trim().to_ascii_lowercase();
+    let is_prefix = (1..=32).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let mut found = match is_prefix {
+        true => page(state, JobQuery { id: Some(digits.clone()), limit: 2, ..JobQuery::default() }).await?.jobs,
+        false => Vec::new(),
+    };
+    // The search by metadata reads all jobs, which a whole ID does not justify.
+    if !(is_prefix && digits.len() == 32) && ServiceName::new(&digits).is_ok() {
+        let metadata = [(wire::ID_KEY.to_owned(), digits.clone())].into_iter().collect();
+        found.extend(page(state, JobQuery { metadata, limit: 1, ..JobQuery::default() }).await?.jobs);
+        found.dedup_by_key(|job| job.run.id);
+    } else if !is_prefix {
         return Err(invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun job list` lists the jobs"));
     }
-    let query = JobQuery { id: Some(digits.clone()), limit: 2, ..JobQuery::default() };
-    let mut found = page(state, query).await?.jobs;
     match (found.pop(), found.pop()) {
         (Some(job), None) => Ok(job),
         (Some(_), Some(_)) => {
@@ -312,7 +320,8 @@ pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) 
     let job = find(&state, &id).await?;
     let waits_for = waits_for(&state, &job).await;
     let argv = words_of(&job.new.body).unwrap_or_default();
-    Ok(Json(wire::Job { waits_for, argv, ..job_of(&state.node.view(), &job) }))
+    let checkout = spec_of(&job.new.body).ok().as_ref().and_then(ServiceSpec::checkout).map(Checkout::to_string);
+    Ok(Json(wire::Job { waits_for, argv, checkout, ..job_of(&state.node.view(), &job) }))
 }
 
 /// A job's command and arguments.
@@ -491,6 +500,7 @@ pub(crate) fn job_of(view: &View, job: &Job) -> wire::Job {
         priority: job.new.priority,
         command: spec.as_ref().map(|spec| command_of(spec, images)).unwrap_or_default(),
         argv: Vec::new(),
+        checkout: None,
         owner: job.new.owner.clone(),
         submitted_by: job.new.submitter.clone(),
         metadata: job.new.metadata.clone(),
@@ -519,6 +529,9 @@ fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
     let recipe = is_step.then(|| Recipe::of_args(&spec.args))??;
     if let Some(deployment) = recipe.deploy {
         return Some(vec!["deploy".to_owned(), deployment.file]);
+    }
+    if let Some(tool) = recipe.tool {
+        return Some(vec![tool.word().to_owned()]);
     }
     if !recipe.command.is_empty() {
         return Some(recipe.command);

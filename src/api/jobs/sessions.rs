@@ -390,7 +390,9 @@ async fn carry(
     }
 }
 
-fn upgraded(upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>) -> Result<WebSocketUpgrade, Refusal> {
+pub(super) fn upgraded(
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Result<WebSocketUpgrade, Refusal> {
     upgrade.map(|upgrade| upgrade.protocols([PROTOCOL])).map_err(no_websocket)
 }
 

@@ -12,6 +12,7 @@ use narun_spec::Metrics;
 
 use crate::ApiState;
 use crate::access::State;
+use crate::services::tag_of;
 
 /// `GET /v1/metrics/targets`
 pub(crate) async fn list(State(state): State<ApiState>, headers: HeaderMap) -> Json<Vec<Targets>> {
@@ -42,6 +43,32 @@ pub(crate) async fn list(State(state): State<ApiState>, headers: HeaderMap) -> J
         }
     }
     Json(groups)
+}
+
+/// `GET /discovery`: this node's instances, with the labels of the NATS-based narun
+pub(crate) async fn discovery(State(state): State<ApiState>, headers: HeaderMap) -> Json<Vec<Targets>> {
+    let view = state.node.view();
+    let Some(node) = view.nodes.iter().find(|node| node.is_me) else { return Json(Vec::new()) };
+    let used = headers.get(HOST).and_then(|host| host.to_str().ok()).filter(|host| host.contains(':'));
+    let address = used.map(str::to_owned).or_else(|| node.http.clone());
+    let target = |instance: &InstanceView| {
+        metrics_of(&view, instance)?;
+        let name = format!("{}-{}", instance.service, instance.index);
+        let labels = [
+            ("__scheme__", "https".to_owned()),
+            ("__metrics_path__", format!("/v1/instances/{name}/metrics")),
+            ("job", "narun-workload".to_owned()),
+            ("narun_app", instance.service.to_string()),
+            ("narun_instance_id", name),
+            ("narun_node_id", node.name.to_string()),
+            ("narun_tag", tag_of(view.service(instance.service.as_str())?, instance).unwrap_or_default()),
+        ];
+        Some(Targets {
+            targets: vec![address.clone()?],
+            labels: labels.map(|(key, value)| (key.to_owned(), value)).into(),
+        })
+    };
+    Json(view.instances.iter().filter(|one| one.node_key == node.key && one.ready).filter_map(target).collect())
 }
 
 /// The metrics endpoint of an instance, if it has one.

@@ -401,7 +401,7 @@ pub(crate) fn mode_word(mode: &RunMode) -> &'static str {
 }
 
 /// The tag that an instance was started with, or `None` if its revision is no longer kept.
-fn tag_of(service: &ServiceView, instance: &InstanceView) -> Option<String> {
+pub(crate) fn tag_of(service: &ServiceView, instance: &InstanceView) -> Option<String> {
     if instance.current {
         return Some(service.current.spec.tag.clone());
     }

@@ -16,6 +16,7 @@ use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
+use crate::job::run::{EXIT_NARUN_FAILED, EXIT_TIMED_OUT};
 
 /// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -38,6 +39,9 @@ pub(crate) struct Run {
     /// Wait for the run to finish and exit with its result
     #[arg(long)]
     wait: bool,
+    /// Exit with the program's exit code; 124 if it timed out, and 125 if it has no exit code
+    #[arg(long, requires = "wait")]
+    exit_code: bool,
 }
 
 impl Run {
@@ -59,8 +63,20 @@ impl Run {
         }
         output.answer(&value, String::new)?;
         output.flush()?;
-        let failure = Failure::failed(format!("run {id} of `{service}` ended: {}", one_line(&outcome(&row))));
-        Err(failure.hint(format!("`narun logs {service} --run {id}` shows its output")))
+        Err(Failure::Said {
+            code: if self.exit_code { exit_code(&row) } else { 1 },
+            message: format!("run {id} of `{service}` ended: {}", one_line(&outcome(&row))),
+            hint: Some(format!("`narun logs {service} --run {id}` shows its output")),
+        })
+    }
+}
+
+/// The exit code for a run that did not succeed.
+fn exit_code(row: &CronRow) -> u8 {
+    match row.exit_code.and_then(|code| u8::try_from(code).ok()) {
+        _ if row.status == CronStatus::Timeout => EXIT_TIMED_OUT,
+        Some(code @ 1..) => code,
+        _ => EXIT_NARUN_FAILED,
     }
 }
 

@@ -67,13 +67,20 @@ fn rows(rows: &[CronRow]) -> String {
             row.exit_code.map(|code| code.to_string()).unwrap_or_default(),
             attempts(row),
             // Errors from a program or the kernel may contain line breaks. Keep each row on one line.
-            row.error.as_deref().unwrap_or_default().replace(char::is_control, " "),
+            error(row).replace(char::is_control, " "),
         ]
     };
     table(
         ["RUN_ID", "SCHEDULED_AT", "STARTED_AT", "ENDED_AT", "STATUS", "EXIT_CODE", "ATTEMPTS", "ERROR"],
         rows.iter().map(row),
     )
+}
+
+/// What went wrong. A program that fails by itself leaves only its exit code.
+fn error(row: &CronRow) -> String {
+    let exit =
+        row.exit_code.filter(|_| row.status == CronStatus::Failure).map(|code| format!("exited with code {code}"));
+    row.error.clone().or(exit).unwrap_or_default()
 }
 
 fn attempts(row: &CronRow) -> String {

@@ -9,7 +9,7 @@ mod build;
 pub(crate) mod changed_files;
 pub(crate) mod container;
 pub(crate) mod folder;
-mod ignore;
+pub(crate) mod ignore;
 pub(crate) mod plan;
 pub(crate) mod program;
 pub(crate) mod send;
@@ -80,7 +80,7 @@ pub(crate) struct Deploy {
     binaries: Vec<PathBuf>,
     /// Specification file, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["name", "image", "command", "build", "node", "replicas", "run_mode", "cron_schedule", "timezone", "job_max_retries", "job_timeout_seconds", "user", "arg", "env"])]
+    #[arg(conflicts_with_all = ["image", "command", "build", "timezone", "user", "arg", "env"])]
     config: Option<PathBuf>,
     /// Name of the service
     #[arg(long, required_unless_present = "config", help_heading = "Specification")]
@@ -154,6 +154,7 @@ impl Deploy {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         // Read the file only once, because it may be a pipe.
         let text = self.config.as_deref().map(text_of).transpose()?;
+        self.note_ignored();
         let is_folder = Program::is_folder(&self.binaries);
         let has_image =
             self.image.is_some() || text.as_deref().is_some_and(|text| ServiceSpec::mentions(text, "image"));
@@ -168,6 +169,8 @@ impl Deploy {
             note(format!("warning: {warning}"));
         }
         let mut given = given_files(&self.file, &mut spec)?;
+        let mut program = Program::look_at(&self.binaries, spec.command.is_some())?;
+        given.extend(program.resolve_command(&mut spec)?);
         let client = connection.client()?;
         for (_, content) in &mut given {
             content.prepare(&client).await?;
@@ -194,7 +197,6 @@ impl Deploy {
             };
             return Err(Failure::usage(text).hint(hint));
         }
-        let mut program = Program::look_at(&self.binaries, spec.command.is_some())?;
         let has_tag = self.tag.is_some() || text.as_deref().is_some_and(|text| ServiceSpec::mentions(text, "tag"));
         let of_image = spec.container.image.as_ref().and_then(|image| image.tag()).filter(|tag| check_tag(tag).is_ok());
         if let Some(tag) = program.default_tag().or(of_image.map(str::to_owned)).filter(|_| !has_tag) {
@@ -297,6 +299,23 @@ impl Deploy {
                 _ => format!("{done}\n{}", due(&next)),
             }
         })
+    }
+
+    /// Names the options that a file overrides. The NATS-based narun accepts them beside its `-config`.
+    fn note_ignored(&self) {
+        let options = [
+            ("--name", &self.name),
+            ("--node", &self.node),
+            ("--replicas", &self.replicas),
+            ("--run-mode", &self.run_mode),
+            ("--cron-schedule", &self.cron_schedule),
+            ("--job-max-retries", &self.job_max_retries),
+            ("--job-timeout-seconds", &self.job_timeout_seconds),
+        ];
+        let given: Vec<&str> = options.into_iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name).collect();
+        if self.config.is_some() && !given.is_empty() {
+            note(format!("note: `--config` is the whole specification, so narun ignores `{}`", given.join("`, `")));
+        }
     }
 
     /// Reports whether the user specified the placement, the replica count and the run mode.

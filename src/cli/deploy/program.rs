@@ -6,13 +6,17 @@ use std::path::PathBuf;
 use narun_client::Client;
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{ImageRef, Revision};
-use narun_spec::{Privileges, ServiceSpec};
+use narun_core::ids::FileName;
+use narun_core::platform::Platform;
+use narun_spec::{CommandUse, Privileges, ServiceSpec};
 
 use super::binaries::{self, Binary};
 use super::build::build;
 use super::folder::Folder;
-use super::images_of;
+use super::upload::Content;
+use super::{given_files, images_of};
 use crate::console::failure::Failure;
+use crate::console::output::note;
 
 /// An inspected program.
 #[derive(Debug, Default)]
@@ -51,6 +55,21 @@ impl Program {
             }
             _ => Ok(Self { binaries: binaries::look_at(paths, has_interpreter)?, ..Self::default() }),
         }
+    }
+
+    /// Rewrites a `command` that is not the interpreter of the binaries. Returns the files to deploy instead of them.
+    pub(crate) fn resolve_command(&mut self, spec: &mut ServiceSpec) -> Result<Vec<(FileName, Content)>, Failure> {
+        let names: Vec<&str> = self.binaries.iter().map(|binary| binary.file_name.as_str()).collect();
+        let are_native = self.binaries.iter().all(|binary| !binary.platforms.contains(&Platform::any()));
+        if spec.resolve_command(&names, are_native) != Some(CommandUse::Script) {
+            return Ok(Vec::new());
+        }
+        let paths: Vec<String> = self.binaries.drain(..).map(|binary| binary.path.display().to_string()).collect();
+        note(format!(
+            "note: `command` runs the script in `args`, so `{}` is only placed in the working directory",
+            paths.join("`, `")
+        ));
+        given_files(&paths, spec)
     }
 
     pub(crate) fn default_tag(&self) -> Option<String> {

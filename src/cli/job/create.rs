@@ -3,13 +3,13 @@
 use clap::{ArgAction, Args, ValueEnum};
 use serde_json::{Map, json};
 
-use narun_client::wire::jobs::NewJob;
+use narun_client::wire::jobs::{ID_KEY, NewJob};
 use narun_client::{Client, wire};
 use narun_spec::ServiceSpec;
 
 use super::options::Options;
 use crate::console::failure::Failure;
-use crate::console::output::{Output, note};
+use crate::console::output::Output;
 use crate::deploy::has_deploy_rules;
 
 /// Create a one-time, periodic or continuous job
@@ -31,10 +31,10 @@ pub(crate) struct Create {
     #[arg(short = 'r', long, value_name = "SECONDS", required_if_eq("kind", "periodic"))]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     period: Option<u64>,
-    /// Number of retries after a failure; a continuous job is always restarted
+    /// Number of retries after a failure; -1 means no limit [default: 0; no limit for a continuous job]
     #[arg(short = 'm', long, value_name = "N", alias = "max-retry", allow_hyphen_values = true)]
     retries: Option<i64>,
-    /// Name of the job [default: the program's name]
+    /// Name of the job, which also serves as the ID of a one-time job [default: the program's name]
     #[arg(short = 'i', long, visible_alias = "name", value_name = "NAME")]
     id: Option<String>,
     /// Environment variable; can be repeated
@@ -74,6 +74,7 @@ impl Create {
             Some(executable) => std::iter::once(executable).chain(arguments).collect(),
             None => self.command,
         };
+        let metadata = self.id.iter().map(|id| (ID_KEY.to_owned(), id.clone())).collect();
         let options = Options::of_command(command, self.environment, self.working_directory).named(self.id);
         // A negative count means unlimited, so use the maximum.
         let retries = self.retries.map(|retries| u64::try_from(retries).unwrap_or(narun_spec::RETRIES_MAX));
@@ -84,7 +85,7 @@ impl Create {
         match self.kind {
             Kind::OneTime => {
                 fields.insert("runMode".to_owned(), json!("job"));
-                let new = options.draft(client, fields, NewJob::default()).await?;
+                let new = options.draft(client, fields, NewJob { metadata, ..NewJob::default() }).await?;
                 let submitted = client.submit_job(&new).await?;
                 return output.answer(&submitted, || format!("{}\n", submitted.job_id));
             }
@@ -93,8 +94,8 @@ impl Create {
                 fields.insert("cronSchedule".to_owned(), json!(format!("@every {}s", self.period.unwrap_or(60))));
             }
             Kind::Continuous => {
-                if self.retries.is_some_and(|retries| retries >= 0) {
-                    note("note: `-m` is ignored: a service is always restarted, with backoff");
+                if let Some(retries) = self.retries.filter(|retries| *retries >= 0) {
+                    fields.insert("maxRestarts".to_owned(), json!(retries));
                 }
             }
         }

@@ -6,6 +6,7 @@ pub(crate) mod edit;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod queue;
+pub(crate) mod queue_limit;
 pub(crate) mod run;
 
 use std::io::{self, IsTerminal};
@@ -306,6 +307,7 @@ fn info(job: &Row) -> String {
     line("Description", job.description.clone());
     line("State", outcome(job));
     line("Command", job.command.clone());
+    line("Checkout", job.checkout.clone().unwrap_or_default());
     line("Queue", job.queue.clone());
     if job.priority != 0 {
         line("Priority", job.priority.to_string());

@@ -69,6 +69,12 @@ pub(crate) struct Options {
     /// Working directory [default: a new directory, removed when the job finishes]
     #[arg(long, value_name = "PATH")]
     working_directory: Option<String>,
+    /// Git repository to check out and run in; COMMAND is then a program of the nodes or of the repository
+    #[arg(long, value_name = "URL")]
+    checkout: Option<String>,
+    /// Branch, tag or commit to check out [default: the default branch]
+    #[arg(long = "ref", value_name = "NAME", requires = "checkout")]
+    reference: Option<String>,
     /// User to run as [default: the node's user]
     #[arg(long)]
     user: Option<String>,
@@ -195,6 +201,9 @@ impl Options {
         mut fields: Map<String, Value>,
         mut new: NewJob,
     ) -> Result<NewJob, Failure> {
+        if let Some(repository) = &self.checkout {
+            fields.insert("checkout".to_owned(), json!({ "repository": repository, "ref": self.reference }));
+        }
         // A resubmitted job's program is already stored.
         let is_same =
             self.command.is_empty() && self.script.is_none() && self.image.is_none() && !new.images.is_empty();
@@ -288,6 +297,12 @@ impl Options {
             fields.insert("args".to_owned(), json!(args));
         }
         name_after(fields, &word);
+        if fields.contains_key("checkout") && !word.starts_with('/') {
+            let args = fields.remove("args").and_then(|args| args.as_array().cloned()).unwrap_or_default();
+            fields.insert("args".to_owned(), [vec![json!(word)], args].concat().into());
+            fields.insert("command".to_owned(), json!("/usr/bin/env"));
+            return Ok(None);
+        }
         if word.contains('/') && !word.starts_with('/') {
             if self.command.is_empty() {
                 // The file's `command` is the uploaded program itself, not its interpreter.
@@ -491,10 +506,10 @@ fn of_fields(parsed: Result<Map<String, Value>, String>) -> Result<(Map<String, 
     if fields.remove("processType").is_some_and(|kind| kind == "pty") {
         fields.insert("terminal".to_owned(), json!(Size::default().to_string()));
     }
-    // A job must fetch its own source code.
+    // airunner's own examples name repositories that do not exist, because it did not always clone them.
     for name in ["repository", "commit", "branch"] {
         if let Some(value) = fields.remove(name).filter(|value| value.as_str() != Some("")) {
-            note(format!("note: `{name}: {}` is ignored", text_of(value)));
+            note(format!("note: `{name}: {}` is ignored; `checkout` fetches a repository", text_of(value)));
         }
     }
     Ok((fields, new))

@@ -16,6 +16,7 @@ pub(crate) enum Queue {
     Pause(Named),
     Resume(Named),
     Set(Set),
+    Limit(super::queue_limit::Limit),
 }
 
 /// List queues and their job counts
@@ -64,6 +65,7 @@ impl Queue {
                 }
                 return output.answer(&queues, || text(&queues));
             }
+            Self::Limit(limit) => return limit.run(&client, output).await,
             Self::Pause(Named { queue }) => (queue, QueueChange { paused: Some(true), ..QueueChange::default() }),
             Self::Resume(Named { queue }) => (queue, QueueChange { paused: Some(false), ..QueueChange::default() }),
             Self::Set(Set { queue, keep, keep_for }) => {

@@ -18,7 +18,7 @@ use crate::console::{own_terminal, words};
 const TERMINAL_TAIL: u64 = 32 << 10;
 
 /// The exit code for a job that timed out, as in timeout(1).
-const EXIT_TIMED_OUT: u8 = 124;
+pub(crate) const EXIT_TIMED_OUT: u8 = 124;
 
 /// The exit code for a failure of narun, as opposed to a failure of the program.
 pub(crate) const EXIT_NARUN_FAILED: u8 = 125;

@@ -59,6 +59,9 @@ pub struct Job {
     /// The command and its arguments. Omitted in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub argv: Vec<String>,
+    /// The git repository that the job runs in, with its reference. Omitted in lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout: Option<String>,
     /// Who submitted the job.
     pub owner: String,
     /// The token holder or local user who submitted the job, which a client cannot choose. Null for jobs from before
@@ -174,6 +177,9 @@ pub struct QueueChange {
     /// How long to retain finished jobs, in seconds.
     pub keep_seconds: Option<u64>,
 }
+
+/// The key in `metadata` for an ID of the submitter's choice, which routes accept in place of the job's ID.
+pub const ID_KEY: &str = "id";
 
 /// The header that carries the sequence number of the last change.
 pub const CHANGED_HEADER: &str = "narun-changed";

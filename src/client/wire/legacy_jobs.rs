@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct Version {
     /// The node's narun version.
     pub version: String,
-    /// Always empty.
+    /// The commit that the node was built from, or `unknown`.
     pub git_commit: String,
-    /// Always empty.
+    /// When the node was built, or `unknown`.
     pub build_date: String,
 }
 
@@ -22,6 +22,17 @@ pub struct Version {
 pub struct NewCommand {
     /// The command, run with `sh -c`.
     pub command: String,
+    /// The node to run on; `local` is the node that receives the request. Default: any node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+/// `DELETE /api/jobs/{id}`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct CommandDeleted {
+    /// A confirmation.
+    pub message: String,
 }
 
 /// A command. `GET /api/jobs`
@@ -35,7 +46,7 @@ pub struct Command {
     pub command: String,
     /// `running`, `completed`, `failed` or `stopped`.
     pub status: String,
-    /// Always 0, because the command may run on any node.
+    /// The process ID on the command's node. 0 if the command has not started, or its log is unavailable.
     pub pid: u32,
     /// When the command started or, while it is queued, when it was submitted.
     pub started_at: String,
@@ -45,4 +56,7 @@ pub struct Command {
     /// The exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
+    /// A confirmation, in the response to a stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }

@@ -2,9 +2,11 @@
 //!
 //! `systemd` and `crontab` each fill a [`Draft`]. A draft is validated like any specification, and a field that narun
 //! rejects is dropped and reported, so the result is always valid. `unit_file` and `exec_line` read systemd's syntax.
+//! `gateway` converts routes, which name no program.
 
 pub(crate) mod crontab;
 mod exec_line;
+pub(crate) mod gateway;
 mod systemd;
 mod unit_file;
 
@@ -12,6 +14,7 @@ mod unit_file;
 mod tests;
 
 pub use crontab::{CrontabForm, crontab};
+pub use gateway::gateway;
 pub use systemd::{Units, activated_unit, systemd};
 
 use serde_json::{Map, Value, json};

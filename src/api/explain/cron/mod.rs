@@ -1,6 +1,7 @@
 //! Describes cron specs: their due times, their history and the nodes that cannot run them. Pure.
 
 pub(crate) mod barred;
+pub(crate) mod nats_values;
 pub(crate) mod rows;
 pub mod slots;
 

@@ -8,7 +8,8 @@
 //!                             \--cannot be started---------------/   \--not again--> Finished
 //! ```
 //!
-//! A failing instance is retried for as long as it is desired. After several consecutive failures, the backoff is
+//! A failing instance is retried for as long as it is desired, or until `maxRestarts` is reached. After several
+//! consecutive failures, the backoff is
 //! reported as a crash loop.
 //!
 //! An exit is evaluated at the next `settle`, using the current restart policy. A policy change therefore takes effect
@@ -111,6 +112,8 @@ pub struct Desired {
     /// Whether a running process of another target may be replaced now.
     pub may_replace: bool,
     pub restart: Restart,
+    /// How many restarts may follow consecutive failures. `None` means no limit.
+    pub restarts_max: Option<u32>,
     /// The timing of the health check, if any.
     pub health: Option<Timing>,
     /// Whether the check only delays readiness. It then ends once the program is ready, and never stops the program.
@@ -711,7 +714,7 @@ impl Supervisor {
             *self = self.successor(desired.target);
         }
         self.target = desired.target;
-        self.judge(now, desired.restart, rng);
+        self.judge(now, desired, rng);
         let due = match self.phase {
             Phase::Backoff { until, .. } => until <= now.mono,
             Phase::Fetching => true,
@@ -735,8 +738,9 @@ impl Supervisor {
     }
 
     /// Applies the restart policy to an instance that has exited.
-    fn judge(&mut self, now: Now, restart: Restart, rng: &mut impl Rng) {
+    fn judge(&mut self, now: Now, &Desired { restart, restarts_max, .. }: &Desired, rng: &mut impl Rng) {
         let is_well = self.has_ended_well();
+        let budget = restarts_max.filter(|_| self.error.is_some() && !(self.ended_by_itself && is_well));
         let again = !self.ended_by_itself
             || match restart {
                 Restart::Always => true,
@@ -749,6 +753,10 @@ impl Supervisor {
                     true => self.backoff.succeeded(healthy >= READY_AFTER),
                     false => self.backoff.failed(healthy, rng),
                 };
+                if budget.is_some_and(|restarts| self.backoff.failures() > restarts) {
+                    self.phase = Phase::Finished;
+                    return;
+                }
                 self.restarts = self.restarts.saturating_add(1);
                 let until = at + delay;
                 self.phase = Phase::Backoff { until, retry_at: now.wall.plus(until.since(now.mono)) };
@@ -760,7 +768,7 @@ impl Supervisor {
                 }
                 self.phase = Phase::Finished;
             }
-            Phase::Finished if again => self.phase = Phase::Fetching,
+            Phase::Finished if again && budget.is_none() => self.phase = Phase::Fetching,
             _ => {}
         }
     }

@@ -150,10 +150,23 @@ fn not_begun(run: &Run, runner: &Runner) -> OwnRun {
     OwnRun { run: Run { end, ..run.clone() }, is_told: true }
 }
 
+const ATTEMPT: &str = "NARUN_JOB_ATTEMPT";
+
+/// The attempt's number from 1, where [`ATTEMPT`] counts from 0.
+const ATTEMPT_FROM_ONE: &str = "NARUN_JOB_ATTEMPT_NUMBER";
+
+/// Applies the setting `compat.nats-values` to the plan of an attempt.
+pub(super) fn count_attempts_from_zero(plan: &mut LaunchPlan) {
+    let Some((_, attempt)) = plan.env.iter_mut().find(|(name, _)| name == ATTEMPT) else { return };
+    let retries = attempt.parse::<u32>().unwrap_or_default().saturating_sub(1);
+    let number = std::mem::replace(attempt, retries.to_string());
+    plan.env.push((ATTEMPT_FROM_ONE.to_owned(), number));
+}
+
 /// Reconstructs an attempt's run from its environment, which is all that the keeper knows about it.
 fn run_of(me: NodeKey, plan: &LaunchPlan, started: Wall) -> Option<Run> {
     let value = |name: &str| plan.env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
-    let attempt = value("NARUN_JOB_ATTEMPT")?.parse().ok()?;
+    let attempt = value(ATTEMPT_FROM_ONE).or(value(ATTEMPT))?.parse().ok()?;
     let scheduled: Wall = value("NARUN_JOB_SCHEDULED_TIME")?.parse().ok()?;
     Some(Run {
         id: value("NARUN_RUN_ID")?.parse().ok()?,

@@ -11,7 +11,7 @@ use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
 use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob, PLAIN_BLOBS_MAX};
 use narun_ledger::run::OnNodeLoss;
-use narun_spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
+use narun_spec::{OnNodeLoss as LossPolicy, QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use crate::Engine;
 use crate::compat::Feature;
@@ -104,6 +104,12 @@ fn class_of(spec: &ServiceSpec, images: &[Image]) -> JobClass {
     images.iter().for_each(|image| add(&image.platform.to_string()));
     spec.container.image.iter().for_each(|_| add(&format!("image {:?}", spec.container.network)));
     spec.secrets().into_iter().for_each(|secret| add(secret.as_str()));
+    // A node can be limited to queues, but not for builds.
+    match &spec.mode {
+        _ if spec.is_build() => add("build"),
+        RunMode::Job(job) if job.queue.as_str() != QUEUE_DEFAULT => add(&format!("queue {}", job.queue)),
+        _ => {}
+    }
     // A survey has one job of each class, by which a change of a secret is authorized.
     if spec.has_secrets() {
         add(&format!("{:?}", spec.privileges()));

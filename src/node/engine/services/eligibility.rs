@@ -12,7 +12,7 @@ use narun_core::traffic::Port;
 use narun_crdt::admission::{Admission, Role};
 use narun_crdt::roster::Facts;
 use narun_spec::traffic::{Route, Target};
-use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec};
+use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec, queue_labels};
 
 use super::placement::Drain;
 use super::{Service, programs};
@@ -171,10 +171,25 @@ impl Engine {
         }
     }
 
-    /// The obstacles caused by secrets and volumes that belong to other nodes.
+    /// The obstacles caused by secrets, volumes and queues that belong to other nodes.
     fn closed_to(&self, service: &Service, node: &NodeKey) -> Vec<Obstacle> {
         let closed = self.secrets.closed_to(&service.current.spec, node).into_iter().map(Obstacle::Secret);
-        closed.chain(self.lacks_volumes(service, node)).collect()
+        let queue = self.known.facts(node).and_then(|facts| queue_labels::closed(&service.current.spec, &facts.labels));
+        let queue = queue.map(|queue| Obstacle::Unmet(format!("queue: {queue}")));
+        closed.chain(self.lacks_volumes(service, node)).chain(queue).collect()
+    }
+
+    /// Why a member could not run a service even if it had the volumes and `nodes` named it.
+    pub(crate) fn why_cannot_take(&self, service: &Service, node: &NodeKey) -> Option<String> {
+        let obstacles = match self.fit_in_any_network(service, node) {
+            _ if !self.is_up(node) => return Some("it is down".to_owned()),
+            _ if self.drain_of(node) != Drain::No => return Some("it is drained".to_owned()),
+            Fit::Unknown => return Some("it has not reported what it can run".to_owned()),
+            Fit::Fits => Vec::new(),
+            Fit::Unfit(obstacles) => obstacles,
+        };
+        let network = self.lacks_network(service, node).then_some(Obstacle::NoOwnNetwork);
+        obstacles.into_iter().chain(network).find(|it| !matches!(it, Obstacle::Volumes(_))).map(|it| it.to_string())
     }
 
     /// Why a member cannot hold a lease of a service, or `None` if it can.

@@ -4,54 +4,20 @@ use narun_core::ids::ServiceName;
 
 use super::{Draft, Reader, in_our_spelling, text, texts};
 use crate::check::{self, joined};
+use crate::checkout;
 use crate::tree::{self, Fields, Node, shortened};
-use crate::workflow::fields::{CHECKOUT, PLAN};
+use crate::workflow::fields::PLAN;
 use crate::workflow::recipe::{Checkout, PlanFile};
 use crate::workflow::{expression, nearest};
 
 impl Reader {
     pub(super) fn checkout(&mut self, given: Option<&Node>, path: &str, draft: &mut Draft) -> Option<Checkout> {
-        let checkout = match given? {
-            Node::Map(fields) => {
-                let mut fields = fields.clone();
-                in_our_spelling(CHECKOUT, &mut fields);
-                for (theirs, ours) in [("url", "repository"), ("repo", "repository"), ("branch", "ref"), ("tag", "ref")]
-                {
-                    let is_free = tree::field(&fields, ours).is_none();
-                    for (name, _) in fields.iter_mut().filter(|(name, _)| name == theirs && is_free) {
-                        ours.clone_into(name);
-                    }
-                }
-                check::fields(CHECKOUT, &fields, path, &mut self.mistakes);
-                let depth = match tree::field(&fields, "depth") {
-                    Some(Node::Whole(depth, _)) => u64::try_from(*depth).unwrap_or(1),
-                    _ => 1,
-                };
-                Checkout {
-                    repository: text(&fields, "repository").to_owned(),
-                    reference: text(&fields, "ref").to_owned(),
-                    path: text(&fields, "path").to_owned(),
-                    depth,
-                    submodules: matches!(tree::field(&fields, "submodules"), Some(Node::Flag(true, _))),
-                    lfs: tree::field(&fields, "lfs").map(|node| matches!(node, Node::Flag(true, _))),
-                }
-            }
-            node => match node.text() {
-                Some(repository) => Checkout { repository: repository.to_owned(), depth: 1, ..Checkout::default() },
-                None => {
-                    self.wrong(path, format!("found {}, expected the URL of a repository", node.described()));
-                    return None;
-                }
-            },
-        };
-        if checkout.path.starts_with('/') || checkout.path.split('/').any(|part| part == "..") {
-            self.wrong(joined(path, "path"), "expected a folder under the working directory, as in `path: src`");
+        let mut given = given?.clone();
+        if let Node::Map(fields) = &mut given {
+            in_our_spelling(checkout::FIELDS, fields);
         }
+        let checkout = checkout::read(&given, path, &mut self.mistakes)?;
         for (name, text) in [("repository", &checkout.repository), ("ref", &checkout.reference)] {
-            // git would parse it as an option.
-            if text.starts_with('-') {
-                self.wrong(joined(path, name), format!("`{}` begins with a dash", shortened(text)));
-            }
             self.note(draft, joined(path, name), expression::in_text(text));
         }
         Some(checkout)
@@ -62,9 +28,13 @@ impl Reader {
         let plan = match given? {
             Node::Map(given) => {
                 check::fields(PLAN, given, path, &mut self.mistakes);
-                PlanFile { file: text(given, "file").to_owned(), text: text(given, "text").to_owned() }
+                PlanFile {
+                    file: text(given, "file").to_owned(),
+                    text: text(given, "text").to_owned(),
+                    may_be_large: false,
+                }
             }
-            node => PlanFile { file: node.text().unwrap_or_default().to_owned(), text: String::new() },
+            node => PlanFile { file: node.text().unwrap_or_default().to_owned(), ..PlanFile::default() },
         };
         if plan.file.is_empty() || plan.file.starts_with('/') {
             self.wrong(path, "expected a file under the working directory, as in `plan: tfplan`");

@@ -18,6 +18,7 @@ fn desired(n: u8) -> Desired {
         executable: true,
         may_replace: true,
         restart: Restart::Always,
+        restarts_max: None,
         health: None,
         is_startup_check: false,
         watchdog_seconds: 0,
@@ -175,6 +176,24 @@ fn a_start_that_fails_is_tried_again_and_says_why() {
     assert_eq!((report.state(), report.error.as_deref()), (State::Backoff, Some("cannot run `x`")));
     let due = one.next_deadline().unwrap();
     assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
+}
+
+#[test]
+fn an_instance_is_given_up_after_its_restarts_until_a_user_restarts_it() {
+    let (mut rng, limited) = (ChaCha8Rng::seed_from_u64(1), Desired { restarts_max: Some(2), ..desired(1) });
+    let (mut one, mut now) = (Supervisor::new(target(1)), Mono(0));
+    for _ in 0..3 {
+        now = one.next_deadline().unwrap_or(now);
+        assert!(matches!(one.settle(at(now), Some(&limited), &mut rng), Some(Act::Launch(_))));
+        one.launch_failed(now, "cannot run `x`".into());
+        assert_eq!(one.settle(at(now), Some(&limited), &mut rng), None);
+    }
+    let much_later = now + Duration::from_secs(3_600);
+    assert_eq!(one.settle(at(much_later), Some(&limited), &mut rng), None);
+    let report = one.report(0);
+    assert_eq!((report.state(), report.restarts, report.ready), (State::Finished, 2, false));
+    one.start_again(much_later);
+    assert!(matches!(one.settle(at(much_later), Some(&limited), &mut rng), Some(Act::Launch(_))));
 }
 
 fn under(restart: Restart) -> Desired {
