@@ -26,6 +26,7 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
         timeout_seconds: 0,
         on_node_loss,
         terminal: None,
+        checkout: None,
     };
     let (shelf, blob, size) = (world.hosts[host].shelf.clone(), deployment.blob, deployment.size);
     let stored = tokio::spawn(async move { shelf.import(blob, size).await });

@@ -1,0 +1,71 @@
+//! srun's routes through curl. `tests/page/compat.mjs` opens their WebSocket in a browser.
+
+use serde_json::{Value, json};
+
+use super::{cluster_with_token, curl, is_ready, listen, repository};
+use crate::cluster::{Cluster, eventually, text};
+use crate::page::drive;
+
+#[test]
+fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
+    if !is_ready("srun", &["curl"]) {
+        return;
+    }
+    let (cluster, token) = cluster_with_token("command");
+    let (_listener, port) =
+        listen(&cluster, &token, &["srun", "-port=0", "-db", "srun.db", "-hostname", "run.example"]);
+    let call = |path: &str, options: &[&str]| {
+        let (status, body) = curl(&format!("http://127.0.0.1:{port}{path}"), options);
+        (status, serde_json::from_str::<Value>(&body).unwrap_or_else(|_| panic!("{body}")))
+    };
+    let version = call("/api/version", &[]).1;
+    assert!(["version", "gitCommit", "buildDate"].iter().all(|key| !text(&version[key]).is_empty()), "{version}");
+
+    let (status, job) = call("/api/jobs", &["-d", r#"{"command": "echo $$ $(id -un); exec sleep 600"}"#]);
+    assert_eq!((status, &job["status"]), (201, &json!("running")), "{job}");
+    let (id, path) = (text(&job["id"]), format!("/api/jobs/{}", text(&job["id"])));
+    let printed = eventually("output", || Some(cluster[0].ok(&["job", "logs", &id])).filter(|it| !it.is_empty()));
+    for shown in [path.as_str(), "/api/jobs"] {
+        eventually("the process ID", || {
+            let job = call(shown, &[]).1;
+            (printed == format!("{} nobody\n", job.get(0).unwrap_or(&job)["pid"])).then_some(())
+        });
+    }
+    assert_eq!(call(&format!("{path}/stop"), &["-XPOST"]).1["message"], "Job stopped successfully");
+    eventually("the stop", || (call(&path, &[]).1["status"] == "stopped").then_some(()));
+    let again = call(&format!("{path}/restart"), &["-XPOST"]).1;
+    assert!(again["id"] != job["id"] && again["command"] == job["command"], "{again}");
+    for job in [&job, &again] {
+        let removed = call(&format!("/api/jobs/{}", text(&job["id"])), &["-XDELETE"]);
+        assert_eq!(removed, (200, json!({ "message": "Job removed successfully" })));
+    }
+    assert_eq!(call("/api/jobs", &["-H", "Host: run.example", "-H", "Origin: https://run.example"]), (200, json!([])));
+
+    let large = format!("@{}", cluster.file("large", vec![b' '; 300 << 10]));
+    for (path, options, expected) in [
+        (path.as_str(), &[][..], 404),
+        ("/api/jobs", &["-d", "{"], 400),
+        ("/api/jobs", &["-d", r#"{"command": ""}"#], 400),
+        ("/api/jobs", &["--data-binary", &large], 400),
+        ("/api/jobs", &["-XPUT"], 405),
+        ("/v1/jobs", &[], 404),
+        ("/api/jobs", &["-d", r#"{"command": "id"}"#, "-H", "Origin: https://other.example"], 403),
+        ("/api/jobs", &["-H", "Host: other.example"], 403),
+    ] {
+        let (status, body) = call(path, options);
+        assert!(status == expected && body["error"].is_string(), "{path} {options:?}: {status} {body}");
+    }
+    let (status, body) = curl(&format!("{}/api/jobs", token.url), &[]);
+    assert!(status == 401 && body.starts_with(r#"{"error":"this request requires a token""#), "{body}");
+
+    cluster[0].ok(&["token", "revoke", &token.token]);
+    eventually("the revocation", || (call("/api/jobs", &[]).0 == 401).then_some(()));
+}
+
+#[test]
+fn a_browser_reads_the_output_of_a_command() {
+    if is_ready("srun in a browser", &["git"]) {
+        let repository = repository("root");
+        drive(&mut Cluster::start(1), "compat.mjs", json!({ "repository": repository.path() }));
+    }
+}
