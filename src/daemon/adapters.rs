@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use narun_core::ids::{ClusterId, NodeKey, NodeName};
+use narun_core::ids::{ClusterId, NodeKey};
 use narun_crdt::admission::{Peer, Signed};
 use narun_engine::effect::Response;
 use narun_engine::input::{Input, Request};
@@ -16,7 +16,6 @@ use narun_gossip::transport::{OpenError, Protocol, Transport, TransportSender};
 use narun_ledger::raft::streams::Streams;
 use narun_node::audit::{self, AuditLog};
 use narun_node::handle::NodeHandle;
-use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::serve::LogServer;
 use narun_node::logs::{Duplex, LogPeers};
 use narun_node::sessions::SessionBackend;
@@ -145,8 +144,8 @@ impl Network for Links {
 }
 
 /// Serves this node's logs to other members until the transport stops.
-pub(crate) async fn serve_logs(transport: Transport, logs: Arc<DiskLogs>, node: NodeName) {
-    let server = Arc::new(LogServer::new(logs, node));
+pub(crate) async fn serve_logs(transport: Transport, server: LogServer) {
+    let server = Arc::new(server);
     let mut incoming = transport.accept(Protocol::Logs);
     let mut readers = JoinSet::new();
     while let Some((peer, stream)) = incoming.next().await {

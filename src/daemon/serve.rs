@@ -22,8 +22,10 @@ use narun_node::backup::Original;
 use narun_node::clock::SystemClock;
 use narun_node::host_watch::HostWatch;
 use narun_node::ledger_shell::watch as watch_ledger;
+use narun_node::logs::copies::Copies;
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::gather::Gather;
+use narun_node::logs::serve::LogServer;
 use narun_node::proxy_shell::ProxyShell;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Clock;
@@ -59,33 +61,39 @@ pub(crate) struct Api {
     pub(crate) task: JoinHandle<io::Result<()>>,
     /// The API stops when this sender is dropped.
     pub(crate) ends: watch::Sender<()>,
+    pub(crate) log_copies: Copies,
 }
 
 /// Starts the API, and adds all other servers and tasks to `running`.
 pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, served: Served) -> Api {
     let Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host, proxy } = served;
-    let Context { me, name, cluster, layout, kept, transport, inputs } = cx;
+    let Context { me, name, cluster, layout, transport, inputs, .. } = cx;
     let Parts { keeper, ledger, .. } = parts;
     let Running { node, tasks, .. } = running;
     let logs = Arc::new(DiskLogs::new(layout.clone()));
-    let gather = Gather::new(node.clone(), logs.clone(), Arc::new(adapters::LogStreams(transport.clone())));
-    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), proxy };
+    let log_streams = Arc::new(adapters::LogStreams(transport.clone()));
+    let log_copies = Copies::new(node.views(), layout.clone(), log_streams.clone());
+    let gather = Gather::new(node.clone(), logs.clone(), log_streams, log_copies.clone());
+    let meter = narun_node::usage::host::HostMeter::new(layout.root().to_owned());
+    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), host: meter.clone(), proxy };
     let growth = Growth::start();
     let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
     let metrics = Arc::<narun_api::Metrics>::default();
     let journal = Journal::at(&layout.journal(), growth);
     let audit = AuditLog::new(&layout.journal(), node.clone());
     let stores = Arc::new(Stores { node: node.clone(), shell, transport: transport.clone() });
+    let snapshots =
+        narun_node::snapshots::Reader { node: node.clone(), vault: vault.clone(), exchange: exchange.clone() };
+    let volumes = narun_node::volume_copy::VolumeCopies::new(me, layout.clone(), transport.clone());
+    tasks.spawn(volumes.clone().serve());
     let state = ApiState {
+        volumes,
         access: Default::default(),
         vault,
         node: node.clone(),
-        blobs: Arc::new(blob_backend::Blobs {
-            stores: stores.clone(),
-            arriving: Default::default(),
-            store_max: kept.limits.store_max(),
-        }),
+        blobs: Arc::new(blob_backend::Blobs { stores: stores.clone(), arriving: Default::default() }),
         backup: Arc::new(backup),
+        snapshots: Arc::new(snapshots),
         logs: Arc::new(gather),
         usage: Arc::new(UsageGather::new(
             node.clone(),
@@ -108,9 +116,11 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         page: listeners.https.as_ref().and_then(http::page_url),
         stop,
     };
+    tasks.spawn(narun_api::data::targets::cluster::keep(state.clone(), layout.root().to_owned()));
     let triggers = triggers::keep(state.clone());
     let statuses = narun_api::workflows::statuses::keep(state.clone());
-    let api = start_api(state, socket, listeners.https);
+    tasks.spawn(narun_api::monitoring::telemetry::keep(state.clone(), layout.clone(), host.problems()));
+    let api = start_api(state, socket, listeners.https, log_copies.clone());
     tasks.spawn(triggers);
     tasks.spawn(statuses);
     tasks.spawn(journal.keep(node.clone(), metrics));
@@ -121,9 +131,12 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     if let Some(socket) = listeners.dns {
         tasks.spawn(dns::serve(socket, node.clone()));
     }
+    tasks.spawn(crate::settings::keep(node.clone(), exchange.clone(), layout.clone()));
+    tasks.spawn(meter.keep());
     tasks.spawn(exchange.tidy());
     tasks.spawn(stores.serve());
-    tasks.spawn(adapters::serve_logs(transport.clone(), logs, name.clone()));
+    tasks.spawn(adapters::serve_logs(transport.clone(), LogServer::new(logs, log_copies.clone(), name.clone())));
+    tasks.spawn(log_copies.keep(host.problems()));
     tasks.spawn(adapters::serve_usage(transport.clone(), node.clone(), known.clone()));
     tasks.spawn(known.past.keep(node.clone()));
     tasks.spawn(adapters::serve_sessions(transport.clone(), sessions));
@@ -136,7 +149,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
 }
 
 /// Serves the API on the local socket and, if it is enabled, over HTTPS.
-fn start_api(state: ApiState, socket: SocketListener, https: Option<HttpsListener>) -> Api {
+fn start_api(state: ApiState, socket: SocketListener, https: Option<HttpsListener>, log_copies: Copies) -> Api {
     let (ends, mut socket_ended) = watch::channel(());
     let mut https_ended = socket_ended.clone();
     let task = tokio::spawn(async move {
@@ -149,5 +162,5 @@ fn start_api(state: ApiState, socket: SocketListener, https: Option<HttpsListene
         let by_socket = narun_api::serve(socket, state.clone(), async move { drop(socket_ended.changed().await) });
         tokio::join!(by_socket, by_https).0
     });
-    Api { task, ends }
+    Api { task, ends, log_copies }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn wait(
     running: &mut Running,
     parts: &mut Parts,
     transport: &Transport,
-    signals: Signals,
+    signals: &mut Signals,
 ) -> Result<Stop, RunError> {
     tokio::select! {
         ended = &mut running.engine_loop => loop_ended(ended).map(Stop::Gone),
@@ -102,7 +102,7 @@ pub(crate) async fn wind_down(
 ) -> Result<(), RunError> {
     let Parts { agreement, ledger, keeper, keeper_task, own_socket } = parts;
     let Running { node, writer_thread, mut tasks, engine_loop } = running;
-    let Api { ends: api_ends, task: api } = api;
+    let Api { ends: api_ends, task: api, log_copies } = api;
     if stop.ending() == Ending::Everything {
         service_manager::extend_timeout(EVERYTHING_STOPS_WITHIN);
         if matches!(stop, Stop::Requested(_)) {
@@ -112,6 +112,9 @@ pub(crate) async fn wind_down(
         // This waits for open requests, and fails if the engine has already stopped.
         let _ = node.request(Request::End).await;
         keeper.shutdown(SHUTDOWN_GRACE_MAX).await;
+    }
+    if matches!(stop, Stop::Requested(_)) {
+        log_copies.flush().await;
     }
     // The loop exits once all its handles are dropped.
     drop(api_ends);

@@ -131,7 +131,12 @@ fn token(bytes: &[u8]) -> bool {
 }
 
 fn logs(bytes: &[u8]) -> bool {
-    wire::decode::<wire::Question>(bytes).is_ok() | wire::decode::<wire::Frame>(bytes).is_ok()
+    use narun_node::logs::copies::wire::{Listed, Reply, Step};
+    wire::decode::<wire::Question>(bytes).is_ok()
+        | wire::decode::<wire::Frame>(bytes).is_ok()
+        | wire::decode::<Step>(bytes).is_ok()
+        | wire::decode::<Reply>(bytes).is_ok()
+        | wire::decode::<Vec<Listed>>(bytes).is_ok()
 }
 
 fn usage(bytes: &[u8]) -> bool {

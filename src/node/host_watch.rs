@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -27,6 +28,40 @@ pub struct HostWatch {
     log: OwnLog,
     limitations: watch::Receiver<BTreeSet<Limitation>>,
     certificate: Option<watch::Receiver<Vec<HostProblem>>>,
+    of_tasks: Problems,
+}
+
+/// The problems that the node's background tasks report. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Problems(Arc<Mutex<Vec<watch::Receiver<Option<HostProblem>>>>>);
+
+/// The place for one task's problem. The problem ends when the slot is dropped.
+#[derive(Debug)]
+pub struct ProblemSlot(watch::Sender<Option<HostProblem>>);
+
+impl Problems {
+    pub fn slot(&self) -> ProblemSlot {
+        let (slot, problem) = watch::channel(None);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(problem);
+        ProblemSlot(slot)
+    }
+
+    pub fn current(&self) -> Vec<HostProblem> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.retain(|problem| problem.has_changed().is_ok());
+        slots.iter().filter_map(|problem| problem.borrow().clone()).collect()
+    }
+}
+
+impl ProblemSlot {
+    /// The message up to its first colon identifies the problem.
+    pub fn set(&self, message: String, hint: String) {
+        self.0.send_replace(Some(HostProblem { message, hint }));
+    }
+
+    pub fn clear(&self) {
+        self.0.send_replace(None);
+    }
 }
 
 impl HostWatch {
@@ -37,7 +72,13 @@ impl HostWatch {
         log: OwnLog,
         limitations: watch::Receiver<BTreeSet<Limitation>>,
     ) -> Self {
-        Self { data_dir: layout.root().to_owned(), databases, log, limitations, certificate: None }
+        let data_dir = layout.root().to_owned();
+        Self { data_dir, databases, log, limitations, certificate: None, of_tasks: Problems::default() }
+    }
+
+    /// Where other tasks report problems of this node.
+    pub fn problems(&self) -> Problems {
+        self.of_tasks.clone()
     }
 
     /// Also reports the problems of the HTTPS certificate, if the node has one.
@@ -80,6 +121,7 @@ impl HostWatch {
             });
         }
         host_problems.extend(self.certificate.iter().flat_map(|problems| problems.borrow().clone()));
+        host_problems.extend(self.of_tasks.current());
         let limitations = self.limitations.borrow().clone();
         HostState { host_problems, unwritable, is_disk_full: lack.is_some(), limitations }
     }

@@ -16,11 +16,13 @@ use tokio::time::Instant;
 use narun_client::wire::sessions::JobEvents;
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::RefusalCode;
+use narun_engine::view::NodeStatus;
 use narun_exec::logs::events::{From, LogEvent, What};
 use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, Watched};
 use narun_ledger::question::Question;
 use narun_ledger::raft::AWAITED_WITHIN;
+use narun_node::logs::copies::CopiedEvents;
 use narun_node::sessions::{Answer, Question as Ask, Session, SessionBackend, Typed};
 
 use super::{find, waits_for};
@@ -172,9 +174,12 @@ impl Follower {
         self.job.run.node.filter(|_| self.job.run.attempt == attempt)
     }
 
+    fn instance(&self, attempt: u32) -> InstanceId {
+        InstanceId { service: job_service(self.job.run.id), index: attempt - 1 }
+    }
+
     fn question(&self, attempt: u32, from: From, follow: bool) -> Ask {
-        let instance = InstanceId { service: job_service(self.job.run.id), index: attempt - 1 };
-        Ask::Attempt { instance, from, follow }
+        Ask::Attempt { instance: self.instance(attempt), from, follow }
     }
 
     /// Sends the events of an attempt; when following, until the attempt ends.
@@ -250,17 +255,21 @@ impl Follower {
         }
     }
 
-    /// Sends the remaining events of a finished attempt, from whichever node has them.
+    /// Sends the remaining events of a finished attempt, from whichever node has its log or a copy.
     async fn show_rest(&mut self, attempt: u32, from: From) -> Result<(), Stop> {
         let view = self.state.node.view();
         let known = self.node_of(attempt);
         let backend = &*self.state.sessions;
         let question = self.question(attempt, from, false);
+        let ask = async |node: NodeKey| match view.nodes.iter().find(|member| member.key == node) {
+            Some(member) if member.status == NodeStatus::Down => (node, Err("it is down".to_owned())),
+            None if view.former.contains_key(&node) => (node, Err("it is no longer a member".to_owned())),
+            _ => (node, first_answer(backend, node, &question).await),
+        };
         let found = match known {
             // No other node has this attempt.
-            Some(node) => vec![(node, first_answer(backend, node, &question).await)],
+            Some(node) => vec![ask(node).await],
             None => {
-                let ask = async |node: NodeKey| (node, first_answer(backend, node, &question).await);
                 let asked: Vec<_> = view.nodes.iter().map(|node| ask(node.key).boxed()).collect();
                 let mut answers = futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
                 let mut found = Vec::new();
@@ -283,7 +292,14 @@ impl Follower {
                 Err(why) => silent.push(format!("`{}` ({why})", name_of(&view, &node))),
             }
         }
-        let Some((first, mut answers)) = it else {
+        if it.is_none()
+            && (known.is_none() || !silent.is_empty())
+            && let Some(copies) = self.state.logs.copies()
+            && let Some(copy) = copies.events(known, self.instance(attempt), from).await
+        {
+            return self.show_copy(attempt, copy).await;
+        }
+        let Some((first, answers)) = it else {
             // The log of a program that ran has at least its start, which a filter may exclude.
             let run = &self.job.run;
             let had_events = run.end.is_some() && run.attempt == attempt && run.is_started && from == From::default();
@@ -294,26 +310,38 @@ impl Follower {
             };
             return self.tell(Heard::OutputMissing(format!("the output of attempt {attempt} is missing; {why}"))).await;
         };
-        let mut next = Some(first);
-        while let Some(event) = next {
-            self.tell(Heard::Event(attempt, event)).await?;
-            next = match answers.next().await {
-                Some(Ok(Answer::Event(event))) => Some(event),
-                Some(Ok(Answer::End)) | None => None,
+        self.tell(Heard::Event(attempt, first)).await?;
+        self.show_answers(attempt, answers).await
+    }
+
+    /// Sends the events in the copy of an attempt's log, and reports if the copy lacks the end.
+    async fn show_copy(&mut self, attempt: u32, copy: CopiedEvents) -> Result<(), Stop> {
+        self.show_answers(attempt, copy.answers).await?;
+        let Some(at) = copy.cut_at else { return Ok(()) };
+        let name = name_of(&self.state.node.view(), &copy.source);
+        let text = format!("any output of attempt {attempt} after {at} is missing; node `{name}` has not copied it");
+        self.tell(Heard::OutputMissing(text)).await
+    }
+
+    async fn show_answers(&mut self, attempt: u32, mut answers: Answers) -> Result<(), Stop> {
+        loop {
+            match answers.next().await {
+                Some(Ok(Answer::Event(event))) => self.tell(Heard::Event(attempt, event)).await?,
+                Some(Ok(Answer::End | Answer::Alive)) | None => return Ok(()),
                 Some(Ok(Answer::Refused(why, _))) => return self.tell(Heard::OutputMissing(why)).await,
-                Some(Ok(Answer::Alive)) => None,
                 Some(Err(error)) => {
                     let text = format!("the rest of the job's output is missing: {error}");
                     return self.tell(Heard::OutputMissing(text)).await;
                 }
-            };
+            }
         }
-        Ok(())
     }
 }
 
+type Answers = BoxStream<'static, io::Result<Answer>>;
+
 /// The first event of an attempt and the stream of the rest, or `None` if the node has no log of it.
-type Found = Option<(LogEvent, BoxStream<'static, io::Result<Answer>>)>;
+type Found = Option<(LogEvent, Answers)>;
 
 /// Queries a node for its log of an attempt. The error is a message for users.
 async fn first_answer(backend: &dyn SessionBackend, node: NodeKey, question: &Ask) -> Result<Found, String> {

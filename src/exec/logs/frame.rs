@@ -179,7 +179,7 @@ impl Frame<'_> {
     }
 }
 
-fn check(body: &[u8]) -> [u8; 4] {
+pub(super) fn check(body: &[u8]) -> [u8; 4] {
     let hash = blake3::hash(body);
     let [a, b, c, d, ..] = *hash.as_bytes();
     [a, b, c, d]

@@ -4,7 +4,7 @@
 //! recorded besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments`
 //! reads frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
 //! immediately by `growth`. The writer and the readers share only the files. `deferred` keeps two keepers from
-//! writing to one log.
+//! writing to one log. `tail` reads from a stored position, and `blocks` is the compressed form of a log's copy.
 //!
 //! A log is a directory of segments named `<number of the first line, 20 digits>.seg`. Each starts with
 //! [`frame::SEGMENT_HEADER`], followed by frames. A frame holds a raw chunk from a pipe, the number of lines that ended
@@ -17,6 +17,7 @@ pub mod happened;
 pub mod lines;
 
 pub(crate) mod deferred;
+pub mod expiry;
 pub mod writer;
 
 pub mod reader;
@@ -26,6 +27,9 @@ pub mod follow;
 
 pub mod events;
 pub mod growth;
+
+pub mod blocks;
+pub mod tail;
 
 pub use follow::{LogQuery, Start, lines};
 pub use frame::Stream;
@@ -44,8 +48,21 @@ pub const SEGMENTS_MAX: usize = 8;
 /// marked as cut.
 pub const LINE_LEN_MAX: usize = 64 * 1024;
 
+/// An empty file of this name marks the log of a job whose secrets are not redacted.
+pub const UNREDACTED_NAME: &str = "unredacted";
+
+/// Marks the log of a job that shows its secrets, so that the node neither copies nor exports the log.
+pub(crate) fn mark_if_unredacted(plan: &narun_core::plan::LaunchPlan) -> Result<(), String> {
+    if !plan.shows_secrets || plan.check.is_some() || narun_core::ids::job_digits(&plan.instance.service).is_none() {
+        return Ok(());
+    }
+    let marked =
+        std::fs::create_dir_all(&plan.log_dir).and_then(|()| std::fs::write(plan.log_dir.join(UNREDACTED_NAME), ""));
+    marked.map_err(|error| format!("cannot mark its log as unredacted: {}", narun_sys::cause::why(&error)))
+}
+
 /// A segment's file name.
-fn segment_name(first_line: u64) -> String {
+pub fn segment_name(first_line: u64) -> String {
     format!("{first_line:020}.seg")
 }
 

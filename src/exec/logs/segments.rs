@@ -8,11 +8,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use super::blocks::{BLOCKS_HEADER, Block};
 use super::frame::{FRAME_LEN_MAX, Frame, Parsed, SEGMENT_HEADER};
 use super::{segment_name, segments};
 
 /// The read size: a few maximum-length frames.
 const READ_LEN: usize = 4 * FRAME_LEN_MAX;
+
+type Header = [u8; SEGMENT_HEADER.len()];
 
 /// A consumer of frames.
 pub(super) trait Frames {
@@ -37,6 +40,8 @@ struct Segment {
     file: File,
     /// The offset of the next frame.
     at: u64,
+    /// Whether the segment belongs to a copy.
+    has_blocks: bool,
 }
 
 impl Segments {
@@ -82,7 +87,7 @@ impl Segments {
                         // Intermediate segments were removed.
                         frames.skipped();
                     }
-                    self.segment = Some(Segment { first, file, at: 0 });
+                    self.segment = Some(Segment { first, file, at: 0, has_blocks: false });
                     return Ok(true);
                 }
                 // Rotation removed the segment in the meantime.
@@ -95,38 +100,51 @@ impl Segments {
 
 /// Reads the following complete frames. Returns false if there are none.
 fn read_frames(segment: &mut Segment, frames: &mut impl Frames) -> io::Result<bool> {
-    let mut buffer = vec![0; READ_LEN];
-    let len = read_at(&segment.file, &mut buffer, segment.at)?;
-    let mut rest = &buffer[..len];
     if segment.at == 0 {
-        if rest.len() < SEGMENT_HEADER.len() {
-            return Ok(false);
-        }
-        if !rest.starts_with(&SEGMENT_HEADER) {
-            let text = "log segment has an invalid or unsupported header";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-        }
-        segment.at = SEGMENT_HEADER.len() as u64;
-        rest = &rest[SEGMENT_HEADER.len()..];
+        let Some(header) = check_header(&segment.file, &[SEGMENT_HEADER, BLOCKS_HEADER])? else { return Ok(false) };
+        (segment.at, segment.has_blocks) = (header.len() as u64, header == BLOCKS_HEADER);
     }
     let start = segment.at;
+    if !segment.has_blocks {
+        let mut buffer = vec![0; READ_LEN];
+        let len = read_at(&segment.file, &mut buffer, start)?;
+        segment.at += take_frames(&buffer[..len], frames) as u64;
+    } else if let Some((block, next)) = Block::read(&segment.file, start)? {
+        take_frames(&block.frames()?, frames);
+        segment.at = next;
+    }
+    Ok(segment.at > start)
+}
+
+/// Processes the complete frames at the start of `data`, and returns their length.
+fn take_frames(data: &[u8], frames: &mut impl Frames) -> usize {
+    let mut used = 0;
     loop {
-        let size = match Frame::parse(rest) {
+        used += match Frame::parse(&data[used..]) {
             Parsed::Frame(frame, size) => {
                 frames.take(&frame);
                 size
             }
             Parsed::Unknown(size) => size,
             // Partly written, torn, or cut off by the buffer. The caller finds out which by reading again.
-            Parsed::Partial | Parsed::Bad => break,
+            Parsed::Partial | Parsed::Bad => return used,
         };
-        segment.at += size as u64;
-        rest = &rest[size..];
     }
-    Ok(segment.at > start)
 }
 
-fn read_at(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+/// The header of a segment, which must be one of `known`. `None` if it has not been written yet.
+pub(super) fn check_header(file: &File, known: &[Header]) -> io::Result<Option<Header>> {
+    let mut header = Header::default();
+    if read_at(file, &mut header, 0)? < header.len() {
+        return Ok(None);
+    }
+    if !known.contains(&header) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "log segment has an invalid or unsupported header"));
+    }
+    Ok(Some(header))
+}
+
+pub(super) fn read_at(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     let mut len = 0;
     while len < buffer.len() {
         match file.read_at(&mut buffer[len..], at + len as u64) {

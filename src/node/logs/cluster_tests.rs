@@ -19,6 +19,7 @@ use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::logs::Stream as Kept;
 use narun_exec::logs::writer::LogWriter;
 
+use super::copies::Copies;
 use super::disk::DiskLogs;
 use super::gather::Gather;
 use super::serve::LogServer;
@@ -63,12 +64,17 @@ impl LogPeers for Pipes {
         Box::pin(async move {
             let (name, layout) = found.ok_or_else(|| "connection refused".to_owned())?;
             let (near, far) = tokio::io::duplex(PIPE_LEN);
-            let server = LogServer::new(Arc::new(DiskLogs::new(layout)), name);
+            let server = LogServer::new(Arc::new(DiskLogs::new(layout)), no_copies(), name);
             let serving = tokio::spawn(async move { server.serve(far).await });
             self.open.lock().unwrap().push(serving.abort_handle());
             Ok(Box::new(near) as Box<dyn Duplex>)
         })
     }
+}
+
+/// The members here report no version, so none is asked for copies.
+fn no_copies() -> Copies {
+    Copies::new(watch::channel(Arc::default()).1, Layout::new("/nonexistent"), Arc::new(Pipes::default()))
 }
 
 fn key(index: usize) -> NodeKey {
@@ -109,7 +115,7 @@ impl Cluster {
         let (view, shown) = watch::channel(Arc::new(View::default()));
         let (commands, _) = mpsc::channel(1);
         let local = Arc::new(DiskLogs::new(Layout::new(dirs[0].path())));
-        let gather = Gather::new(NodeHandle::new(commands, shown), local, peers.clone());
+        let gather = Gather::new(NodeHandle::new(commands, shown), local, peers.clone(), no_copies());
         let cluster = Self { dirs, view, peers, gather };
         cluster.show(statuses);
         for index in 1..statuses.len() {
@@ -378,7 +384,7 @@ async fn garbage_on_the_log_stream_harms_nothing() {
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0, 0, 0, 2, 0xff, 0xff], &[0, 0]] {
         let (mut near, far) = tokio::io::duplex(PIPE_LEN);
         let logs: Arc<dyn LocalLogs> = Arc::new(DiskLogs::new(cluster.layout(1)));
-        let server = LogServer::new(logs, "n1".parse().unwrap());
+        let server = LogServer::new(logs, no_copies(), "n1".parse().unwrap());
         let serving = tokio::spawn(async move { server.serve(far).await });
         near.write_all(garbage).await.unwrap();
         near.shutdown().await.unwrap();

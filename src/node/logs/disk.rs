@@ -100,7 +100,7 @@ impl Following {
     }
 }
 
-fn query(start: Start) -> kept::LogQuery {
+pub(super) fn query(start: Start) -> kept::LogQuery {
     let from = match start {
         Start::Beginning => kept::Start::Beginning,
         Start::Tail(lines) => kept::Start::Tail(usize::try_from(lines).unwrap_or(usize::MAX)),
@@ -110,7 +110,7 @@ fn query(start: Start) -> kept::LogQuery {
     kept::LogQuery { from, ..kept::LogQuery::default() }
 }
 
-fn read(dir: PathBuf, query: kept::LogQuery) -> BoxStream<'static, LocalItem> {
+pub(super) fn read(dir: PathBuf, query: kept::LogQuery) -> BoxStream<'static, LocalItem> {
     let item = |entry| match entry {
         Ok(kept::Entry::Line(line)) => LocalItem::Line(line_of(line)),
         Ok(kept::Entry::Missed(lines)) => LocalItem::Missed(lines),

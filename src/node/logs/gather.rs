@@ -1,9 +1,9 @@
 //! Runs a log query across the cluster. Wiring.
 //!
-//! Merges this node's lines and one stream per other member by time, while they deliver history. An unreachable member
-//! produces a notice, not a failure. If the query follows, a broken stream is resumed where it stopped, and members
-//! that appear later are added. When `over` is cancelled, every member is asked once more for the remaining lines, and
-//! the query ends.
+//! Merges this node's lines and one stream per other member by time, while they deliver history. For an unreachable
+//! or former member, the copies of its logs are read, with a notice. If the query follows, a broken stream is resumed
+//! where it stopped, and members that appear later are added. When `over` is cancelled, every member is asked once more
+//! for the remaining lines, and the query ends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,8 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_engine::view::{NodeStatus, View};
 
+use super::copies::Copies;
 use super::heard::Heard;
 use super::local::{Gone, history, received};
 use super::serve::{StreamError, ask, read_frame};
@@ -39,15 +41,20 @@ pub struct Gather {
     node: NodeHandle,
     local: Arc<dyn LocalLogs>,
     peers: Arc<dyn LogPeers>,
+    copies: Copies,
 }
 
 impl Gather {
-    pub fn new(node: NodeHandle, local: Arc<dyn LocalLogs>, peers: Arc<dyn LogPeers>) -> Self {
-        Self { node, local, peers }
+    pub fn new(node: NodeHandle, local: Arc<dyn LocalLogs>, peers: Arc<dyn LogPeers>, copies: Copies) -> Self {
+        Self { node, local, peers, copies }
     }
 
-    /// The items for `query`, from all nodes that it concerns. Fails if it names a non-member. The stream ends with the
-    /// last line. A query that follows ends when it is dropped, or when `over` is cancelled and the lines written until
+    pub fn copies(&self) -> &Copies {
+        &self.copies
+    }
+
+    /// The items for `query`, from all nodes that it concerns. Fails if it names an unknown node. The stream ends with
+    /// the last line. A query that follows ends when it is dropped, or when `over` is cancelled and the lines written until
     /// then are delivered.
     pub fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
@@ -57,14 +64,15 @@ impl Gather {
             ));
         }
         let view = self.node.view();
-        if let Some(name) = query.node.as_ref().filter(|name| !view.nodes.iter().any(|node| node.name == **name)) {
+        let names = || view.nodes.iter().map(|node| &node.name).chain(view.former.values());
+        if let Some(name) = query.node.as_ref().filter(|name| !names().any(|known| known == *name)) {
             let known: Vec<_> = view.nodes.iter().map(|node| format!("`{}`", node.name)).collect();
             return Err(Refusal::new(RefusalCode::NotFound, format!("no node `{name}`"))
                 .hint(format!("the members are {}", known.join(", "))));
         }
         let (items, shown) = mpsc::channel(ITEMS_MAX);
-        let asking =
-            Asking { node: self.node.clone(), local: self.local.clone(), peers: self.peers.clone(), query, over };
+        let (node, local, peers) = (self.node.clone(), self.local.clone(), self.peers.clone());
+        let asking = Asking { node, local, peers, copies: self.copies.clone(), query, over };
         tokio::spawn(async move {
             let closed = items.clone();
             tokio::select! {
@@ -82,6 +90,7 @@ struct Asking {
     node: NodeHandle,
     local: Arc<dyn LocalLogs>,
     peers: Arc<dyn LogPeers>,
+    copies: Copies,
     query: LogQuery,
     /// Cancelled when no more matching lines will be written.
     over: CancellationToken,
@@ -103,6 +112,7 @@ impl Asking {
             asked.insert(member.key);
             streams.push(self.stream(member, false));
         }
+        streams.extend(self.of_former_members().await);
         history(&mut streams, items).await?;
         if !self.query.follow {
             return Ok(());
@@ -132,6 +142,28 @@ impl Asking {
         }
     }
 
+    /// The copies of the logs of former members, each after a notice.
+    async fn of_former_members(&self) -> Vec<BoxStream<'static, LogItem>> {
+        let former = self.node.view().former.clone();
+        let is_wanted = |name: &&NodeName| self.query.node.as_ref().is_none_or(|wanted| wanted == *name);
+        let mut streams = Vec::new();
+        if !former.values().any(|name| is_wanted(&name)) {
+            return streams;
+        }
+        for (source, found) in self.copies.find(None, &self.query).await {
+            let Some(name) = former.get(&source).filter(is_wanted) else { continue };
+            let notice = format!("node `{name}` is no longer a member: {}", copies_end(found.until()));
+            // Copies that end before the requested time have nothing to show.
+            if self.query.since_ns.is_none_or(|since| since / 1_000_000 <= found.until().0) {
+                streams.push(futures::stream::iter([LogItem::Notice(notice)]).boxed());
+                let (query, positions) = (self.query.clone(), Vec::new());
+                let question = Question { query, positions, had_history: false, takes_pieces: false, copies: None };
+                streams.extend(self.copies.lines(source, found, question));
+            }
+        }
+        streams
+    }
+
     /// The items of one member. `had_history` means that all its lines are newer than the query.
     fn stream(&self, member: Member, had_history: bool) -> BoxStream<'static, LogItem> {
         let (items, shown) = mpsc::channel(ITEMS_MAX);
@@ -145,6 +177,10 @@ impl Asking {
         });
         received(shown)
     }
+}
+
+fn copies_end(until: Wall) -> String {
+    format!("showing the copies of its logs; any lines after {until} are missing")
 }
 
 /// The members that a query concerns and that have not been queried yet.
@@ -192,10 +228,7 @@ impl MemberLines {
                 AnswerEnd::Broken(failure) => failure,
             };
             if !told {
-                let name = &self.member.name;
-                let follow = if self.follows() { "; they follow once it is back" } else { "" };
-                let notice = format!("node `{name}` {failure}: its lines are missing{follow}");
-                items.send(LogItem::Notice(notice)).await?;
+                self.show_copies(&failure, items).await?;
                 told = true;
             }
             if !self.follows() {
@@ -209,6 +242,38 @@ impl MemberLines {
                 is_back = self.is_back() => if !is_back { return Ok(()) },
                 () = self.asking.over.cancelled() => {}
             }
+        }
+    }
+
+    /// Reports why the member cannot be queried, and sends those lines of its copies that were not shown yet.
+    async fn show_copies(&mut self, failure: &str, items: &mpsc::Sender<LogItem>) -> Result<(), Gone> {
+        let (copies, Member { key, name, .. }) = (self.asking.copies.clone(), self.member.clone());
+        let found = copies.find(Some(vec![key]), &self.asking.query).await.remove(&key);
+        let missing = found.as_ref().map_or_else(|| "its lines are missing".to_owned(), |it| copies_end(it.until()));
+        let follow = if self.follows() { "; they follow once it is back" } else { "" };
+        items.send(LogItem::Notice(format!("node `{name}` {failure}: {missing}{follow}"))).await?;
+        let Some(found) = found else { return Ok(()) };
+        let mut streams = copies.lines(key, found, self.question(false));
+        let (copied, mut merged) = mpsc::channel(ITEMS_MAX);
+        let forward = async {
+            while let Some(item) = merged.recv().await {
+                if let Some(item) = self.heard.take(item) {
+                    items.send(item).await?;
+                }
+            }
+            Ok::<(), Gone>(())
+        };
+        tokio::try_join!(async move { history(&mut streams, &copied).await }, forward).map(drop)
+    }
+
+    /// The request for the lines that have not been received.
+    fn question(&mut self, follow: bool) -> Question {
+        Question {
+            query: LogQuery { follow, ..self.asking.query.clone() },
+            positions: self.heard.ask_again(),
+            had_history: self.had_history,
+            takes_pieces: true,
+            copies: None,
         }
     }
 
@@ -240,12 +305,7 @@ impl MemberLines {
     ) -> Result<AnswerEnd, Gone> {
         let over = self.asking.over.clone();
         let follows = self.follows();
-        let question = Question {
-            query: LogQuery { follow: follows, ..self.asking.query.clone() },
-            positions: self.heard.ask_again(),
-            had_history: self.had_history,
-            takes_pieces: true,
-        };
+        let question = self.question(follows);
         let mut frames = match self.ask(question).await {
             Ok(frames) => frames,
             Err(reason) => return Ok(AnswerEnd::Broken(format!("cannot be queried: {reason}"))),

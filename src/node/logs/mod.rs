@@ -2,10 +2,14 @@
 //!
 //! Each line is stored on the node where it was written. A client gets one stream: `gather` queries the node itself and
 //! every other member (where `serve` responds, in the frames of `wire`), and `merge` orders the responses by time.
-//! Nothing here holds a log or opens a file; `exec::logs` does that, behind [`LocalLogs`].
+//! `exec::logs` reads the files, behind [`LocalLogs`].
+//!
+//! `copies` keeps each log readable on other nodes while its own node is down, and `changes` finds the logs that grew.
 //!
 //! A slow reader slows only itself: every stream is pulled, and tasks are connected by short bounded queues.
 
+pub mod changes;
+pub mod copies;
 pub mod disk;
 pub mod gather;
 mod heard;

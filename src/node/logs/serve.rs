@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
 use narun_core::ids::NodeName;
 
+use super::copies::Copies;
 use super::wire::{self, Frame, Question, WireError};
-use super::{Duplex, LocalLogs, local};
+use super::{Duplex, LocalLogs, LogItem, local};
 
 /// How long a member may take to send its request. It does so right after opening the stream.
 const QUESTION_WITHIN: Duration = Duration::from_secs(5);
@@ -41,34 +43,33 @@ const ANSWERS_MAX: usize = 256;
 /// Serves the other members' log requests.
 pub struct LogServer {
     logs: Arc<dyn LocalLogs>,
+    copies: Copies,
     node: NodeName,
     space: Semaphore,
 }
 
 impl LogServer {
-    /// Creates a server for the logs of the node named `node`.
-    pub fn new(logs: Arc<dyn LocalLogs>, node: NodeName) -> Self {
-        Self { logs, node, space: Semaphore::new(ANSWERS_MAX) }
+    /// Creates a server for the logs of the node named `node`, and for the copies that it holds.
+    pub fn new(logs: Arc<dyn LocalLogs>, copies: Copies, node: NodeName) -> Self {
+        Self { logs, copies, node, space: Semaphore::new(ANSWERS_MAX) }
     }
 
     /// Serves one stream until the response is complete or the client disconnects. Closes the stream immediately if too
     /// many requests are being served; the client retries.
-    pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
+    pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
         let _place = self.space.try_acquire().map_err(|_| StreamError::Busy)?;
-        serve(stream, self.logs.clone(), self.node.clone()).await
+        let question: Question = tokio::time::timeout(QUESTION_WITHIN, read_frame(&mut stream))
+            .await
+            .map_err(|_| StreamError::Silent(QUESTION_WITHIN))??;
+        match question.copies {
+            Some(_) => self.copies.serve(stream, question).await,
+            None => send_items(stream, local::lines(self.logs.clone(), self.node.clone(), question)).await,
+        }
     }
 }
 
-/// Serves one stream of [`wire::PROTOCOL`] until the response is complete or the client disconnects.
-async fn serve(
-    mut stream: impl AsyncRead + AsyncWrite + Send + Unpin,
-    logs: Arc<dyn LocalLogs>,
-    node: NodeName,
-) -> Result<(), StreamError> {
-    let question: Question = tokio::time::timeout(QUESTION_WITHIN, read_frame(&mut stream))
-        .await
-        .map_err(|_| StreamError::Silent(QUESTION_WITHIN))??;
-    let mut items = local::lines(logs, node, question);
+/// Sends a response until it is complete or the client disconnects.
+pub(super) async fn send_items(stream: impl Duplex, mut items: BoxStream<'static, LogItem>) -> Result<(), StreamError> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut rest = [0; 1];
     loop {

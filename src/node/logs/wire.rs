@@ -5,7 +5,7 @@
 
 use narun_core::ids::InstanceId;
 
-use super::{LogItem, LogQuery};
+use super::{LogItem, LogQuery, copies};
 
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/logs/1";
@@ -30,6 +30,15 @@ pub struct Question {
     #[n(3)]
     #[cbor(default)]
     pub takes_pieces: bool,
+    /// Set if the request is about copies of other nodes' logs. Earlier versions ignore it, and are never sent one.
+    #[n(4)]
+    pub copies: Option<copies::wire::Request>,
+}
+
+impl Question {
+    pub(super) fn about_copies(query: LogQuery, request: copies::wire::Request) -> Self {
+        Self { query, positions: Vec::new(), had_history: false, takes_pieces: false, copies: Some(request) }
+    }
 }
 
 /// How far the client has read one instance's log.
@@ -132,6 +141,7 @@ mod tests {
             positions: vec![Position { instance: instance(), seq: 77 }],
             had_history: true,
             takes_pieces: true,
+            copies: None,
         };
         assert_eq!(decode::<Question>(&encode(&question)[4..]).unwrap(), question);
     }

@@ -1,0 +1,224 @@
+//! Keeps one holder's copies of this node's logs current. Shell.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::time::Wall;
+use narun_engine::view::View;
+use narun_exec::logs::UNREDACTED_NAME;
+use narun_exec::logs::blocks::Block;
+use narun_exec::logs::tail::Position;
+
+use super::rules::{Policy, policy};
+use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step};
+use super::{Copies, FRAME_WITHIN, blocking, receive};
+use crate::host_watch::ProblemSlot;
+use crate::logs::changes::Changes;
+use crate::logs::wire::{Question, encode};
+use crate::logs::{Duplex, LogQuery};
+
+/// The pause between two rounds, and thus the output that is lost with a node. Larger blocks compress better.
+const ROUND_EVERY: Duration = Duration::from_secs(2);
+
+/// The pause on a drained node, which may leave as soon as its instances have stopped.
+const DRAINED_ROUND_EVERY: Duration = Duration::from_millis(200);
+
+/// The maximum number of blocks of one log in a round: 4 MiB of output per second. A faster program would occupy a CPU.
+const BLOCKS_PER_ROUND_MAX: usize = 16;
+
+/// How long rounds must fail before that is a problem. A holder that is lost is marked down and replaced sooner.
+const PROBLEM_AFTER: Duration = Duration::from_secs(60);
+
+/// A stream on which a holder stores copies.
+pub(super) struct Upload(Box<dyn Duplex>);
+
+impl Upload {
+    pub(super) async fn open(
+        copies: &Copies,
+        holder: NodeKey,
+        source: NodeKey,
+        gone_at: Option<Wall>,
+    ) -> io::Result<Self> {
+        let question = Question::about_copies(LogQuery::default(), Request::Store { source, gone_at });
+        copies.request(holder, question).await.map(Self)
+    }
+
+    pub(super) async fn send(&mut self, step: Step) -> io::Result<()> {
+        timeout(FRAME_WITHIN, self.0.write_all(&encode(&step))).await?
+    }
+
+    /// Where the holder's copies of some logs end. Fails if an earlier step has failed.
+    pub(super) async fn ends(&mut self, instances: &[InstanceId]) -> io::Result<Vec<Option<Position>>> {
+        self.send(Step::Ends(instances.to_vec())).await?;
+        timeout(FRAME_WITHIN, self.0.flush()).await??;
+        match receive(self.0.as_mut()).await? {
+            Reply::Ends(ends) => Ok(ends),
+            Reply::Failed(cause) => Err(io::Error::other(cause)),
+        }
+    }
+
+    /// Waits until the holder has carried out all steps.
+    pub(super) async fn confirm(&mut self) -> io::Result<()> {
+        self.ends(&[]).await.map(drop)
+    }
+}
+
+struct Sender {
+    copies: Copies,
+    holder: NodeKey,
+    /// The logs that may have frames which the holder lacks.
+    behind: BTreeSet<InstanceId>,
+    /// The logs whose copies the holder must remove.
+    unwanted: BTreeSet<InstanceId>,
+    /// The logs that are not copied.
+    off: BTreeSet<InstanceId>,
+    /// The view by which `off` was decided, reduced to what matters for that.
+    decided_by: View,
+    /// Whether the holder's copies have been compared with this node's logs.
+    is_compared: bool,
+}
+
+/// Runs until it is aborted.
+pub(super) async fn run(copies: Copies, holder: NodeKey, problem: ProblemSlot) {
+    let (mut flushes, mut changes) = (copies.0.flushes.subscribe(), Changes::new(copies.0.layout.clone()));
+    let (behind, unwanted, off, decided_by) = Default::default();
+    let mut sender = Sender { copies, holder, behind, unwanted, off, decided_by, is_compared: false };
+    let (mut failing_since, mut flush) = (None, None);
+    loop {
+        let scan;
+        (scan, changes) = blocking(move || (changes.scan(), changes)).await;
+        sender.unwanted.extend(scan.removed);
+        sender.behind.extend(scan.grown.into_iter().map(|(instance, _)| instance));
+        let view = sender.copies.view();
+        sender.apply_policies(&view, &mut changes);
+        match sender.round(&view, &mut changes).await {
+            Ok(()) => {
+                failing_since = None;
+                problem.clear();
+            }
+            Err(error) => {
+                tracing::debug!(peer = %holder.short(), %error, "cannot copy logs");
+                let node = view.nodes.iter().find(|node| node.key == holder);
+                let is_lasting = failing_since.get_or_insert_with(Instant::now).elapsed() >= PROBLEM_AFTER;
+                if let Some(name) = node.filter(|_| is_lasting).map(|node| &node.name) {
+                    let hint = format!("check the disk of `{name}` and the connection to it; narun keeps retrying");
+                    problem.set(format!("cannot copy logs to `{name}`: {error}"), hint);
+                }
+            }
+        }
+        drop(flush.take());
+        let is_drained = view.nodes.iter().any(|node| node.is_me && node.drain.is_some());
+        drop(view);
+        tokio::select! {
+            () = sleep(if is_drained && failing_since.is_none() { DRAINED_ROUND_EVERY } else { ROUND_EVERY }) => {}
+            Ok(pending) = flushes.recv() => flush = Some(pending),
+        }
+    }
+}
+
+impl Sender {
+    /// Updates the sets of logs after a scan, and after a change of the specifications or settings.
+    fn apply_policies(&mut self, view: &View, changes: &mut Changes) {
+        let View { services, settings, .. } = &self.decided_by;
+        if !Arc::ptr_eq(services, &view.services) || !Arc::ptr_eq(settings, &view.settings) {
+            let has_changed = |instance: &&InstanceId| {
+                (policy(view, &instance.service) == Policy::Off) != self.off.contains(*instance)
+            };
+            self.behind.extend(changes.all().filter(has_changed).cloned());
+            self.decided_by =
+                View { services: view.services.clone(), settings: view.settings.clone(), ..View::default() };
+        }
+        self.off.retain(|instance| changes.contains(instance));
+        self.behind.retain(|instance| match policy(view, &instance.service) {
+            _ if !changes.contains(instance) => false,
+            Policy::Off => {
+                changes.retire(instance);
+                if self.off.insert(instance.clone()) {
+                    self.unwanted.insert(instance.clone());
+                }
+                false
+            }
+            Policy::Copied(_) | Policy::Deleted => {
+                self.off.remove(instance);
+                true
+            }
+        });
+    }
+
+    async fn round(&mut self, view: &View, changes: &mut Changes) -> io::Result<()> {
+        if self.behind.is_empty() && self.unwanted.is_empty() {
+            return Ok(());
+        }
+        let me = view.me.key;
+        if !self.is_compared {
+            let request = Request::List { sources: Some(vec![me]), is_complete: true };
+            let held = self.copies.list(self.holder, Question::about_copies(LogQuery::default(), request)).await?;
+            self.unwanted.extend(held.into_iter().map(|copy| copy.instance).filter(|it| !changes.contains(it)));
+            self.is_compared = true;
+        }
+        let mut upload = Upload::open(&self.copies, self.holder, me, None).await?;
+        if !self.unwanted.is_empty() {
+            for instance in &self.unwanted {
+                upload.send(Step::Remove(instance.clone())).await?;
+            }
+            upload.confirm().await?;
+            self.unwanted.clear();
+        }
+        let behind: Vec<InstanceId> = self.behind.iter().cloned().collect();
+        for instances in behind.chunks(LOGS_PER_FRAME) {
+            let mut current = Vec::new();
+            for (instance, end) in instances.iter().zip(upload.ends(instances).await?) {
+                let sent = self.send_log(&mut upload, instance, end, policy(view, &instance.service)).await?;
+                current.extend(sent.map(|has_ended| (instance, has_ended)));
+            }
+            upload.confirm().await?;
+            for (instance, has_ended) in current {
+                self.behind.remove(instance);
+                if has_ended {
+                    changes.retire(instance);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the frames after `end`. Returns `None` if some remain, and otherwise whether the log's run has exited.
+    async fn send_log(
+        &self,
+        upload: &mut Upload,
+        instance: &InstanceId,
+        mut end: Option<Position>,
+        policy: Policy,
+    ) -> io::Result<Option<bool>> {
+        let budget = match policy {
+            Policy::Copied(budget) => Some(budget),
+            Policy::Deleted if end.is_some() => None,
+            Policy::Deleted | Policy::Off => return Ok(Some(false)),
+        };
+        let marker = self.copies.0.layout.log_dir(instance).join(UNREDACTED_NAME);
+        if end.is_none() && blocking(move || marker.exists()).await {
+            return Ok(Some(true));
+        }
+        for _ in 0..BLOCKS_PER_ROUND_MAX {
+            let dir = self.copies.0.layout.log_dir(instance);
+            let block = match blocking(move || Block::of_log(&dir, end)).await {
+                Ok(Some(block)) => block,
+                Ok(None) => return Ok(Some(end.is_some_and(|end| end.has_ended))),
+                // One unreadable log must not hold up the others.
+                Err(error) => {
+                    tracing::debug!(%instance, %error, "cannot read a log in order to copy it");
+                    return Ok(None);
+                }
+            };
+            let after = end.replace(block.end);
+            upload.send(Step::Append(Append { instance: instance.clone(), after, block, budget })).await?;
+        }
+        Ok(None)
+    }
+}

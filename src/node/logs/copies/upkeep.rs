@@ -1,0 +1,181 @@
+//! Maintains the copies that this node holds. Shell.
+//!
+//! A node that is down or gone cannot send its logs to a new holder, so the holders pass their copies on. The copies
+//! then survive the replacement of every node in turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::time::Wall;
+use narun_engine::settings::Setting;
+use narun_engine::view::{NodeStatus, View};
+use narun_exec::logs::blocks::Block;
+use narun_exec::logs::tail::Position;
+use narun_exec::logs::{segment_name, segments};
+
+use super::rules::{Policy, holders, policy};
+use super::send::Upload;
+use super::store::{FIRST_BLOCK, dir_of, sources};
+use super::wire::{Append, LOGS_PER_FRAME, Step};
+use super::{Copies, blocking};
+use crate::clock::SystemClock;
+use crate::shells::Clock;
+
+/// How often copies are checked for their age, and a failure is retried.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// The shortest pause between two passes. The members' records change with every start of an instance.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the logs of a former member are kept: long enough to investigate its failure after a holiday weekend.
+const GONE_KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// How long a node keeps copies that it should no longer hold, while their source is up. That gives the source time to
+/// supply the new holder.
+const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(3_600);
+
+#[derive(Default)]
+struct Upkeep {
+    /// For each source that is down or gone, the holders that have received this node's copies.
+    passed_on: BTreeMap<NodeKey, BTreeSet<NodeKey>>,
+    /// Since when this node has not been a holder for each source.
+    surplus_since: BTreeMap<NodeKey, Instant>,
+}
+
+impl Copies {
+    /// Runs until the node stops.
+    pub(super) async fn keep_up(self) {
+        let (mut views, mut upkeep) = (self.0.views.clone(), Upkeep::default());
+        let members =
+            |view: &View| view.nodes.iter().map(|node| (node.key, node.status, node.version.clone())).collect();
+        loop {
+            let view = views.borrow_and_update().clone();
+            // Before the first view, every source would count as gone.
+            if !view.nodes.is_empty() {
+                self.pass(&view, &mut upkeep).await;
+            }
+            let (before, mut nodes): (Vec<_>, _) = (members(&view), view.nodes.clone());
+            drop(view);
+            sleep(PAUSE).await;
+            let has_changed = |new: &Arc<View>| {
+                !Arc::ptr_eq(&std::mem::replace(&mut nodes, new.nodes.clone()), &new.nodes) && members(new) != before
+            };
+            tokio::select! {
+                changed = views.wait_for(has_changed) => if changed.is_err() { return },
+                () = sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    async fn pass(&self, view: &Arc<View>, upkeep: &mut Upkeep) {
+        let root = self.0.layout.log_copies();
+        let sources = blocking(move || sources(&root)).await;
+        upkeep.passed_on.retain(|source, _| sources.contains(source));
+        upkeep.surplus_since.retain(|source, _| sources.contains(source));
+        if let Some(age) = view.settings.own.duration(Setting::LogRetention).filter(|_| !sources.is_empty())
+            && let Err(error) = self.with_store(move |store| store.expire(age)).await
+        {
+            tracing::warn!(%error, "cannot remove old copies of logs");
+        }
+        for source in sources {
+            if let Err(error) = self.maintain(view, source, upkeep).await {
+                tracing::debug!(source = %source.short(), %error, "cannot maintain the copies of a node's logs");
+            }
+        }
+    }
+
+    async fn maintain(&self, view: &Arc<View>, source: NodeKey, upkeep: &mut Upkeep) -> io::Result<()> {
+        let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
+        let (me, holders, now) = (view.me.key, holders(view, source), SystemClock.now().wall);
+        if status != Some(NodeStatus::Alive) || holders.contains(&me) {
+            upkeep.surplus_since.remove(&source);
+        } else if upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed() >= SURPLUS_KEPT_FOR {
+            return self.with_store(move |store| store.remove_source(source)).await;
+        }
+        let gone_at = match status {
+            Some(NodeStatus::Down) => None,
+            // A new member may send copies before this node has heard of it.
+            None if view.former.contains_key(&source) => {
+                Some(self.with_store(move |store| store.mark_gone(source, now)).await?)
+            }
+            _ => {
+                upkeep.passed_on.remove(&source);
+                return Ok(());
+            }
+        };
+        if gone_at.is_some_and(|at| now.since(at) >= GONE_KEPT_FOR) {
+            return self.with_store(move |store| store.remove_source(source)).await;
+        }
+        let policies = view.clone();
+        self.with_store(move |store| {
+            let off = store.list(|of, instance| of == source && policy(&policies, &instance.service) == Policy::Off);
+            off.into_iter().try_for_each(|copy| store.remove(source, copy.instance))
+        })
+        .await?;
+        let (passed_on, mut result) = (upkeep.passed_on.entry(source).or_default(), Ok(()));
+        for holder in holders {
+            if holder != me && !passed_on.contains(&holder) {
+                let passed = self.pass_on(view, source, gone_at, holder).await;
+                passed_on.extend(passed.is_ok().then_some(holder));
+                result = result.and(passed);
+            }
+        }
+        result
+    }
+
+    async fn pass_on(&self, view: &View, source: NodeKey, gone_at: Option<Wall>, holder: NodeKey) -> io::Result<()> {
+        let own = self.with_store(move |store| store.list(|of, _| of == source)).await;
+        let mut upload = Upload::open(self, holder, source, gone_at).await?;
+        for copies in own.chunks(LOGS_PER_FRAME) {
+            let instances: Vec<InstanceId> = copies.iter().map(|copy| copy.instance.clone()).collect();
+            for (copy, theirs) in copies.iter().zip(upload.ends(&instances).await?) {
+                if theirs.is_none_or(|theirs| theirs.at_ns < copy.end.at_ns) {
+                    self.pass_on_copy(view, &mut upload, source, &copy.instance, theirs).await?;
+                }
+            }
+        }
+        upload.confirm().await
+    }
+
+    /// Sends the blocks after the end of the other copy. Each holder gets its own blocks from the source, so a copy
+    /// that ends within one of this node's blocks is left as it is.
+    async fn pass_on_copy(
+        &self,
+        view: &View,
+        upload: &mut Upload,
+        source: NodeKey,
+        instance: &InstanceId,
+        mut end: Option<Position>,
+    ) -> io::Result<()> {
+        let budget = if let Policy::Copied(budget) = policy(view, &instance.service) { Some(budget) } else { None };
+        let dir = dir_of(&self.0.layout.log_copies(), source).join(instance.to_string());
+        let (listed, mut is_new) = (dir.clone(), end.is_none());
+        for first in blocking(move || segments(&listed)).await? {
+            let path = dir.join(segment_name(first));
+            for block in blocking(move || blocks_of(&File::open(path)?)).await? {
+                if is_new {
+                    let after = end.replace(block.end);
+                    upload.send(Step::Append(Append { instance: instance.clone(), after, block, budget })).await?;
+                } else {
+                    is_new = end == Some(block.end);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn blocks_of(segment: &File) -> io::Result<Vec<Block>> {
+    let (mut blocks, mut offset) = (Vec::new(), FIRST_BLOCK);
+    while let Some((block, next)) = Block::read(segment, offset)? {
+        blocks.push(block);
+        offset = next;
+    }
+    Ok(blocks)
+}
