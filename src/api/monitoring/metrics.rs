@@ -95,15 +95,7 @@ impl Default for Metrics {
 
 /// `GET /metrics`, in OpenMetrics or the Prometheus text format
 pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) -> impl IntoResponse {
-    let view = state.node.view();
-    state.metrics.count(&state, &view).await;
-    let queues = match state.ledger.ask_within(Question::Queues, LEDGER_WITHIN).await {
-        Answer::Queues(queues) => queues,
-        _ => Vec::new(),
-    };
-    let problems = crate::cluster::status::now(&state).await.problems;
-    let (used, routes) = tokio::join!(state.usage.own(), state.usage.own_requests());
-    let text = text(&state, &view, &problems, &queues, &used, routes);
+    let text = current(&state).await;
     let text = match state.access.scope() {
         Some(scope) => {
             text.split_inclusive('\n').filter(|line| names_in(line).all(|name| scope.covers(name))).collect()
@@ -115,6 +107,19 @@ pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) ->
         true => ([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text),
         false => ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], as_plain(&text)),
     }
+}
+
+/// All metrics in OpenMetrics.
+pub(super) async fn current(state: &ApiState) -> String {
+    let view = state.node.view();
+    state.metrics.count(state, &view).await;
+    let queues = match state.ledger.ask_within(Question::Queues, LEDGER_WITHIN).await {
+        Answer::Queues(queues) => queues,
+        _ => Vec::new(),
+    };
+    let problems = crate::cluster::status::now(state).await.problems;
+    let (used, routes) = tokio::join!(state.usage.own(), state.usage.own_requests());
+    text(state, &view, &problems, &queues, &used, routes)
 }
 
 /// The services, schedules, workflows and queues that the labels of a sample name.
@@ -173,7 +178,7 @@ pub(super) fn label_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-fn gauge(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
+pub(super) fn gauge(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
     let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
     for (labels, value) in rows {
         family.get_or_create(&labels).set(value);
@@ -241,6 +246,9 @@ fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: 
     let events =
         state.network.counted().into_iter().map(|(name, count)| (vec![("event", name.to_owned())], float(count)));
     counter(registry, "network_events", "Connections and messages refused, dropped or lost", events);
+    if let Some(usage) = state.usage.own_host() {
+        super::host::register(registry, &usage);
+    }
     if let Some((cpu, memory)) = own_usage() {
         counter(registry, "node_cpu_seconds", "CPU time of the node process", [(vec![], cpu)]);
         gauge(registry, "node_memory_bytes", "Resident memory of the node process", [(vec![], memory)]);

@@ -1,7 +1,10 @@
-//! Routes for monitoring: events, metrics and scrape targets.
+//! Routes for monitoring: events, metrics and scrape targets; and their export by OTLP.
 
 pub mod events;
+mod host;
 pub(crate) mod metrics;
+pub(crate) mod notifications;
 pub(crate) mod programs;
 mod routes;
 pub(crate) mod targets;
+pub mod telemetry;

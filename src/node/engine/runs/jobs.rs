@@ -167,8 +167,9 @@ impl Engine {
             let error = "this version of narun cannot read the job's specification".to_owned();
             return self.runs.runner.failed_to_start(now, attempt, error);
         };
+        self.trace_job(&mut rev, &job.new);
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
-        let deploys = Recipe::of_args(&rev.spec.args).is_some_and(|recipe| recipe.deploy.is_some());
+        let deploys = Recipe::of_args(&rev.spec.args).is_some_and(|recipe| recipe.authority().is_some());
         let secret = (deploys && job.new.like.is_none()).then(|| self.rng.random());
         let given = match job.new.step {
             Some(of) => match self.tell_step(

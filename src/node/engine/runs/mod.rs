@@ -16,6 +16,7 @@ mod pause_tests;
 mod silence;
 mod steps;
 mod submission;
+mod traceparent;
 
 #[cfg(test)]
 mod tests;
@@ -162,6 +163,26 @@ impl Runs {
     /// Whether the ledger has not responded for some seconds.
     pub(crate) fn is_ledger_silent(&self) -> bool {
         self.firing.is_silent()
+    }
+
+    /// See [`Runner::stop_claiming`].
+    pub(crate) fn stop_claiming(&mut self) {
+        self.runner.stop_claiming();
+    }
+
+    /// Whether a run would be lost with this process, because the keeper does not have it yet.
+    pub(crate) fn is_starting_runs(&self) -> bool {
+        self.runner.expects_grants() || self.attempts.has_waiting()
+    }
+
+    /// Whether a run, a job or a step is in progress on this node.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.attempts.are_over()
+    }
+
+    /// The ledger's leader, as last reported.
+    pub(crate) fn leader(&self) -> Option<NodeKey> {
+        self.standing.leader
     }
 
     /// The ledger's voters, as last reported.

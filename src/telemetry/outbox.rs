@@ -1,0 +1,174 @@
+//! A queue of compressed requests on disk, one file each, and their delivery. Shell.
+//!
+//! OTLP allows a retry only after 429, 502, 503 and 504. narun also keeps a request after other failures, such as an
+//! expired token, because an operator can fix their causes. It drops only a request whose content is to blame.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use narun_node::logs::copies::blocking;
+
+use crate::receiver::{Receiver, gzip};
+
+/// The size at which an outbox takes no more requests. That is about twenty million log lines.
+const LEN_MAX: u64 = 512 << 20;
+
+/// Files count with whole disk blocks, which also limits their number.
+const DISK_BLOCK_LEN: u64 = 4_096;
+
+/// With this many requests waiting, the receiver is down or slow, and larger requests are worth a delay.
+const BACKLOG: usize = 4;
+
+/// The first and the longest pause after a failure. A receiver that is back gets new data within the longest.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
+
+/// How often an idle outbox updates its problems.
+const IDLE_LOOK_EVERY: Duration = Duration::from_secs(60);
+
+const PARTIAL_NAME: &str = "partial";
+
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    dir: PathBuf,
+    queue: watch::Sender<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The number and the size of each file, oldest first.
+    files: VecDeque<(u64, u64)>,
+    len: u64,
+    next: u64,
+}
+
+impl Queue {
+    fn push(&mut self, number: u64, len: u64) {
+        let len = len.next_multiple_of(DISK_BLOCK_LEN);
+        self.files.push_back((number, len));
+        (self.len, self.next) = (self.len + len, self.next.max(number + 1));
+    }
+}
+
+impl Outbox {
+    /// Blocks on the disk.
+    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        let mut files = Vec::new();
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            let number = entry.file_name().to_str().and_then(|name| name.strip_suffix(".gz")?.parse::<u64>().ok());
+            files.extend(number.zip(Some(entry.metadata()?.len())));
+        }
+        files.sort_unstable();
+        let mut queue = Queue::default();
+        files.into_iter().for_each(|(number, len)| queue.push(number, len));
+        Ok(Self { dir, queue: watch::Sender::new(queue) })
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.queue.borrow().len >= LEN_MAX
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.queue.borrow().files.len() >= BACKLOG
+    }
+
+    /// Adds a request durably. Blocks on the disk.
+    pub(crate) fn push(&self, request: &[u8]) -> io::Result<()> {
+        let body = gzip(request);
+        let mut number = 0;
+        // Two writers must not get the same number.
+        self.queue.send_if_modified(|queue| {
+            (number, queue.next) = (queue.next, queue.next + 1);
+            false
+        });
+        let partial = self.path(number).with_extension(PARTIAL_NAME);
+        let write = || {
+            let mut file = File::create(&partial)?;
+            file.write_all(&body)?;
+            file.sync_data()?;
+            fs::rename(&partial, self.path(number))
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        self.queue.send_modify(|queue| queue.push(number, body.len() as u64));
+        Ok(())
+    }
+
+    /// Sends the requests in order, for ever.
+    pub(crate) async fn deliver(&self, mut receiver: Receiver) {
+        let (mut queue, (first_pause, longest_pause)) = (self.queue.subscribe(), RETRY_AFTER);
+        let mut pause = first_pause;
+        loop {
+            let oldest = queue.borrow_and_update().files.front().copied();
+            let Some((number, len)) = oldest else {
+                tokio::select! {
+                    _ = queue.changed() => {}
+                    () = receiver.pause(IDLE_LOOK_EVERY) => {}
+                }
+                continue;
+            };
+            if let Err(wanted) = self.deliver_one(number, &mut receiver).await {
+                receiver.pause(wanted.unwrap_or_default().max(pause)).await;
+                pause = (pause * 2).min(longest_pause);
+                continue;
+            }
+            pause = first_pause;
+            let path = self.path(number);
+            // A file that remains is sent again after a restart.
+            drop(blocking(move || fs::remove_file(path)).await);
+            self.queue.send_modify(|queue| {
+                queue.files.pop_front();
+                queue.len -= len;
+            });
+        }
+    }
+
+    /// Fails if the request must be sent again, with the pause that the receiver has requested.
+    async fn deliver_one(&self, number: u64, receiver: &mut Receiver) -> Result<(), Option<Duration>> {
+        let path = self.path(number);
+        let body = match blocking(move || fs::read(path)).await {
+            Ok(body) => body,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read a queued OTLP request");
+                return Err(None);
+            }
+        };
+        let Err(failure) = receiver.send(body).await else { return Ok(()) };
+        // A server that is no OTLP receiver may also respond with 400, but it does so for an empty request too.
+        if failure.is_invalid() && receiver.send(gzip(&[])).await.is_ok() {
+            receiver.lost(&failure.cause());
+            return Ok(());
+        }
+        Err(failure.retry_after())
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("{number}.gz"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_keep_their_order_across_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(dir.path().to_owned()).unwrap();
+        (0..11).for_each(|_| outbox.push(b"request").unwrap());
+        fs::write(dir.path().join("11.partial"), "torn").unwrap();
+
+        let outbox = Outbox::open(dir.path().to_owned()).unwrap();
+        outbox.push(b"request").unwrap();
+
+        let numbers: Vec<u64> = outbox.queue.borrow().files.iter().map(|(number, _)| *number).collect();
+        assert_eq!(numbers, (0..12).collect::<Vec<_>>());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 12);
+    }
+}

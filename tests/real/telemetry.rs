@@ -1,1 +1,0 @@
-//! OTLP, with real receivers.
