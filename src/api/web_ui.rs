@@ -39,7 +39,8 @@ struct Packed {
 
 macro_rules! files {
     ($($name:literal $kind:ident,)+) => {
-        [$(File { name: $name, kind: $kind, content: include_bytes!(concat!("../ui/", $name)), packed: OnceLock::new() }),+]
+        static FILES: [File; [$($name),+].len()] =
+            [$(File { name: $name, kind: $kind, content: include_bytes!(concat!("../ui/", $name)), packed: OnceLock::new() }),+];
     };
 }
 
@@ -48,13 +49,14 @@ const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-static FILES: [File; 36] = files![
+files![
     "index.html" HTML,
     "access.js" JS,
     "ansi.js" JS,
     "api.js" JS,
     "app.js" JS,
     "apps.js" JS,
+    "chart.js" JS,
     "command.js" JS,
     "compare.js" JS,
     "deploy.js" JS,
@@ -65,24 +67,32 @@ static FILES: [File; 36] = files![
     "files.js" JS,
     "forms.js" JS,
     "icon.svg" SVG,
+    "hosts.js" JS,
     "jobs.js" JS,
     "live.js" JS,
     "main.js" JS,
     "nodes.js" JS,
+    "notifications.js" JS,
     "now.js" JS,
     "output.js" JS,
     "palette.js" JS,
     "parts.js" JS,
     "rebalance.js" JS,
+    "transfers.js" JS,
+    "snapshots.js" JS,
     "revisions.js" JS,
     "routes.js" JS,
     "run.js" JS,
     "schedules.js" JS,
     "service.js" JS,
     "services.js" JS,
+    "settings.js" JS,
+    "states.js" JS,
     "status.js" JS,
     "style.css" CSS,
+    "targets.js" JS,
     "terminal.js" JS,
+    "upgrade.js" JS,
     "words.js" JS,
     "workflows.js" JS,
 ];

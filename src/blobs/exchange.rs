@@ -41,7 +41,7 @@ const TIDY_EVERY: Duration = Duration::from_secs(30);
 pub struct Exchange {
     pub(crate) transport: Transport,
     pub(crate) store: BlobStore,
-    pub(crate) limits: Limits,
+    limits: watch::Sender<Limits>,
     pub(crate) throttle: Throttle,
     pub(crate) seedings: Mutex<BTreeMap<BlobHash, Seeding>>,
     inputs: EventSender<BlobEvent>,
@@ -84,7 +84,7 @@ impl Exchange {
         Arc::new(Self {
             transport,
             store,
-            limits,
+            limits: watch::Sender::new(limits),
             throttle: Throttle::new(limits.upload_rate()),
             seedings: Mutex::default(),
             inputs,
@@ -93,6 +93,16 @@ impl Exchange {
             small_fetches: Semaphore::new(FETCHES_MAX),
             large_fetches: Semaphore::new(FETCHES_MAX),
         })
+    }
+
+    pub fn limits(&self) -> Limits {
+        *self.limits.borrow()
+    }
+
+    /// Replaces the limits. A repair that is under way may keep its rate.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.send_replace(limits);
+        self.throttle.set_rate(limits.upload_rate());
     }
 
     pub fn store(&self) -> &BlobStore {

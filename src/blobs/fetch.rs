@@ -182,7 +182,7 @@ impl Fetch<'_> {
 
     fn follow_order(&mut self, download: &mut Download, now: Duration) {
         let order = self.orders.borrow_and_update();
-        download.limit(self.exchange.limits.repair_rate().filter(|_| order.urgency == Urgency::Repair));
+        download.limit(self.exchange.limits().repair_rate().filter(|_| order.urgency == Urgency::Repair));
         order.holders.iter().for_each(|node| download.apply(now, *node, Event::Holds));
         order.peers.iter().for_each(|node| download.apply(now, *node, Event::Fetches));
     }

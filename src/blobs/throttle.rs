@@ -20,15 +20,23 @@ const CREDIT_MAX: Duration = Duration::from_millis(20);
 /// The rate limiter for all outgoing blob data of a node.
 #[derive(Debug)]
 pub(crate) struct Throttle {
-    /// Bytes per second.
-    rate: Option<u64>,
+    /// Bytes per second, or 0 for no limit.
+    rate: AtomicU64,
     next_turn: Mutex<Instant>,
     sent: AtomicU64,
 }
 
 impl Throttle {
     pub(crate) fn new(rate: Option<u64>) -> Self {
-        Self { rate, next_turn: Mutex::new(Instant::now()), sent: AtomicU64::new(0) }
+        Self { rate: rate.unwrap_or(0).into(), next_turn: Mutex::new(Instant::now()), sent: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn set_rate(&self, rate: Option<u64>) {
+        self.rate.store(rate.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    fn rate(&self) -> Option<u64> {
+        Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
     /// Bytes sent since the node started.
@@ -37,7 +45,7 @@ impl Throttle {
     }
 
     pub(crate) async fn send(&self, writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-        let turn_len = self.rate.map_or(usize::MAX, |rate| rate.div_ceil(TURNS_PER_SECOND) as usize);
+        let turn_len = self.rate().map_or(usize::MAX, |rate| rate.div_ceil(TURNS_PER_SECOND) as usize);
         for mut rest in bytes.chunks(turn_len) {
             self.wait_for_turn(rest.len()).await;
             self.sent.fetch_add(rest.len() as u64, Ordering::Relaxed);
@@ -53,7 +61,7 @@ impl Throttle {
 
     /// Waits until the rate allows `len` more bytes.
     pub(crate) async fn wait_for_turn(&self, len: usize) {
-        let Some(rate) = self.rate else { return };
+        let Some(rate) = self.rate() else { return };
         // The lock is fair, so streams are served in order.
         let mut next_turn = self.next_turn.lock().await;
         let turn = (*next_turn).max(Instant::now() - CREDIT_MAX);

@@ -57,6 +57,10 @@ pub struct Confinement {
     /// The program's umask(2). `None` means 0022.
     #[n(10)]
     pub umask: Option<u32>,
+    /// Whether the start fails if the program would run as root. Only launch plans have this.
+    #[n(11)]
+    #[cbor(default)]
+    pub refuses_root: bool,
 }
 
 /// A program's access to narun and to other instances, within the permissions of its user.

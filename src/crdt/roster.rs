@@ -79,6 +79,21 @@ impl Subject {
         Self("certificates".into())
     }
 
+    /// A node's [`Report`](crate::snapshot::Report) on snapshots.
+    pub fn snapshots() -> Self {
+        Self("snapshots".into())
+    }
+
+    /// A sender's [`Progress`](crate::notification::Progress).
+    pub fn notifications() -> Self {
+        Self("notifications".into())
+    }
+
+    /// A node's [`Report`](crate::upgrade::Report) on upgrades and power-offs.
+    pub fn upgrade() -> Self {
+        Self("upgrade".into())
+    }
+
     /// A node's recent audit entries.
     pub fn audit_entries() -> Self {
         Self("deeds".into())

@@ -34,8 +34,7 @@ const ALWAYS_TAKEN_LEN: u64 = 1 << 20;
 /// Uploads and downloads.
 pub(crate) struct Blobs {
     pub(crate) stores: Arc<Stores>,
-    pub(crate) store_max: Option<u64>,
-    /// Uploads in progress, which count against `store_max`.
+    /// Uploads in progress, which count against the store limit.
     pub(crate) arriving: Mutex<BTreeMap<BlobHash, Weak<Part>>>,
 }
 
@@ -44,9 +43,13 @@ impl Blobs {
         self.stores.shell.exchange()
     }
 
+    fn store_max(&self) -> Option<u64> {
+        self.exchange().limits().store_max()
+    }
+
     /// The largest upload that fits within the store limit, given the uploads in `arriving`.
     async fn space(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
-        let Some(limit) = self.store_max else { return Ok(BLOB_LEN_MAX) };
+        let Some(limit) = self.store_max() else { return Ok(BLOB_LEN_MAX) };
         let mut arriving: Vec<Arc<Part>> = arriving.values().filter_map(Weak::upgrade).collect();
         let inventory = self.stores.own(Cleanup::default()).await.map_err(unavailable)?.inventory;
         arriving.retain(|part| inventory.items.iter().all(|item| item.hash != part.manifest().hash()));
@@ -56,7 +59,7 @@ impl Blobs {
     }
 
     fn refusal(&self, error: BlobError) -> Refusal {
-        let (BlobError::TooLong(space), Some(limit)) = (&error, self.store_max) else { return unavailable(error) };
+        let (BlobError::TooLong(space), Some(limit)) = (&error, self.store_max()) else { return unavailable(error) };
         let (space, limit) = (words::size(*space), words::size(limit));
         Refusal::new(
             RefusalCode::Limit,
@@ -102,7 +105,7 @@ impl BlobBackend for Blobs {
                 self.tell(hash, size).await;
                 return Ok(None);
             }
-            if self.store_max.is_none() {
+            if self.store_max().is_none() {
                 return store.open_part(manifest).await.map(Some).map_err(unavailable);
             }
             let mut arriving = self.arriving.lock().await;

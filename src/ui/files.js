@@ -6,6 +6,10 @@ import { lookIf, redraw, showChange } from "./live.js";
 import { act, button, complain, confirmed, dialog, say } from "./dialogs.js";
 import { field, form, line, lines } from "./forms.js";
 import { isInScope, kindOf, mark, may, mayAffect, nameInScope, scope, scopeHelp, table, waiting } from "./parts.js";
+import { snapshotButton, snapshots } from "./snapshots.js";
+import { moveButton, transfers } from "./transfers.js";
+import { states } from "./states.js";
+import { backupTargets } from "./targets.js";
 import { ago, exact, size } from "./words.js";
 
 /**
@@ -262,10 +266,20 @@ export function page() {
                 h("td", null, volume.instance, h("small", null, volume.state)),
                 h("td.wide", null, volume.node),
                 h("td.num", null, size(volume.size)),
-                h("td.num", null, mayAffect("volume.delete") && volume.state !== "used" && volumeAction(volume)),
+                h(
+                  "td.num",
+                  null,
+                  snapshotButton(volume),
+                  moveButton(volume),
+                  mayAffect("volume.delete") && volume.state !== "used" && volumeAction(volume),
+                ),
               ),
           })
         : may("service.read") && waiting(volumes),
+      transfers(),
+      snapshots(),
+      backupTargets(),
+      states(),
     ],
   };
 }

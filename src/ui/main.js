@@ -17,6 +17,7 @@ import { palette } from "./palette.js";
 import { mayAffect, mayOpen, me, scope, sections, told } from "./parts.js";
 import * as schedules from "./schedules.js";
 import * as services from "./services.js";
+import * as settings from "./settings.js";
 import { status } from "./status.js";
 import * as workflows from "./workflows.js";
 
@@ -27,7 +28,7 @@ import * as workflows from "./workflows.js";
  */
 
 /** @type {Record<string, Part>} */
-const PARTS = { "": now, services, apps, schedules, workflows, jobs, nodes, files, events, access };
+const PARTS = { "": now, services, apps, schedules, workflows, jobs, nodes, files, events, settings, access };
 
 /** Times on the page are as of now: it is drawn this often even if nothing has changed, in milliseconds. */
 const DRAW_EVERY = 5_000;

@@ -51,8 +51,9 @@ const VIEWS = {
   ],
   jobs: [["job.read"], ["job.read", "job.run", "job.control", "logs.read"]],
   nodes: [["cluster.read"]],
-  files: [["file.list", "secret.list", "service.read"]],
+  files: [["file.list", "secret.list", "state.list", "service.read"]],
   events: [["events.read"]],
+  settings: [["cluster.read", "settings.manage", "notify.manage"]],
   access: [["token.manage", "ticket.manage", "audit.read"]],
 };
 
@@ -116,6 +117,9 @@ export function kindOf(state) {
       "timed-out",
       "timeout",
       "failure-to-start",
+      "failure_to_start",
+      "failure_to_retry",
+      "launcher_failure",
       "unreachable",
       "missed",
     ].includes(state)

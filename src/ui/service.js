@@ -4,15 +4,18 @@ import { call, named } from "./api.js";
 import { appOf, partOf } from "./apps.js";
 import { deploy } from "./deploy.js";
 import { act, button, dialog, say } from "./dialogs.js";
+import { chart, roundedSize } from "./chart.js";
 import { h, own } from "./dom.js";
 import { lastLines } from "./failure.js";
 import { choice, field, form, line } from "./forms.js";
 import { look, lookIf } from "./live.js";
 import { output } from "./output.js";
-import { advice, condition, fact, health, linkTo, mark, may, mayAffect, spark, table, told, waiting } from "./parts.js";
+import { advice, condition, fact, health, linkTo, mark, may, mayAffect, table, told, waiting } from "./parts.js";
 import { revisions, shortCommit } from "./revisions.js";
 import { routes } from "./routes.js";
 import { CHANGES, percent, usage } from "./services.js";
+import { snapshots } from "./snapshots.js";
+import { transfers } from "./transfers.js";
 import { watchStatus } from "./status.js";
 import { terminal } from "./terminal.js";
 import { ago, ahead, count, exact, short, size } from "./words.js";
@@ -256,22 +259,6 @@ export function detail(name) {
   const { container, release } = revision.images[0] ?? {};
   const mayDeploy = !app && mayAffect("service.deploy", revision.spec);
   const used = revision.stopped ? null : usage(name).value;
-  const chart = (/** @type {string} */ title, /** @type {"cpu" | "memory"} */ key, /** @type {string} */ now) =>
-    h(
-      "div",
-      null,
-      h("dt", null, title),
-      h(
-        "dd",
-        null,
-        now,
-        used.chart.length > 1 &&
-          spark(
-            used.chart.map((/** @type {Sample} */ one) => one[key]),
-            `${title}: ${now}`,
-          ),
-      ),
-    );
   return {
     title: name,
     drop: mayDeploy && ((/** @type {File[]} */ files) => deploy({ service, files })),
@@ -293,14 +280,14 @@ export function detail(name) {
       h(
         "dl.facts",
         null,
-        used && used.used !== null && chart("CPU", "cpu", percent(used.used)),
-        used && chart("Memory", "memory", size(used.memory)),
         container && fact("Image", `${container.reference} (${short(container.digest.slice(7))})`, container.digest),
         (release || !container) && fact(release ? "Folder" : "Binaries", revision.images.map(program).join(", ")),
         fact("Commit", shortCommit(revision.commit), revision.commit ?? ""),
       ),
+      used && charts(used),
       instances(service, used),
       routes(service),
+      /^volumes:/m.test(service.revision.spec) && [transfers(name), snapshots(name)],
       may("logs.read") &&
         h(
           "section",
@@ -316,4 +303,22 @@ export function detail(name) {
       h("details.panel", null, h("summary", null, "Specification"), h("pre", { tabindex: 0 }, revision.spec)),
     ],
   };
+}
+
+/** The CPU and memory of all instances. @param {{ chart: Sample[], used: number | null, memory: number }} used */
+function charts({ chart: samples, used, memory }) {
+  const points = (/** @type {"cpu" | "memory"} */ key) => samples.map((one) => ({ at: one.at, value: one[key] }));
+  const top = roundedSize(Math.max(memory, ...samples.map((one) => one.memory)));
+  return h(
+    "div.charts",
+    null,
+    chart({
+      title: "CPU",
+      now: used === null ? "" : percent(used),
+      points: points("cpu"),
+      format: percent,
+      least: 0.1,
+    }),
+    chart({ title: "Memory", now: size(memory), points: points("memory"), format: size, top }),
+  );
 }

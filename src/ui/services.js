@@ -40,7 +40,10 @@ export function usage(name, every = USAGE_EVERY) {
       const samples = before?.samples ?? [];
       // The time of other processes says nothing of these.
       const used = before?.runs === runs ? Math.max(0, cpu - before.cpu) / 1000 / (at - before.at) : null;
-      const next = used === null ? samples : [...samples, { at, cpu: used, memory: sum("memory") }].slice(-SAMPLES_MAX);
+      const next =
+        used === null
+          ? samples
+          : [...samples, { at: Date.now(), cpu: used, memory: sum("memory") }].slice(-SAMPLES_MAX);
       const hour = (now.past ?? []).map((one) => ({
         at: Date.parse(one.timestamp),
         cpu: one.cpu_us / MINUTE_US,

@@ -11,6 +11,9 @@ export type Action =
   | "workflow.read"
   | "file.list"
   | "secret.list"
+  | "state.list"
+  | "state.read"
+  | "state.write"
   | "logs.read"
   | "events.read"
   | "metrics.read"
@@ -32,14 +35,21 @@ export type Action =
   | "file.download"
   | "secret.write"
   | "secret.delete"
+  | "volume.snapshot"
+  | "volume.write"
+  | "volume.download"
   | "volume.delete"
   | "image.download"
   | "image.delete"
   | "node.control"
   | "node.manage"
+  | "cluster.upgrade"
   | "secret.export"
   | "ticket.manage"
   | "token.manage"
+  | "settings.manage"
+  | "notify.manage"
+  | "backup.manage"
   | "audit.read";
 
 export interface Session {
@@ -348,6 +358,7 @@ export interface Job {
   command: string;
   /** Not in lists. */
   argv?: string[];
+  checkout?: string;
   owner: string;
   submitted_by: string | null;
   metadata: Record<string, string>;
@@ -484,6 +495,37 @@ export interface Secret {
   services: string[];
   readable_by: string[];
 }
+export interface Snapshot {
+  id: string;
+  volume: string;
+  instance: string;
+  service: string;
+  origin: number;
+  node: string;
+  taken_at: string;
+  cause: string;
+  files: number;
+  size: number;
+  added: number;
+  paused_ms: number;
+  holders: string[];
+  targets: string[];
+  local: boolean;
+  readable: boolean;
+}
+
+export interface SnapshotAttempt {
+  id: string;
+  instance: string;
+  volumes: string[];
+  node: string;
+  cause: string;
+  started_at: string | null;
+  state: string;
+  bytes: number;
+  error: string | null;
+}
+
 export interface Volume {
   volume: string;
   instance: string;
@@ -493,6 +535,19 @@ export interface Volume {
   limit: number | null;
   since: string;
   state: string;
+}
+/** A restore, move or failover of an instance's volumes. */
+export interface Transfer {
+  id: string;
+  instance: string;
+  service: string;
+  kind: string;
+  state: string;
+  to: string;
+  started_at: string;
+  volumes: { volume: string; taken_at: string | null; size: number | null }[];
+  emptied: string[];
+  error: string | null;
 }
 /** The permissions of a token, or of the tokens that a rule issues. */
 export interface Grant {
@@ -576,4 +631,58 @@ export interface Screen {
   cursor: [number, number] | null;
   application_keys: boolean;
   bracketed_paste: boolean;
+}
+
+export interface SettingValue {
+  value: string | null;
+  changed_at: string;
+  changed_by: string | null;
+}
+
+export interface Setting {
+  name: string;
+  purpose: string;
+  expected: string;
+  is_per_node: boolean;
+  is_secret: boolean;
+  default: string | null;
+  start_option: string | null;
+  cluster: SettingValue | null;
+  nodes: Record<string, SettingValue>;
+}
+
+export interface NotificationTarget {
+  name: string;
+  format: string;
+  origin: string;
+  kinds: string[];
+  names: string[];
+  every_seconds: number | null;
+  queued: number;
+  delivered_at: string | null;
+  error: string | null;
+}
+
+export interface HostUsage {
+  cpu_percent: number | null;
+  memory_used_bytes: number;
+  memory_bytes: number;
+  disk_used_bytes: number | null;
+  disk_bytes: number | null;
+  load: number[];
+  past?: { timestamp: string; cpu_percent: number; memory_used_bytes: number; load: number }[];
+}
+
+export interface Host {
+  node: string;
+  usage: HostUsage | null;
+  error: string | null;
+}
+
+export interface DepartedNode {
+  name: string;
+  key: string;
+  status: string;
+  since: string;
+  removed_by: string | null;
 }

@@ -108,6 +108,9 @@ pub(super) fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> 
 pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
     let found = view.nodes.iter().find(|node| node.name.as_str() == name);
     found.map(|node| &**node).ok_or_else(|| {
+        if let Some(refusal) = super::hosts::has_left(view, name) {
+            return refusal;
+        }
         let refusal = Refusal::new(RefusalCode::NotFound, format!("no node `{name}`"));
         match nearest(name, view.nodes.iter().map(|node| node.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),

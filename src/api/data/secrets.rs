@@ -138,6 +138,19 @@ pub(crate) async fn delete(
     }
 }
 
+/// Encrypts the next value of an internal secret.
+pub(crate) async fn seal_internal(
+    state: &ApiState,
+    name: SecretName,
+    value: SecretValue,
+) -> Result<SealedSecret, Refusal> {
+    let new = input::NewSecret { name, description: None, services: None, nodes: None };
+    match state.node.request(Request::SealFor(Box::new(new.clone()))).await? {
+        effect::Response::ToSeal { version, readers, .. } => sealed(new, version, value, readers).await,
+        other => Err(unexpected(&other)),
+    }
+}
+
 /// Encrypts on a blocking thread: for many nodes this takes milliseconds.
 async fn sealed(
     new: input::NewSecret,

@@ -19,25 +19,33 @@ use crate::console::output::Output;
 pub(crate) enum Node {
     List(List),
     Info(Info),
+    Top(super::node_top::Top),
     Label(Label),
     Address(Address),
     Drain(Drain),
     Uncordon(Uncordon),
+    Restart(super::power::Restart),
+    Poweroff(super::power::Poweroff),
     Remove(Remove),
 }
 
 /// List the members of the cluster
 ///
-/// Columns: NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE. Statuses, as seen by the responding node: alive, suspect
-/// (did not answer a probe), down, unknown (not seen since the responding node started). A status may be followed by
-/// draining or drained. JSON keys: the columns, with age in seconds, and key, is_me, addresses, since, joined_at,
-/// started_at, role, capacity (cores, memory_bytes, kernel, landlock_abi, cgroup, cgroup_controllers, is_root), drain
-/// (state, since, asked_at, left), set_addresses, ingress_http, ingress_https, tunnel_port.
+/// Columns: NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE CPU MEMORY DISK LOAD. Statuses, as seen by the responding
+/// node: alive, suspect (did not answer a probe), down, unknown (not seen since the responding node started), and left
+/// (for a day; the age is that of the departure). A status may be followed by draining or drained. JSON keys: the
+/// columns up to age, which is in seconds, and key, is_me, addresses, since, joined_at, started_at, role, capacity
+/// (cores, memory_bytes, kernel, landlock_abi, cgroup, cgroup_controllers, is_root), drain (state, since, asked_at,
+/// left), set_addresses, ingress_http, ingress_https, tunnel_port, usage (as for `node top`).
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun node list\n  narun node list -o json | jq '.[] | select(.capacity.cores >= 8)'"
 )]
-pub(crate) struct List {}
+pub(crate) struct List {
+    /// Include the nodes that have left in JSON too, with the keys name, key, status, since and removed_by
+    #[arg(long)]
+    all: bool,
+}
 
 /// Show details of a node and its host
 ///
@@ -99,17 +107,24 @@ pub(crate) struct Uncordon {
 impl Node {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::List(List {}) => {
-                let nodes = connection.client()?.nodes().await?;
-                let now = Utc::now();
-                let rows: Vec<_> = nodes.iter().map(|node| text::Row::new(node, now)).collect();
-                output.answer(&rows, || text::list_text(&nodes, now))
+            Self::List(List { all }) => {
+                let client = connection.client()?;
+                let nodes = client.nodes().await?;
+                // A node of an earlier version has neither.
+                let (hosts, departed) = tokio::join!(client.hosts(None), client.departed_nodes());
+                let (hosts, departed, now) = (hosts.unwrap_or_default(), departed.unwrap_or_default(), Utc::now());
+                let members =
+                    nodes.iter().map(|node| text::Listed::Member(Box::new(text::Row::new(node, &hosts, now))));
+                let rows: Vec<_> = members.chain(departed.iter().filter(|_| all).map(text::Listed::Departed)).collect();
+                output.answer(&rows, || text::list_text(&nodes, &hosts, &departed, now))
             }
             Self::Info(Info { node }) => {
-                let node = connection.client()?.node(&node).await?;
-                let now = Utc::now();
-                output.answer(&text::Row::new(&node, now), || text::info_text(&node, now))
+                let client = connection.client()?;
+                let node = client.node(&node).await?;
+                let (hosts, now) = (client.hosts(Some(&node.name)).await.unwrap_or_default(), Utc::now());
+                output.answer(&text::Row::new(&node, &hosts, now), || text::info_text(&node, &hosts, now))
             }
+            Self::Top(top) => top.run(connection, output).await,
             Self::Label(label) => label.run(connection, output).await,
             Self::Address(Address { node, addresses, clear: _ }) => {
                 let set = connection.client()?.address_node(&node, &SetAddresses { addresses }).await?;
@@ -126,6 +141,8 @@ impl Node {
                     false => format!("node `{node}` was not drained\n"),
                 })
             }
+            Self::Restart(restart) => restart.run(connection, output).await,
+            Self::Poweroff(poweroff) => poweroff.run(connection, output).await,
             Self::Remove(remove) => remove.run(connection, output).await,
         }
     }

@@ -6,7 +6,9 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use narun_client::wire;
+use narun_client::wire::operations::{DepartedNode, Host, HostUsage};
 
+use super::node_top::glance;
 use crate::console::escape::{fields, one_line};
 use crate::console::table::table;
 use crate::console::words;
@@ -34,10 +36,23 @@ pub(crate) struct Row<'a> {
     ingress_http: Option<&'a str>,
     ingress_https: Option<&'a str>,
     tunnel_port: Option<u16>,
+    usage: Option<&'a HostUsage>,
+}
+
+/// An element of the JSON of `node list`.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Listed<'a> {
+    Member(Box<Row<'a>>),
+    Departed(&'a DepartedNode),
+}
+
+fn usage<'a>(node: &wire::Node, hosts: &'a [Host]) -> Option<&'a HostUsage> {
+    hosts.iter().find(|host| host.node == node.name)?.usage.as_ref()
 }
 
 impl<'a> Row<'a> {
-    pub(crate) fn new(node: &'a wire::Node, now: DateTime<Utc>) -> Self {
+    pub(crate) fn new(node: &'a wire::Node, hosts: &'a [Host], now: DateTime<Utc>) -> Self {
         Self {
             name: &node.name,
             status: node.status.as_str(),
@@ -59,6 +74,7 @@ impl<'a> Row<'a> {
             ingress_http: node.ingress_http.as_deref(),
             ingress_https: node.ingress_https.as_deref(),
             tunnel_port: node.tunnel_port,
+            usage: usage(node, hosts),
         }
     }
 }
@@ -80,8 +96,9 @@ pub(crate) fn status(node: &wire::Node) -> String {
     }
 }
 
-pub(crate) fn list_text(nodes: &[wire::Node], now: DateTime<Utc>) -> String {
+pub(crate) fn list_text(nodes: &[wire::Node], hosts: &[Host], departed: &[DepartedNode], now: DateTime<Utc>) -> String {
     let row = |node: &wire::Node| {
+        let [cpu, memory, disk, load] = glance(usage(node, hosts));
         [
             node.name.clone(),
             status(node),
@@ -90,13 +107,27 @@ pub(crate) fn list_text(nodes: &[wire::Node], now: DateTime<Utc>) -> String {
             node.instances.to_string(),
             labels(&node.labels),
             words::age(words::since(&node.joined_at, now)),
+            cpu,
+            memory,
+            disk,
+            load,
         ]
     };
-    table(["NAME", "STATUS", "PLATFORM", "VERSION", "INSTANCES", "LABELS", "AGE"], nodes.iter().map(row))
+    let headings =
+        ["NAME", "STATUS", "PLATFORM", "VERSION", "INSTANCES", "LABELS", "AGE", "CPU", "MEMORY", "DISK", "LOAD"];
+    let left = |node: &DepartedNode| {
+        headings.map(|heading| match heading {
+            "NAME" => node.name.clone(),
+            "STATUS" => node.status.clone(),
+            "AGE" => words::age(words::since(&node.since, now)),
+            _ => String::new(),
+        })
+    };
+    table(headings, nodes.iter().map(row).chain(departed.iter().map(left)))
 }
 
 /// The text of `node info`.
-pub(crate) fn info_text(node: &wire::Node, now: DateTime<Utc>) -> String {
+pub(crate) fn info_text(node: &wire::Node, hosts: &[Host], now: DateTime<Utc>) -> String {
     let node = &fields(node);
     let ago = |moment: &str| format!("{} ({} ago)", words::seconds(moment), words::age(words::since(moment, now)));
     let mut lines = vec![
@@ -130,6 +161,10 @@ pub(crate) fn info_text(node: &wire::Node, now: DateTime<Utc>) -> String {
     ]);
     lines.extend(node.started_at.as_ref().map(|at| ("Started", ago(at))));
     lines.extend(node.capacity.iter().flat_map(capacity));
+    lines.extend(usage(node, hosts).map(|usage| {
+        let [cpu, memory, disk, load] = glance(Some(usage)).map(|it| if it.is_empty() { "-".to_owned() } else { it });
+        ("In use", format!("CPU {cpu}, memory {memory}, disk {disk}, load {load}"))
+    }));
     lines.iter().map(|(name, value)| format!("{name:<10} {}\n", if value.is_empty() { "-" } else { value })).collect()
 }
 
@@ -202,12 +237,18 @@ pub(crate) mod tests {
     #[test]
     fn members_stand_in_a_table() {
         let silent = wire::Node { os: None, version: None, labels: BTreeMap::new(), ..node("n2", "unknown") };
+        let usage = HostUsage { cpu_percent: Some(7.0), memory_used_bytes: 1, memory_bytes: 4, ..HostUsage::default() };
+        let host = Host { node: "n1".into(), usage: Some(usage), error: None };
+        let since = "2026-11-21T10:25:00.000Z".into();
+        let left =
+            DepartedNode { name: "n3".into(), key: String::new(), status: "left".into(), since, removed_by: None };
         assert_eq!(
-            list_text(&[node("n1", "alive"), silent], now()),
+            list_text(&[node("n1", "alive"), silent], &[host], &[left], now()),
             "\
-NAME  STATUS   PLATFORM     VERSION  INSTANCES  LABELS           AGE
-n1    alive    linux/amd64  0.1.0    3          disk=ssd,zone=a  1d0h
-n2    unknown  -            -        3          -                1d0h
+NAME  STATUS   PLATFORM     VERSION  INSTANCES  LABELS           AGE   CPU  MEMORY  DISK  LOAD
+n1    alive    linux/amd64  0.1.0    3          disk=ssd,zone=a  1d0h  7%   25%     -     0.00
+n2    unknown  -            -        3          -                1d0h  -    -       -     -
+n3    left     -            -        -          -                5m    -    -       -     -
 "
         );
     }
@@ -223,19 +264,19 @@ n2    unknown  -            -        3          -                1d0h
         };
         let draining = wire::Node { drain: Some(drain("draining", vec![left])), ..node("n1", "alive") };
         let drained = wire::Node { drain: Some(drain("drained", vec![])), ..node("n3", "down") };
-        let list = list_text(&[draining.clone(), drained], now());
+        let list = list_text(&[draining.clone(), drained], &[], &[], now());
         assert!(
             list.contains("n1    alive, draining  linux/amd64") && list.contains("n3    down, drained    linux"),
             "{list}"
         );
-        let info = info_text(&draining, now());
+        let info = info_text(&draining, &[], now());
         let told = "Drain      draining, requested on n2 at 2026-11-21T10:20:00Z\n           web-0: no other node can take it\n";
         assert!(info.contains(told), "{info}");
     }
 
     #[test]
     fn one_member_is_shown_in_full() {
-        let text = info_text(&node("n1", "alive"), now());
+        let text = info_text(&node("n1", "alive"), &[], now());
         assert!(text.contains("Name       n1 (the responding node)\n"), "{text}");
         assert!(text.contains("Started    2026-11-21T10:29:00Z (1m ago)\n"), "{text}");
         assert!(text.contains("Memory     8.0 GiB\n") && text.contains("Landlock   version 6\n"), "{text}");
@@ -245,7 +286,7 @@ n2    unknown  -            -        3          -                1d0h
     #[test]
     fn the_keys_are_a_contract() {
         let node = node("n1", "alive");
-        let row = serde_json::to_value(Row::new(&node, now())).unwrap();
+        let row = serde_json::to_value(Row::new(&node, &[], now())).unwrap();
         let keys: Vec<_> = row.as_object().unwrap().keys().cloned().collect();
         assert_eq!(
             keys,
@@ -269,7 +310,8 @@ n2    unknown  -            -        3          -                1d0h
                 "set_addresses",
                 "ingress_http",
                 "ingress_https",
-                "tunnel_port"
+                "tunnel_port",
+                "usage"
             ]
         );
         assert_eq!(row["age"], 86_400);

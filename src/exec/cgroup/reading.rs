@@ -1,39 +1,48 @@
 //! Reads a run's resource usage from its cgroups. Shell.
 //!
 //! The files are world-readable, so the node reads them without involving the keeper. A run's cgroups are those of its
-//! first process, as reported by the kernel, provided they have the run's name.
+//! first process, as reported by the kernel, provided they have the run's name. What no cgroup accounts for is summed
+//! over the run's processes.
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
 use narun_core::ids::{InstanceId, RunId};
 
-use super::error::GroupError;
 use super::files::read;
 use super::hierarchy::{Controller, Hierarchies, Hierarchy, Version, path_in_hierarchy, path_of_controller};
 use super::{cpu, is_base_name, memory, pids, run_name, sweep};
+use crate::tree_usage::{Processes, RESIDENT, RESIDENT_PEAK, memory};
 use crate::usage::{Pressure, Usage};
 
 /// A reusable reader for this host's cgroups.
 #[derive(Debug)]
 pub struct Reader {
-    hierarchies: Hierarchies,
+    hierarchies: Option<Hierarchies>,
+    /// Read when the first run without a cgroup needs them.
+    processes: OnceCell<Processes>,
 }
 
 impl Reader {
     /// Discovers the mounted hierarchies.
-    pub fn new() -> Result<Self, GroupError> {
-        Ok(Self { hierarchies: super::hierarchies()? })
+    pub fn discover() -> Self {
+        Self { hierarchies: super::hierarchies().ok(), processes: OnceCell::new() }
     }
 
-    /// The usage of the run whose first process is `pid`. Returns `None` if that process is not in the run's cgroup,
-    /// because it has exited or is tracked without cgroups.
+    /// The usage of the run whose first process is `pid`. Returns `None` if that process has exited.
     pub fn usage(&self, pid: u32, instance: &InstanceId, run: &RunId) -> Option<Usage> {
+        self.of_cgroups(pid, instance, run).or_else(|| self.processes.get_or_init(Processes::read).usage(pid))
+    }
+
+    /// `None` if the process is not in the run's cgroup.
+    fn of_cgroups(&self, pid: u32, instance: &InstanceId, run: &RunId) -> Option<Usage> {
+        let hierarchies = self.hierarchies.as_ref()?;
         let groups = crate::proc::read(format!("/proc/{pid}/cgroup")).ok()?;
         let name = run_name(instance, run);
         let folder = |hierarchy: Option<&Hierarchy>, path: Option<&str>| hierarchy?.folder(run_group(path?, &name)?);
-        let unified = folder(self.hierarchies.unified.as_ref(), path_in_hierarchy(&groups))?;
+        let unified = folder(hierarchies.unified.as_ref(), path_in_hierarchy(&groups))?;
         let of = |controller: Controller| -> Option<(Version, PathBuf)> {
-            match self.hierarchies.legacy(controller) {
+            match hierarchies.legacy(controller) {
                 None => Some((Version::Two, unified.clone())),
                 legacy => Some((Version::One, folder(legacy, path_of_controller(&groups, controller.name()))?)),
             }
@@ -50,7 +59,8 @@ impl Reader {
         }
         cpu::time(&unified, &mut usage);
         if usage.memory.is_none() {
-            usage.memory = Some(sweep::sum(&unified, resident));
+            usage.memory = Some(sweep::sum(&unified, |pid| memory(pid, RESIDENT)));
+            usage.memory_peak = Some(sweep::sum(&unified, |pid| memory(pid, RESIDENT_PEAK)));
             usage.memory_is_summed = true;
         }
         let pressure = |file: &str| Pressure::parse(&read(&unified.join(file))?);
@@ -69,19 +79,6 @@ fn run_group<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     is_base_name(base).then(|| group.to_str())?
 }
 
-/// A process's resident memory in bytes (proc_pid_statm(5)).
-fn resident(pid: i32) -> u64 {
-    let pages = read(Path::new(&format!("/proc/{pid}/statm")))
-        .and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok())
-        .unwrap_or(0);
-    pages.saturating_mul(page_size())
-}
-
-fn page_size() -> u64 {
-    // SAFETY: `sysconf` only reads a system setting.
-    u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,11 +91,5 @@ mod tests {
         assert_eq!(run_group(group, "web-0-aabbccee"), None);
         assert_eq!(run_group("/elsewhere/web-0-aabbccdd", "web-0-aabbccdd"), None);
         assert_eq!(run_group("/", "web-0-aabbccdd"), None);
-    }
-
-    #[test]
-    fn this_process_has_memory_at_hand() {
-        let own = resident(std::process::id().cast_signed());
-        assert!((1 << 20..1 << 40).contains(&own), "{own}");
     }
 }

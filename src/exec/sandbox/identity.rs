@@ -68,6 +68,10 @@ pub(crate) enum IdentityError {
     NotRoot { user: String, own: Uid },
     #[error("cannot run in the group `{group}`: narun runs in group {own} here, and only root can switch to another")]
     GroupNeedsRoot { group: String, own: Gid },
+    #[error(
+        "cannot run as root: the cluster's setting `programs.allow-root` forbids it\nhint: set `user` to another user"
+    )]
+    RootRefused,
     #[error("cannot keep capabilities across the change of user: {0}")]
     KeepCapabilities(Cause),
     #[error("cannot switch to the {what} of `{user}`: {cause}")]
@@ -81,6 +85,10 @@ pub(crate) fn asked<'a>(
     confinement: &Confinement,
     identity: Option<&'a Identity>,
 ) -> Result<Option<&'a Identity>, IdentityError> {
+    let stays_root = confinement.user.is_none() || identity.is_some_and(|identity| identity.uid == 0);
+    if confinement.refuses_root && stays_root && unistd::geteuid().is_root() {
+        return Err(IdentityError::RootRefused);
+    }
     match (&confinement.user, identity) {
         (None, _) => Ok(None),
         (Some(_), Some(identity)) => {

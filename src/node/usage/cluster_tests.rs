@@ -122,7 +122,7 @@ fn view(of: u8) -> View {
 /// An empty disk and history.
 fn known() -> Known {
     let disk = { DiskUse::new(Layout::new("/nowhere")) };
-    Known { disk, past: Past::default(), proxy: Default::default() }
+    Known { disk, past: Past::default(), host: super::host::HostMeter::new("/".into()), proxy: Default::default() }
 }
 
 fn handle(of: u8) -> NodeHandle {

@@ -14,11 +14,12 @@ use tokio::time::{Instant, timeout_at};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
 use narun_core::traffic::RouteStatistics;
-use narun_engine::view::{NodeStatus, View};
+use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::usage::Usage;
 
+use super::host::HostUsage;
 use super::past::merged;
-use super::wire::{Answer, Question};
+use super::wire::{Answer, HostQuestion, Question};
 use super::{Known, ServiceRequests, ServiceUsage, UsagePeers, local};
 use crate::handle::NodeHandle;
 use crate::logs::serve::read_frame;
@@ -26,6 +27,9 @@ use crate::logs::wire::encode;
 
 /// How long all nodes have to respond. A user is waiting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// The same for the usage of hosts, which `node list` waits for and which takes no time to read.
+const HOSTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// How many nodes are queried at once. Each takes a stream on an existing connection.
 const ASKED_AT_ONCE: usize = 64;
@@ -45,6 +49,12 @@ struct Holder {
     is_down: bool,
 }
 
+impl Holder {
+    fn of(node: &NodeView) -> Self {
+        Self { key: node.key, name: node.name.clone(), is_me: node.is_me, is_down: node.status == NodeStatus::Down }
+    }
+}
+
 impl UsageGather {
     pub fn new(node: NodeHandle, peers: Arc<dyn UsagePeers>, known: Known) -> Self {
         Self { node, peers, known }
@@ -53,7 +63,7 @@ impl UsageGather {
     /// What the instances of a service use, wherever they run.
     pub async fn query(&self, service: &ServiceName) -> ServiceUsage {
         let view = self.node.view();
-        let question = Question { service: service.clone(), is_for_routes: false };
+        let question = Question { service: service.clone(), is_for_routes: false, host: None };
         let mut found = ServiceUsage::default();
         for (name, answer) in self.answers(holders(&view, service), &view, &question).await {
             match answer {
@@ -80,14 +90,8 @@ impl UsageGather {
     pub async fn requests(&self, service: &ServiceName) -> ServiceRequests {
         let view = self.node.view();
         let ingress = view.nodes.iter().filter(|node| node.proxy.is_some_and(|proxy| proxy.is_ingress()));
-        let holders = ingress.map(|node| Holder {
-            key: node.key,
-            name: node.name.clone(),
-            is_me: node.is_me,
-            is_down: node.status == NodeStatus::Down,
-        });
-        let holders: Vec<Holder> = holders.collect();
-        let question = Question { service: service.clone(), is_for_routes: true };
+        let holders: Vec<Holder> = ingress.map(|node| Holder::of(node)).collect();
+        let question = Question { service: service.clone(), is_for_routes: true, host: None };
         let mut found = ServiceRequests::default();
         for (name, answer) in self.answers(holders, &view, &question).await {
             match answer {
@@ -104,13 +108,31 @@ impl UsageGather {
         self.known.proxy.statistics().await
     }
 
+    /// The usage of one member's host or of all, by name, or why it is unknown.
+    pub async fn hosts(&self, only: Option<NodeName>, with_past: bool) -> Vec<(NodeName, Result<HostUsage, String>)> {
+        let view = self.node.view();
+        let nodes = view.nodes.iter().filter(|node| only.as_ref().is_none_or(|only| *only == node.name));
+        let holders: Vec<Holder> = nodes.map(|node| Holder::of(node)).collect();
+        let service = ServiceName::new("narun.host").expect("the name is valid");
+        let question = Question { service, is_for_routes: false, host: Some(HostQuestion { with_past }) };
+        let usage = |answer: Answer| answer.host.ok_or_else(|| "it runs an earlier version of narun".to_owned());
+        let answers = self.answers(holders, &view, &question).await.into_iter();
+        let mut hosts: Vec<_> = answers.map(|(name, answer)| (name, answer.and_then(usage))).collect();
+        hosts.sort_by(|(one, _), (other, _)| one.cmp(other));
+        hosts
+    }
+
+    pub fn own_host(&self) -> HostUsage {
+        self.known.host.read(false)
+    }
+
     async fn answers(
         &self,
         holders: Vec<Holder>,
         view: &View,
         question: &Question,
     ) -> Vec<(NodeName, Result<Answer, String>)> {
-        let deadline = Instant::now() + ANSWERS_WITHIN;
+        let deadline = Instant::now() + within(question);
         let asked = holders.into_iter().map(|holder| self.answer_of(holder, view, question, deadline));
         futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await
     }
@@ -127,7 +149,7 @@ impl UsageGather {
             Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known)),
             Holder { key, .. } => Box::pin(self.ask(key, question)),
         };
-        let late = || Err(format!("no answer within {} s", ANSWERS_WITHIN.as_secs()));
+        let late = || Err(format!("no answer within {} s", within(question).as_secs()));
         (holder.name, timeout_at(deadline, answer).await.unwrap_or_else(|_| late()))
     }
 
@@ -141,6 +163,10 @@ impl UsageGather {
         sent.await.map_err(|error| format!("the stream broke: {error}"))?;
         read_frame(&mut stream).await.map_err(|error| error.to_string())
     }
+}
+
+fn within(question: &Question) -> Duration {
+    if question.host.is_some() { HOSTS_WITHIN } else { ANSWERS_WITHIN }
 }
 
 /// The members that last reported instances or volumes of a service.

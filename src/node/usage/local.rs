@@ -11,6 +11,9 @@ use super::{InstanceUsage, Known, VolumeUsage};
 
 /// This node's response to a question.
 pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> Result<Answer, String> {
+    if let Some(host) = question.host {
+        return Ok(Answer { host: Some(known.host.read(host.with_past)), ..Answer::default() });
+    }
     if !question.is_for_routes {
         return own(view, &question.service, known).await;
     }
@@ -33,19 +36,19 @@ async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer
     // Reads a few small files per instance, so keep it off the async threads.
     let read = tokio::task::spawn_blocking(move || {
         if running.is_empty() {
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let reader = Reader::new().map_err(|error| error.to_string())?;
+        let reader = Reader::discover();
         let usage = |(instance, run, pid): (InstanceId, RunId, u32)| InstanceUsage {
             index: instance.index,
             run,
             usage: reader.usage(pid, &instance, &run),
             disk: None,
         };
-        Ok(running.into_iter().map(usage).collect())
+        running.into_iter().map(usage).collect()
     });
     let (read, space) = tokio::join!(read, space);
-    let mut instances: Vec<InstanceUsage> = read.unwrap_or_else(|_| Err("this node is stopping".to_owned()))?;
+    let mut instances: Vec<InstanceUsage> = read.map_err(|_| "this node is stopping".to_owned())?;
     for one in &mut instances {
         let id = InstanceId { service: service.clone(), index: one.index };
         one.disk = space.get(&DiskItem::Instance(id, origin)).copied();
@@ -57,7 +60,7 @@ async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer
         VolumeUsage { id, used, limit: quota.map(|quota| quota.limit) }
     };
     let volumes = volumes.into_iter().map(volume).collect();
-    Ok(Answer { instances, volumes, past: known.past.of(service), routes: Vec::new() })
+    Ok(Answer { instances, volumes, past: known.past.of(service), ..Answer::default() })
 }
 
 fn volumes(view: &View, service: &ServiceName) -> Vec<VolumeId> {
@@ -88,12 +91,12 @@ pub(super) async fn all(view: &View) -> Vec<(InstanceId, Usage)> {
         return Vec::new();
     }
     let read = tokio::task::spawn_blocking(move || {
-        let reader = Reader::new().ok()?;
+        let reader = Reader::discover();
         let usage = |(instance, run, pid): (InstanceId, RunId, u32)| {
             let usage = reader.usage(pid, &instance, &run)?;
             Some((instance, usage))
         };
-        Some(running.into_iter().filter_map(usage).collect())
+        running.into_iter().filter_map(usage).collect()
     });
-    read.await.ok().flatten().unwrap_or_default()
+    read.await.unwrap_or_default()
 }

@@ -3,10 +3,12 @@
 //!
 //! The figures are the kernel's counters, read on request (`local`), and the disk usage, which is measured rarely
 //! (`disk`). Nothing goes through the roster. `gather` queries this node and every other member that runs an instance
-//! (where `serve` responds, in the frames of `wire`). The statistics of routes come from the ingress nodes likewise.
+//! (where `serve` responds, in the frames of `wire`). The statistics of routes come from the ingress nodes likewise,
+//! and the usage of hosts (`host`) from all members.
 
 pub mod disk;
 pub mod gather;
+pub mod host;
 pub mod local;
 pub mod past;
 pub mod serve;
@@ -63,6 +65,7 @@ pub struct Known {
     pub disk: DiskUse,
     /// The last hour.
     pub past: Past,
+    pub host: host::HostMeter,
     /// The source of the statistics of routes.
     pub proxy: ProxyShell,
 }

@@ -16,10 +16,10 @@ use crate::handle::NodeHandle;
 use crate::shells::Clock;
 
 /// The sampling interval.
-const EVERY: Duration = Duration::from_secs(60);
+pub(super) const EVERY: Duration = Duration::from_secs(60);
 
-/// How many samples are kept per service.
-const KEPT: usize = 60;
+/// How many samples are kept of each service, and of the host.
+pub(super) const KEPT: usize = 60;
 
 /// The total usage of a service's instances on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]

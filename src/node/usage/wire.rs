@@ -5,6 +5,7 @@
 use narun_core::ids::ServiceName;
 use narun_core::traffic::RouteStatistics;
 
+use super::host::HostUsage;
 use super::past::Sample;
 use super::{InstanceUsage, VolumeUsage};
 
@@ -24,6 +25,16 @@ pub struct Question {
     /// Requests the statistics of the service's routes instead of its usage. Only nodes with a proxy are asked.
     #[cbor(n(1), default)]
     pub is_for_routes: bool,
+    /// Requests the usage of the host instead. Earlier versions ignore this, and report on the service.
+    #[n(2)]
+    pub host: Option<HostQuestion>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct HostQuestion {
+    #[n(0)]
+    pub with_past: bool,
 }
 
 /// The maximum number of volumes in a response, so that it still fits in a frame.
@@ -46,6 +57,8 @@ pub struct Answer {
     pub past: Vec<Sample>,
     #[cbor(n(3), default)]
     pub routes: Vec<RouteStatistics>,
+    #[n(4)]
+    pub host: Option<HostUsage>,
 }
 
 #[cfg(test)]
@@ -81,8 +94,12 @@ mod tests {
         let id = VolumeId { instance, origin: u32::MAX, name: VolumeName::new(&name).unwrap() };
         let volume = VolumeUsage { id, used: most, limit: most };
         let past = vec![Sample { minute: u64::MAX, memory: u64::MAX, cpu_us: u64::MAX }; 60];
-        let answer =
-            Answer { instances: vec![one; INSTANCES_MAX], volumes: vec![volume; VOLUMES_MAX], past, routes: vec![] };
+        let answer = Answer {
+            instances: vec![one; INSTANCES_MAX],
+            volumes: vec![volume; VOLUMES_MAX],
+            past,
+            ..Answer::default()
+        };
         let len = encode(&answer).len() - 4;
         assert!(len <= FRAME_LEN_MAX, "{len}");
     }

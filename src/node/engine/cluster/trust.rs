@@ -178,6 +178,10 @@ impl Engine {
         self.trust_state.gone.iter().map(|(key, gone)| (*key, gone.name.clone())).collect()
     }
 
+    pub(crate) fn departed(&self) -> Vec<super::departed::Departed> {
+        self.trust_state.gone.iter().filter_map(|(key, gone)| super::departed::Departed::of(key, gone)).collect()
+    }
+
     /// Whether a key belongs to a former member.
     pub(crate) fn is_gone(&self, key: &NodeKey) -> bool {
         self.trust_state.gone.contains_key(key)

@@ -1,0 +1,250 @@
+//! Notifies targets of problems, rollbacks, failed runs and waiting approvals. Pure: a shell sends the messages.
+//!
+//! One node is the sender: the holder of a lease or, among nodes that cannot reach the ledger, the one with the lowest
+//! name. `topics` groups the problems of the view, `watch` decides when each starts and ends, and `runs` follows the
+//! ledger's events. `progress` queues the notices and merges the work of two senders, and `outbox` paces and repeats
+//! the messages. `targets` handles users' requests, and `view` reports.
+
+mod outbox;
+mod progress;
+mod runs;
+mod targets;
+mod topics;
+pub mod view;
+mod watch;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::{NodeKey, SecretName, ServiceName};
+use narun_core::time::{Mono, Wall};
+use narun_crdt::notification::{AREA, Notice, Progress, Target};
+use narun_crdt::roster::Subject;
+
+use crate::Engine;
+use crate::compat::Feature;
+use crate::out::Out;
+use crate::view::{NodeStatus, Problem};
+
+pub(crate) use runs::Query;
+pub use targets::Request;
+
+/// The name of the sender's lease. The ledger treats it as a singleton, so no service may have this name.
+pub(crate) const SENDER: &str = "narun.notifications";
+
+/// How long the ledger must count as silent before a node sends without the lease. An election is over by then.
+const WITHOUT_LEASE_AFTER: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Default)]
+pub(crate) struct Notifications {
+    targets: BTreeMap<ServiceName, Known>,
+    /// Whether a target, a member or a sender's record has changed.
+    is_dirty: bool,
+    /// From when this node may send without the lease, while the ledger is silent.
+    fallback_at: Option<Mono>,
+    sender: Option<Box<Sender>>,
+    /// When time alone changes something.
+    due: Option<Mono>,
+    /// The number of deliveries so far, which is the last one's ID.
+    deliveries: u64,
+    view: Arc<view::NotificationsView>,
+    problems: Vec<Problem>,
+}
+
+#[derive(Debug)]
+struct Known {
+    target: Target,
+    secret: SecretName,
+    /// Changes when the target is replaced.
+    version: u32,
+    since: Wall,
+}
+
+/// The state of the node that sends.
+#[derive(Debug)]
+struct Sender {
+    progress: Progress,
+    /// Whether `progress` has changes that the roster lacks.
+    is_unpublished: bool,
+    watch: watch::Watch,
+    runs: runs::Follower,
+    outboxes: BTreeMap<ServiceName, outbox::Outbox>,
+}
+
+impl Notifications {
+    /// Notes a change of something that notifications depend on.
+    pub(crate) fn look(&mut self) {
+        self.is_dirty = true;
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.due
+    }
+
+    fn wake_at(&mut self, at: Mono) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+}
+
+impl Sender {
+    /// Queues a notice for the targets that want it and that `is_for` accepts.
+    fn tell(&mut self, targets: &BTreeMap<ServiceName, Known>, notice: Notice, is_for: impl Fn(&Known) -> bool) {
+        let wanting = targets.iter().filter(|(_, known)| known.target.wants(&notice.about) && is_for(known));
+        let names: Vec<&ServiceName> = wanting.map(|(name, _)| name).collect();
+        // A target needs no report of its own outage.
+        let names = names.into_iter().filter(|name| !topics::is_outage_of(&notice.about, name));
+        progress::enqueue(&mut self.progress, &notice, names);
+        self.is_unpublished = true;
+    }
+}
+
+fn sender_lease() -> ServiceName {
+    ServiceName::new(SENDER).expect("the constant is a valid name")
+}
+
+/// Identifies a sequence of parts.
+fn digest(parts: &[&[u8]]) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+    }
+    u64::from_be_bytes(*hasher.finalize().as_bytes().first_chunk().expect("eight of thirty-two"))
+}
+
+impl Engine {
+    /// Reads the targets if this secret is one.
+    pub(crate) fn target_changed(&mut self, name: &SecretName) {
+        if name.area() != Some(AREA) {
+            return;
+        }
+        let targets = self.secrets.internal(AREA).filter_map(|(secret, stored)| {
+            let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
+            let target = Target::of_description(&stored.description)?;
+            Some((name, Known { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
+        });
+        self.notifications.targets = targets.collect();
+        self.notifications.look();
+        self.settle_leases(&sender_lease());
+    }
+
+    /// Recomputes the candidates for the lease, after the members have changed.
+    pub(crate) fn members_changed_for_notifications(&mut self) {
+        if !self.notifications.targets.is_empty() {
+            self.notifications.look();
+            self.settle_leases(&sender_lease());
+        }
+    }
+
+    /// The nodes that may be the sender.
+    pub(crate) fn sender_candidates(&self) -> Vec<NodeKey> {
+        let members = self.cluster.members().values().filter(|_| !self.notifications.targets.is_empty());
+        let able = members.filter(|it| it.role.carries_work() && self.supports(&it.key, Feature::Notifications));
+        let (departing, all): (_, Vec<NodeKey>) = (self.departing(), able.map(|member| member.key).collect());
+        // A member's record is dropped when it leaves, so a successor must have taken over by then.
+        let staying: Vec<NodeKey> = all.iter().copied().filter(|node| !departing.contains(node)).collect();
+        if staying.is_empty() { all } else { staying }
+    }
+
+    /// Runs after the view was built, because the problems are part of the view.
+    pub(crate) fn settle_notifications(&mut self, out: &mut Out) {
+        let all = &mut self.notifications;
+        let is_due = all.due.take_if(|due| *due <= self.now.mono).is_some();
+        if all.targets.is_empty() && !all.is_dirty {
+            return;
+        }
+        let is_dirty = std::mem::take(&mut all.is_dirty);
+        let has_lease = self.lease_of(&sender_lease()).is_some();
+        let is_sender = (self.sends_without_lease() || has_lease) && self.caught_up && !self.is_ending;
+        match self.notifications.sender.take().filter(|_| is_sender && !self.notifications.targets.is_empty()) {
+            Some(mut sender) => {
+                if is_dirty {
+                    self.merge_others(&mut sender);
+                }
+                if is_dirty || is_due || sender.watch.is_outdated(&self.view().problems, has_lease) {
+                    self.send_what_is_due(&mut sender, has_lease, out);
+                }
+                self.notifications.sender = Some(sender);
+            }
+            None if is_sender && !self.notifications.targets.is_empty() => {
+                let mut sender = self.take_over();
+                self.send_what_is_due(&mut sender, has_lease, out);
+                self.notifications.sender = Some(sender);
+            }
+            None if is_dirty => self.withdraw_progress(out),
+            None => {}
+        }
+        // This node's own record may have changed just now.
+        if std::mem::take(&mut self.notifications.is_dirty) || is_dirty {
+            self.show_notifications();
+        }
+    }
+
+    /// Whether the ledger has been silent for a while, and no candidate in reach has a lower name.
+    fn sends_without_lease(&mut self) -> bool {
+        let (now, all) = (self.now.mono, &mut self.notifications);
+        if !self.runs.is_ledger_silent() || all.targets.is_empty() {
+            all.fallback_at = None;
+            return false;
+        }
+        let from = *all.fallback_at.get_or_insert(now + WITHOUT_LEASE_AFTER);
+        if from > now {
+            all.wake_at(from);
+            return false;
+        }
+        let in_reach = |node: &NodeKey| self.cluster.status(node).0 != NodeStatus::Down;
+        self.sender_candidates().into_iter().filter(in_reach).min_by_key(|node| self.name_of(node)) == Some(self.me)
+    }
+
+    /// The records of the members that are or were senders.
+    fn sender_records(&self) -> Vec<(NodeKey, Progress)> {
+        let subject = Subject::notifications();
+        self.cluster.members().keys().filter_map(|node| Some((*node, self.roster.read(node, &subject)?))).collect()
+    }
+
+    fn take_over(&mut self) -> Box<Sender> {
+        let progress = progress::newest(&self.sender_records()).map(|(_, it)| it.clone()).unwrap_or_default();
+        let (watch, runs) = (watch::Watch::new(self.now.mono), runs::Follower::default());
+        let mut sender = Box::new(Sender { progress, is_unpublished: true, watch, runs, outboxes: BTreeMap::new() });
+        self.merge_others(&mut sender);
+        // What this node knows of failed runs may be older than what its predecessor knew.
+        self.checkup.hurry(self.now.mono + Duration::from_millis(1));
+        sender
+    }
+
+    fn merge_others(&self, sender: &mut Sender) {
+        for (node, other) in self.sender_records() {
+            sender.is_unpublished |= progress::merge(&mut sender.progress, &node, other);
+        }
+        let is_target = |name: &ServiceName| self.notifications.targets.contains_key(name);
+        sender.is_unpublished |= progress::keep_queues(&mut sender.progress, is_target);
+        sender.outboxes.retain(|name, _| is_target(name));
+    }
+
+    fn send_what_is_due(&mut self, sender: &mut Sender, has_lease: bool, out: &mut Out) {
+        self.notifications.due = None;
+        self.watch_problems(sender, has_lease);
+        self.follow_runs(sender, has_lease, out);
+        let deliveries = self.due_deliveries(sender, has_lease);
+        if std::mem::take(&mut sender.is_unpublished) {
+            let clock = &mut sender.progress.clock;
+            clock.retain(|node, _| self.cluster.is_member(node));
+            *clock.entry(self.me).or_default() += 1;
+            self.say(Subject::notifications(), Some(&sender.progress), out);
+        }
+        deliveries.into_iter().for_each(|effect| out.act_when_durable(effect));
+    }
+
+    /// Withdraws this node's record once it is of no use: another sender has continued it, or no target is left.
+    fn withdraw_progress(&mut self, out: &mut Out) {
+        let records = self.sender_records();
+        let Some((_, own)) = records.iter().find(|(node, _)| *node == self.me) else { return };
+        let is_continued = records.iter().any(|(node, it)| *node != self.me && progress::includes(it, &self.me, own));
+        if is_continued || self.notifications.targets.is_empty() {
+            self.say::<Progress>(Subject::notifications(), None, out);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Users' requests: adding, deleting and testing targets. Pure.
+
+use std::ops::RangeInclusive;
+
+use rand::RngExt;
+
+use narun_core::ids::{SecretName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target};
+use narun_ledger::survey::Survey;
+
+use super::SENDER;
+use crate::Engine;
+use crate::compat::Feature;
+use crate::effect::Response;
+use crate::input::SealedSecret;
+use crate::out::Out;
+use crate::requests::Answer;
+
+/// The maximum number of targets. The sender's record has a queue for each.
+pub(super) const TARGETS_MAX: usize = 16;
+
+/// The maximum number of name patterns of a target, and the length of each in bytes. They are stored in a description.
+const PATTERNS_MAX: usize = 24;
+const PATTERN_LEN_MAX: usize = 80;
+
+/// The intervals of heartbeats, in seconds.
+const HEARTBEAT_SECONDS: RangeInclusive<u64> = 1..=86_400;
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Store a target. `sealed` is its encrypted address, for the secret [`Request::secret_of`] its name.
+    Put {
+        name: ServiceName,
+        target: Target,
+        sealed: Box<SealedSecret>,
+        may_replace: bool,
+    },
+    Delete(ServiceName),
+    /// Return a test message for a target, which the caller sends.
+    Test(ServiceName),
+}
+
+impl Request {
+    /// The secret that holds a target.
+    pub fn secret_of(name: &ServiceName) -> SecretName {
+        SecretName::internal(AREA, name.as_str())
+    }
+}
+
+fn invalid(text: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::Invalid, text)
+}
+
+fn check(target: &Target) -> Result<(), Refusal> {
+    let has_filters = !target.kinds.is_empty() || !target.names.is_empty();
+    match (target.format == Format::Heartbeat, target.every_seconds) {
+        (true, _) if has_filters => return Err(invalid("a heartbeat has no content, so it takes no filters")),
+        (true, Some(seconds)) if HEARTBEAT_SECONDS.contains(&seconds) => {}
+        (true, _) => return Err(invalid("the interval of a heartbeat must be between one second and one day")),
+        (false, Some(_)) => return Err(invalid("only a heartbeat has an interval")),
+        (false, None) => {}
+    }
+    if target.names.len() > PATTERNS_MAX {
+        return Err(Refusal::new(RefusalCode::Limit, format!("too many names: the limit is {PATTERNS_MAX}")));
+    }
+    let is_valid = |pattern: &str| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-*".contains(c);
+        (1..=PATTERN_LEN_MAX).contains(&pattern.len()) && pattern.chars().all(is_allowed)
+    };
+    match target.names.iter().find(|pattern| !is_valid(pattern)) {
+        Some(wrong) => Err(invalid(format!("invalid name `{}`", wrong.escape_debug()))
+            .hint("give a name in which `*` stands for any text, as in `shop-*`")),
+        None => Ok(()),
+    }
+}
+
+impl Engine {
+    /// Refuses a service with the name of the sender's lease.
+    pub(crate) fn check_not_sender(&self, name: &ServiceName) -> Result<(), Refusal> {
+        match name.as_str() == SENDER && !self.notifications.targets.is_empty() {
+            true => Err(invalid(format!("the name `{SENDER}` is reserved"))),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn notify_request(&mut self, request: Request, out: &mut Out) -> Answer {
+        match request {
+            Request::Put { name, target, mut sealed, may_replace } => {
+                self.check_target(&name, &target, may_replace)?;
+                sealed.new.description = Some(target.to_description());
+                self.put_secret(*sealed, out)
+            }
+            Request::Delete(name) => self.delete_secret(&Request::secret_of(&name), true, &Survey::default(), out),
+            Request::Test(name) => self.test_message(&name),
+        }
+    }
+
+    fn check_target(&self, name: &ServiceName, target: &Target, may_replace: bool) -> Result<(), Refusal> {
+        check(target)?;
+        self.all_know("notifications", Feature::Notifications)?;
+        if self.services.iter().any(|service| service.name.as_str() == SENDER) {
+            let text = format!("notifications need the name `{SENDER}`, which a service has");
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("deploy the service under another name"));
+        }
+        let targets = &self.notifications.targets;
+        match targets.contains_key(name) {
+            true if !may_replace => Err(invalid(format!("the target `{name}` already exists"))
+                .hint("use `--replace` to replace it, or choose another name")),
+            false if targets.len() >= TARGETS_MAX => {
+                Err(Refusal::new(RefusalCode::Limit, format!("too many targets: the limit is {TARGETS_MAX}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn test_message(&mut self, name: &ServiceName) -> Answer {
+        let notice = Notice {
+            incident: self.rng.random(),
+            state: State::Occurred,
+            about: About { kind: Kind::Cluster, code: "test".to_owned(), names: vec![name.to_string()] },
+            message: "this is a test message".to_owned(),
+            hint: String::new(),
+            at: self.now.wall,
+        };
+        let Some(known) = self.notifications.targets.get(name) else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no notification target `{name}`"))
+                .hint("`narun notify list` shows all targets"));
+        };
+        match self.delivery(name, known, vec![notice], 0) {
+            Some(delivery) => Ok(Response::TestMessage(Box::new(delivery))),
+            None => {
+                Err(Refusal::new(RefusalCode::Unavailable, format!("this node cannot decrypt the URL of `{name}`"))
+                    .hint("use a node that runs services"))
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The targets and their problems, as users see them. Pure.
+
+use std::sync::Arc;
+
+use narun_core::ids::{NodeName, ServiceName};
+use narun_core::time::Wall;
+use narun_crdt::notification::Target;
+
+use super::{Notifications, progress};
+use crate::Engine;
+use crate::view::{Problem, ProblemCode};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NotificationsView {
+    /// By name.
+    pub targets: Vec<TargetView>,
+    /// The node that was the sender last.
+    pub sender: Option<NodeName>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TargetView {
+    pub name: ServiceName,
+    pub target: Target,
+    /// When the target was added or replaced.
+    pub since: Wall,
+    /// How many notices wait.
+    pub queued: usize,
+    /// When the last message was delivered. Heartbeats are not recorded.
+    pub delivered_at: Option<Wall>,
+    pub error: Option<String>,
+}
+
+impl Notifications {
+    pub(crate) fn view(&self) -> Arc<NotificationsView> {
+        self.view.clone()
+    }
+
+    pub(crate) fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+}
+
+impl Engine {
+    pub(super) fn show_notifications(&mut self) {
+        let records = self.sender_records();
+        let newest = progress::newest(&records).filter(|_| !self.notifications.targets.is_empty());
+        let targets = self.notifications.targets.iter().map(|(name, known)| {
+            let queue = newest.and_then(|(_, progress)| progress.queues.get(name));
+            TargetView {
+                name: name.clone(),
+                target: known.target.clone(),
+                since: known.since,
+                queued: queue.map_or(0, |queue| queue.notices.len()),
+                delivered_at: queue.and_then(|queue| queue.delivered_at),
+                error: queue.and_then(|queue| queue.error.clone()),
+            }
+        });
+        let sender = newest.and_then(|(node, _)| self.name_of(node)).cloned();
+        let view = NotificationsView { targets: targets.collect(), sender };
+        if view == *self.notifications.view {
+            return;
+        }
+        let problems = view.targets.iter().filter_map(|TargetView { name, error, .. }| {
+            Some(Problem {
+                subject: name.to_string(),
+                code: ProblemCode::NotificationFailing,
+                message: format!("cannot send notifications to this target: {}", error.as_ref()?),
+                hint: format!("narun keeps the messages and retries; `narun notify test {name}` tries now"),
+            })
+        });
+        (self.notifications.problems, self.notifications.view) = (problems.collect(), Arc::new(view));
+        self.dirty.problems = true;
+        self.show();
+        // The other targets are notified of a failing one.
+        self.notifications.wake_at(self.now.mono + std::time::Duration::from_millis(1));
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides when a problem has started and when it has ended. Pure.
+//!
+//! ```text
+//!          lasts or returns                    absent for its quiet time
+//! seen ───────────────────────▶ open (started) ─────────────────────────▶ closed (resolved)
+//! ```
+//!
+//! A problem that returns soon after its end needs twice the quiet time for its next end, so a program that fails every
+//! few minutes causes a few messages and then none.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::time::Mono;
+use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
+
+use super::topics::{INSTANCES_FAILING, Topic, topics};
+use super::{Sender, digest, progress};
+use crate::Engine;
+use crate::view::Problem;
+
+/// How long a problem must last before it is reported. Instances wait briefly during every deploy.
+const STARTED_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a problem must be absent to count as resolved.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// The same for instances, which may run for a while before they fail again: the longest backoff plus a margin.
+const INSTANCES_QUIET: Duration = Duration::from_secs(90);
+
+/// A problem that returns within this time has relapsed. No quiet time is longer.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(3_600);
+
+/// How many problems can be open. More of them have a common cause, and are reported as others end.
+pub(super) const OPEN_MAX: usize = 400;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+#[derive(Debug)]
+pub(super) struct Watch {
+    began: Mono,
+    /// The problems that `current` was derived from, and whether this node had the lease.
+    source: Option<(Arc<Vec<Problem>>, bool)>,
+    current: BTreeMap<u64, Topic>,
+    /// The topics that are current, open, or were current a moment ago.
+    seen: BTreeMap<u64, Seen>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    first: Mono,
+    /// The last time at which the problem existed, or may have.
+    last: Mono,
+    /// How long it must be absent to be forgotten, unless it is open.
+    quiet: Duration,
+    /// Whether it existed, or may have, at the last look.
+    is_present: bool,
+}
+
+impl Watch {
+    pub(super) fn new(now: Mono) -> Self {
+        Self { began: now, source: None, current: BTreeMap::new(), seen: BTreeMap::new() }
+    }
+
+    pub(super) fn is_outdated(&self, problems: &Arc<Vec<Problem>>, has_lease: bool) -> bool {
+        self.source.as_ref().is_none_or(|(seen, had_lease)| !Arc::ptr_eq(seen, problems) || *had_lease != has_lease)
+    }
+}
+
+fn quiet_of(code: &str) -> Duration {
+    if code == INSTANCES_FAILING { INSTANCES_QUIET } else { QUIET }
+}
+
+/// Formats the length of an incident, such as `1h 5m`.
+fn length(span: Duration) -> String {
+    match span.as_secs() {
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds @ ..3_600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h {}m", seconds / 3_600, seconds / 60 % 60),
+    }
+}
+
+impl Engine {
+    pub(super) fn watch_problems(&mut self, sender: &mut Sender, has_lease: bool) {
+        let (now, view, watch) = (self.now.mono, self.view(), &mut sender.watch);
+        if watch.is_outdated(&view.problems, has_lease) {
+            watch.current = topics(&view, has_lease);
+            watch.source = Some((view.problems.clone(), has_lease));
+        }
+        for (key, open) in &sender.progress.open {
+            // A new sender needs a moment to find what its predecessor knew.
+            let last = now.max(watch.began + QUIET);
+            let quiet = quiet_of(&open.about.code);
+            watch.seen.entry(*key).or_insert(Seen { first: now, last, quiet, is_present: false });
+        }
+        for (key, topic) in &watch.current {
+            let quiet = quiet_of(&topic.about.code);
+            watch.seen.entry(*key).or_insert(Seen { first: now, last: now, quiet, is_present: true });
+        }
+        for (key, seen) in &mut watch.seen {
+            let is_unknown = sender.progress.open.get(key).is_some_and(|open| self.is_out_of_sight(open, has_lease));
+            let is_present = is_unknown || watch.current.contains_key(key);
+            if std::mem::replace(&mut seen.is_present, is_present) || is_present {
+                seen.last = now;
+            }
+        }
+        for (key, seen) in sender.watch.seen.clone() {
+            let next = match (sender.progress.open.contains_key(&key), seen.is_present) {
+                (true, true) => None,
+                (false, true) => self.start_if_lasting(sender, key, seen),
+                (_, false) => self.end_if_quiet(sender, key, seen),
+            };
+            next.into_iter().for_each(|at| self.notifications.wake_at(at));
+        }
+    }
+
+    /// Whether this node cannot know if a problem has ended.
+    fn is_out_of_sight(&self, open: &Open, has_lease: bool) -> bool {
+        let is_witness_away = open.witness.is_some_and(|node| self.cluster.is_member(&node) && !self.is_up(&node));
+        is_witness_away || (open.about.kind == Kind::Run && !has_lease)
+    }
+
+    /// Returns when to look again.
+    fn start_if_lasting(&self, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+        let Topic { about, message, hint, witness, more } = sender.watch.current.get(&key)?.clone();
+        let due = seen.first + if about.kind == Kind::Rollback { Duration::ZERO } else { STARTED_AFTER };
+        if due > self.now.mono {
+            return Some(due);
+        }
+        if sender.progress.open.len() >= OPEN_MAX {
+            return Some(self.now.mono + QUIET);
+        }
+        let wall = self.now.wall;
+        let before = sender.progress.closed.iter().rfind(|closed| closed.topic == key);
+        let relapses = before.filter(|it| wall.since(it.at) < RELAPSE_WITHIN).map_or(0, |it| it.relapses + 1);
+        // Senders with the same history derive the same number. The day keeps it unique if the history is lost.
+        let history = before.map_or(sender.progress.forgotten, |closed| closed.incident);
+        let cluster = self.config.founding.cluster();
+        let incident =
+            digest(&[&cluster.0, &key.to_be_bytes(), &history.to_be_bytes(), &(wall.0 / DAY_MS).to_be_bytes()]);
+        let open = Open { incident, about: about.clone(), since: wall, relapses, witness, is_delivered: false };
+        sender.progress.open.insert(key, open);
+        let state = if about.kind == Kind::Rollback { State::Occurred } else { State::Started };
+        let message = if more == 0 { message } else { format!("{message} (and {more} more)") };
+        sender.tell(&self.notifications.targets, Notice { incident, state, about, message, hint, at: wall }, |_| true);
+        None
+    }
+
+    /// Returns when to look again.
+    fn end_if_quiet(&self, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+        let quiet = sender.progress.open.get(&key).map_or(seen.quiet, |open| {
+            let is_deleted = self.view().service(open.about.name()).is_none();
+            let quiet = if is_deleted { QUIET } else { seen.quiet };
+            quiet.saturating_mul(2_u32.saturating_pow(open.relapses)).min(RELAPSE_WITHIN)
+        });
+        if seen.last + quiet > self.now.mono {
+            return Some(seen.last + quiet);
+        }
+        sender.watch.seen.remove(&key);
+        let Open { incident, about, since, relapses, .. } = sender.progress.open.remove(&key)?;
+        let at = self.now.wall;
+        progress::close(&mut sender.progress, Closed { topic: key, incident, at, relapses });
+        let lasted = at.since(since).saturating_sub(self.now.mono.since(seen.last)).max(STARTED_AFTER);
+        let message = format!("`{}` has ended after {}", about.code, length(lasted));
+        let has_end = about.kind != Kind::Rollback;
+        let notice = Notice { incident, state: State::Resolved, about, message, hint: String::new(), at };
+        sender.tell(&self.notifications.targets, notice, |_| has_end);
+        None
+    }
+}

@@ -1,0 +1,98 @@
+//! The cluster's defaults for `user` and `mode`, and its refusal of root. Pure.
+//!
+//! Defaults are written into new revisions and jobs, so a change of a setting restarts nothing and changes no launch
+//! hash. Root is refused here by name. The keeper refuses it again by ID, which also covers other names for root,
+//! rollbacks and queued jobs.
+
+use narun_core::confinement::{Group, Landlock, Reach};
+use narun_core::image::Image;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_spec::ServiceSpec;
+
+use super::{Setting, Value};
+use crate::Engine;
+use crate::input::Request;
+
+/// How many services a refusal names.
+const NAMED_MAX: usize = 10;
+
+/// What the default sandbox allows: enough for a dynamically linked program that resolves names and uses TLS.
+const DEFAULT_GROUPS: [Group; 5] = [Group::Shared, Group::Stdio, Group::Vminfo, Group::Dns, Group::Certs];
+
+fn is_root(user: &str) -> bool {
+    user == "root" || user.parse() == Ok(0_u32)
+}
+
+/// Whether a program would run as root on a node that does.
+fn runs_as_root(spec: &ServiceSpec, images: &[Image]) -> bool {
+    let starts_as_root = |image: &Image| {
+        let user = image.container.as_ref().and_then(|container| container.config.user.as_deref());
+        user.and_then(|user| user.split(':').next()).is_none_or(is_root)
+    };
+    match &spec.confinement.user {
+        Some(user) => is_root(user),
+        None => images.is_empty() || images.iter().any(starts_as_root),
+    }
+}
+
+impl Engine {
+    /// Applies the defaults to a request before it is authorized, so that a token needs the right to the default user
+    /// and not to root.
+    pub(crate) fn apply_defaults_to(&self, request: &mut Request) {
+        match request {
+            Request::ByToken { request, .. } => self.apply_defaults_to(request),
+            // What is inherited takes precedence over the defaults.
+            Request::Deploy(deploy)
+                if deploy.rules.given.is_some() && self.services.get(&deploy.spec.name).is_some() => {}
+            Request::Deploy(deploy) => self.apply_defaults(&mut deploy.spec),
+            Request::Up(up) => up.parts.iter_mut().for_each(|part| self.apply_defaults(&mut part.spec)),
+            Request::PrepareJob(job) | Request::PrepareBuilds(job) => self.apply_defaults(&mut job.spec),
+            _ => {}
+        }
+    }
+
+    fn apply_defaults(&self, spec: &mut ServiceSpec) {
+        // An image has its own users and its own root directory.
+        if spec.container.image.is_some() {
+            return;
+        }
+        let (values, confinement) = (self.values(), &mut spec.confinement);
+        if confinement.user.is_none() {
+            confinement.user = values.text(Setting::DefaultUser).map(str::to_owned);
+        }
+        // Only an admin may deploy `reach: host`, which makes it the way out of the default sandbox.
+        if values.text(Setting::DefaultMode) == Some("landlock") && confinement.reach != Some(Reach::Host) {
+            confinement
+                .landlock
+                .get_or_insert_with(|| Landlock { groups: DEFAULT_GROUPS.into(), ..Landlock::default() });
+        }
+    }
+
+    /// Applies the defaults to a new revision, job or step, and refuses one that would run as root against the setting.
+    pub(crate) fn admit_program(&self, spec: &mut ServiceSpec, images: &[Image]) -> Result<(), Refusal> {
+        self.apply_defaults(spec);
+        if self.values().flag(Setting::AllowRoot) || !runs_as_root(spec, images) {
+            return Ok(());
+        }
+        let text = format!("`{}` would run as root, which `programs.allow-root` forbids in this cluster", spec.name);
+        Err(Refusal::new(RefusalCode::NotAllowed, text).hint("set `user` to another user"))
+    }
+
+    /// Refuses to forbid root while services depend on it: they would fail at their next start.
+    pub(super) fn check_program_setting(&self, setting: Setting, value: &Value) -> Result<(), Refusal> {
+        if setting != Setting::AllowRoot || !value.is_off() {
+            return Ok(());
+        }
+        let roots = self.services.iter().filter(|it| runs_as_root(&it.current.spec, &it.current.revision.images));
+        let mut names: Vec<String> = roots.map(|service| format!("`{}`", service.name)).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let more = names.len().checked_sub(NAMED_MAX).filter(|more| *more > 0);
+        names.truncate(NAMED_MAX);
+        let more = more.map_or_else(String::new, |more| format!(" and {more} more"));
+        let text = format!("cannot forbid root: no other user is set for {}{more}", names.join(", "));
+        Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("set `user` in their specifications or set `programs.user`, and deploy them again"))
+    }
+}
