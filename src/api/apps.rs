@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::Path;
 use axum::{Extension, Json};
 
-use narun_client::wire::apps::{self as wire, App, AppDeleted, AppRevision, AppWait};
-use narun_client::wire::{Deletion, Hidden, NewSecret, states};
+use narun_client::wire::apps::{self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait};
+use narun_client::wire::{Hidden, NewSecret, states};
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -131,11 +131,12 @@ pub(crate) async fn roll_back(
 pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(name): Path<String>,
-    Params(Deletion { keep_data }): Params<Deletion>,
+    Params(AppDeletion { keep_data, volumes }): Params<AppDeletion>,
 ) -> Result<Json<AppDeleted>, ApiError> {
+    let keep_data = (keep_data || volumes).then_some(keep_data);
     let request = Request::DeleteApp { app: service_name(&name)?, keep_data };
     match state.node.request(request).await? {
-        Response::Deleted { existed } => Ok(Json(AppDeleted { app: name, existed })),
+        Response::AppDeleted { existed, kept_data } => Ok(Json(AppDeleted { app: name, existed, kept_data })),
         other => Err(unexpected(&other).into()),
     }
 }

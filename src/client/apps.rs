@@ -2,8 +2,7 @@
 
 use hyper::Method;
 
-use crate::wire::Deletion;
-use crate::wire::apps::{App, AppDeleted, AppRevised, AppRevision, AppRollback, AppWait, Up};
+use crate::wire::apps::{App, AppDeleted, AppDeletion, AppRevised, AppRevision, AppRollback, AppWait, Up};
 use crate::{Client, ClientError, decode, empty, escaped, query_of};
 
 impl Client {
@@ -36,7 +35,7 @@ impl Client {
     }
 
     /// Deletes an app and all its parts.
-    pub async fn delete_app(&self, name: &str, deletion: Deletion) -> Result<AppDeleted, ClientError> {
+    pub async fn delete_app(&self, name: &str, deletion: AppDeletion) -> Result<AppDeleted, ClientError> {
         decode(&self.send(Method::DELETE, &format!("{}?{}", path(name, ""), query_of(&deletion)), empty()).await?)
     }
 }

@@ -1,8 +1,9 @@
-//! Lists, deletes and restores the folders of volumes. Shell.
+//! Lists, deletes, restores and installs the folders of volumes. Shell.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use crate::host_files::{names, put_one_aside, remove_gone};
 
 /// The delay after a failed change, which the engine repeats as soon as it sees the listing.
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
+
+/// A volume's parent directories can be traversed but not listed by other users.
+pub(crate) const ABOVE_MODE: u32 = 0o711;
 
 /// All volumes on the disk.
 pub(crate) fn list(layout: &Layout) -> FilesEvent {
@@ -40,6 +44,7 @@ pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> F
             VolumeChange::Remove => put_one_aside(&present, &layout.volumes()),
             VolumeChange::Purge(at) => put_one_aside(&deleted(at), &layout.volumes()),
             VolumeChange::SetAside(at) => move_volume(&present, &deleted(at)),
+            VolumeChange::Install => install(&layout.staged_volume(id), &present),
             VolumeChange::Restore(at) => move_volume(&deleted(at), &present),
         };
         match done {
@@ -66,6 +71,14 @@ fn move_volume(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     // A quota belongs to a path. The moved files must not count for a new volume at the old one.
     if has_quota { quota::limit(to, Some(0)) } else { Ok(()) }
+}
+
+/// Moves a staged volume into place, durably: the instance may start on it at once.
+fn install(staged: &Path, present: &Path) -> io::Result<()> {
+    let above = present.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    DirBuilder::new().recursive(true).mode(ABOVE_MODE).create(above)?;
+    fs::rename(staged, present)?;
+    above.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
 fn volumes(layout: &Layout) -> BTreeSet<VolumeId> {

@@ -72,7 +72,7 @@ function downButton({ app: name, parts }) {
     mayAffect("service.delete", ...specs) &&
     button("Down", down, {
       kind: "danger",
-      ask: `Delete the app \`${name}\` with its ${count(parts.length, "part")}? They stop now. Their data is deleted after 24 hours.`,
+      ask: `Delete the app \`${name}\` with its ${count(parts.length, "part")}? They stop now. Their data is deleted after 24 hours, unless a container image has volumes.`,
       impact: { operation: "delete-app", name },
     })
   );

@@ -51,7 +51,7 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Whether this is a fault rather than a repair.
-    fn breaks(&self) -> bool {
+    pub(crate) fn breaks(&self) -> bool {
         let is_whole = matches!(
             self,
             Self::Start(_)

@@ -56,6 +56,8 @@ struct State {
     /// The volumes on the host's disk.
     volumes: BTreeSet<VolumeId>,
     deleted_volumes: BTreeSet<HeldVolume>,
+    /// How often staged data has become a volume.
+    installations: u64,
     next_pid: u32,
     /// Counts keeper deaths, to invalidate operations that an earlier keeper started.
     generation: u64,
@@ -68,6 +70,8 @@ struct State {
 
 struct Run {
     kept: Kept,
+    /// When the run is killed, unless its lease is extended.
+    lease: Option<Mono>,
     /// `None` while the launch is in progress.
     program: Option<Program>,
     /// The index of the stamp, if this is a started attempt of a ledger run.
@@ -87,6 +91,7 @@ impl Keeper {
             runs: BTreeMap::new(),
             volumes: BTreeSet::new(),
             deleted_volumes: BTreeSet::new(),
+            installations: 0,
             next_pid: 100,
             generation: 0,
             node: None,
@@ -129,6 +134,10 @@ impl Keeper {
         self.lock().volumes.clone()
     }
 
+    pub(crate) fn installations(&self) -> u64 {
+        self.lock().installations
+    }
+
     pub(crate) fn host(&self) -> &str {
         &self.0.host
     }
@@ -146,10 +155,12 @@ impl Keeper {
         if state.runs.values().any(uses) && !matches!(change, VolumeChange::Purge(_)) {
             self.0.trace.violated("volumes in use stay", &format!("{id} on {}", self.0.host));
         }
+        state.installations += u64::from(change == VolumeChange::Install);
         let State { volumes, deleted_volumes, .. } = &mut *state;
         let held = |since| HeldVolume { id: id.clone(), since };
         match change {
             VolumeChange::Remove => volumes.remove(&id),
+            VolumeChange::Install => volumes.insert(id.clone()),
             VolumeChange::SetAside(at) => volumes.remove(&id) && deleted_volumes.insert(held(at)),
             VolumeChange::Restore(at) => deleted_volumes.remove(&held(at)) && volumes.insert(id.clone()),
             VolumeChange::Purge(at) => deleted_volumes.remove(&held(at)),
@@ -274,7 +285,11 @@ impl Keeper {
             report: None,
             is_starting: true,
         };
-        state.runs.insert(run, Run { kept, program: None, stamp: None });
+        let lease = kept.plan.lease_until;
+        state.runs.insert(run, Run { kept, lease, program: None, stamp: None });
+        if lease.is_some() {
+            tokio::spawn(self.clone().enforce_lease(run));
+        }
         let after = random::millis(&mut state.stream, 2, 40);
         let generation = state.generation;
         drop(state);
@@ -283,6 +298,20 @@ impl Keeper {
             tokio::time::sleep(after).await;
             keeper.launched(run, program, generation);
         });
+    }
+
+    /// Kills a run when its lease expires, whatever has happened to the node.
+    async fn enforce_lease(self, run: RunId) {
+        loop {
+            let Some(until) = self.lock().runs.get(&run).filter(|held| held.lives()).and_then(|held| held.lease) else {
+                return;
+            };
+            let now = self.0.clock.read().mono;
+            if until <= now {
+                return self.signal(run, SIGKILL);
+            }
+            tokio::time::sleep(until.since(now)).await;
+        }
     }
 
     /// Reports whether a launch of the program would succeed.
@@ -489,8 +518,13 @@ impl Processes for SimProcesses {
     /// No simulated instance has its own network.
     fn names(&mut self, _: Arc<Directory>) {}
 
-    /// No simulated world has singletons.
-    fn extend(&mut self, _: RunId, _: Mono) {}
+    fn extend(&mut self, run: RunId, until: Mono) {
+        if self.life.acts()
+            && let Some(lease) = self.keeper.lock().runs.get_mut(&run).and_then(|held| held.lease.as_mut())
+        {
+            *lease = until;
+        }
+    }
 
     fn acknowledge(&mut self, run: RunId) {
         if self.ask(&format!("acknowledge {run:?}"), &[]) {

@@ -15,11 +15,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use narun_client::Client;
-use narun_client::wire::Deletion;
-use narun_client::wire::apps::{AppPart, AppRevised, AppRollback};
+use narun_client::wire::apps::{AppDeleted, AppDeletion, AppRevised, AppRollback};
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::{Operation, PartChange};
-use narun_spec::ServiceSpec;
 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -133,12 +131,7 @@ impl Down {
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error.into()),
         };
-        let mut keep_data = self.keep_data;
         if let Some(there) = there {
-            if !keep_data && !self.volumes && has_image_volumes(&client, &there.parts).await? {
-                keep_data = true;
-                note("the volumes are kept for the next `narun up`, because `--volumes` was not given");
-            }
             impact::announce_stops(&client, &wanted).await?;
             let parts = text::quoted(there.parts.iter().map(|part| &part.service));
             if !confirmed(&format!("Delete the app `{app}` and stop {parts}?"), self.yes)? {
@@ -146,7 +139,11 @@ impl Down {
                 return output.answer(&json!({ "app": app, "existed": true, "deleted": false }), String::new);
             }
         }
-        let existed = client.delete_app(app, Deletion { keep_data }).await?.existed;
+        let Self { keep_data, volumes, .. } = self;
+        let AppDeleted { existed, kept_data, .. } = client.delete_app(app, AppDeletion { keep_data, volumes }).await?;
+        if kept_data && !keep_data {
+            note("the volumes are kept for the next `narun up`, because `--volumes` was not given");
+        }
         match existed {
             true => note(format!("`narun app rollback {app}` can restore it within a day")),
             false => note(format!("no app `{app}`: nothing to delete")),
@@ -154,22 +151,6 @@ impl Down {
         let value = json!({ "app": app, "existed": existed, "deleted": existed });
         output.answer(&value, || if existed { format!("app `{app}` deleted\n") } else { String::new() })
     }
-}
-
-/// Whether a part runs a container image with volumes. Compose users restart a project with `down` and `up`.
-async fn has_image_volumes(client: &Client, parts: &[AppPart]) -> Result<bool, Failure> {
-    for part in parts {
-        let spec = match client.service(&part.service).await {
-            Ok(service) => ServiceSpec::from_yaml(&service.revision.spec),
-            Err(error) if error.is_not_found() => continue,
-            Err(error) => return Err(error.into()),
-        };
-        // A later version may have written the specification.
-        if spec.ok().is_none_or(|spec| spec.container.image.is_some() && !spec.volumes.is_empty()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Prints what a dry run has noted, each text once.

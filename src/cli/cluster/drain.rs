@@ -20,6 +20,7 @@ use crate::console::failure::Failure;
 use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::words;
+use crate::data::volume_transfer::Evacuation;
 
 /// The default timeout. Other nodes may have to fetch binaries first, which takes minutes on a slow link.
 const DRAINED_WITHIN: Duration = Duration::from_secs(600);
@@ -35,7 +36,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Instances that narun places start on other nodes before they stop on this one. Instances bound to the node, by its
 /// name or by their volumes, stop after the others have moved and return with `node uncordon`; -y stops them without
 /// confirmation. The node gets no new instances or jobs, but remains a member and serves requests. Running jobs finish
-/// there.
+/// there. Instances with volumes can move too: the command offers that, and --move-volumes accepts.
 ///
 /// The command waits until the node is empty and other nodes have every binary and file that only it had. If --timeout
 /// (10m) expires first, or no other node can run an instance, it prints the remaining instances with the reasons and
@@ -50,6 +51,9 @@ pub(crate) struct Drain {
     /// Do not wait until the node is empty
     #[arg(long)]
     no_wait: bool,
+    /// First move the instances that have volumes, like `narun volume move`
+    #[arg(long, conflicts_with = "dry_run")]
+    move_volumes: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -78,7 +82,8 @@ impl Drain {
         if self.dry_run {
             return impact::dry_run(&client, &wanted, output).await;
         }
-        let bound = match impact::announce(&client, &wanted).await? {
+        let moves = Evacuation::offer(&client, &name, self.move_volumes, !self.yes).await?;
+        let bound = match impact::announce_with(&client, &wanted, |all| moves.adjust(all)).await? {
             Some(Impact { consequences }) => {
                 let stops = |one: &Consequence| (&one.kind, &one.fate) == (&ConsequenceKind::Instance, &Fate::Stops);
                 consequences.into_iter().filter(stops).map(|one| one.subject).collect()
@@ -89,6 +94,7 @@ impl Drain {
             note("nothing was drained");
             return Ok(());
         }
+        moves.run(&client, connection.timeout()).await?;
         let changed = client.drain_node(&name).await?.changed;
         let left = if self.no_wait {
             client.node(&name).await?.drain

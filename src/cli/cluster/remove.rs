@@ -16,6 +16,7 @@ use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::impact;
 use crate::console::output::{Output, note};
+use crate::data::volume_transfer::Evacuation;
 
 /// Remove a node from the cluster
 ///
@@ -25,7 +26,7 @@ use crate::console::output::{Output, note};
 ///
 /// The command prints what would stop or be lost, also with -y. The node's binaries, files, secrets, waiting plans and
 /// ledger vote are then handed over, for up to --timeout (10m). If one of them cannot be, the node stays a member.
-/// Volumes are not copied. JSON keys: node, removed.
+/// Volumes are not copied; see `narun volume move` and `narun volume restore`. JSON keys: node, removed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node remove n3\n  narun node remove n3 -y")]
 pub(crate) struct Remove {
@@ -70,9 +71,10 @@ impl Remove {
 /// Remove this host's node from its cluster
 ///
 /// Prints what would stop or be lost, also with -y. Then moves the node's instances to other nodes, like `node drain`,
-/// waits for its jobs, and hands over its binaries, files, secrets, waiting plans and ledger vote. Volumes are not
-/// copied. If that is not possible within --timeout (10m), or you press Ctrl-C, the node stays a member. To rejoin
-/// after leaving, use a new ticket. JSON keys: left.
+/// waits for its jobs, and hands over its binaries, files, secrets, waiting plans and ledger vote. If that is not
+/// possible within --timeout (10m), or you press Ctrl-C, the node stays a member. The command offers to move the
+/// volumes, and --move-volumes accepts; otherwise they stay on this host. To rejoin after leaving, use a new ticket.
+/// JSON keys: left.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun leave\n  narun leave -y --now --data-dir /srv/narun")]
 pub(crate) struct Leave {
@@ -82,6 +84,9 @@ pub(crate) struct Leave {
     /// Do not move instances first, and do not wait for jobs
     #[arg(long)]
     now: bool,
+    /// First move the instances that have volumes, like `narun volume move`
+    #[arg(long, conflicts_with = "dry_run")]
+    move_volumes: bool,
     /// Hand nothing over, even if that loses data or makes the ledger unavailable
     #[arg(long)]
     force: bool,
@@ -99,10 +104,12 @@ impl Leave {
         if self.dry_run {
             return impact::dry_run(&client, &wanted, output).await;
         }
-        let impact = impact::announce(&client, &wanted).await?;
+        let moves = Evacuation::offer(&client, &name, self.move_volumes, !self.yes).await?;
+        let impact = impact::announce_with(&client, &wanted, |all| moves.adjust(all)).await?;
         if !confirmed(&format!("This permanently removes `{name}` from its cluster."), self.yes)? {
             return Err(Failure::failed(format!("`{name}` is still a member")));
         }
+        moves.run(&client, connection.timeout()).await?;
         let deadline = Deadline::of(connection);
         // The node refuses at once if it is the only one or if data would be lost, so nothing is stopped for that.
         let is_refused = status.nodes.len() == 1

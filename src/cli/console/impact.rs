@@ -32,7 +32,17 @@ pub(crate) async fn dry_run(client: &Client, wanted: &ImpactWanted, output: &mut
 
 /// Prints the impact of an operation to standard error, whether or not the user is then asked, and returns it.
 pub(crate) async fn announce(client: &Client, wanted: &ImpactWanted) -> Result<Option<Impact>, Failure> {
-    let impact = impact(client, wanted).await?;
+    announce_with(client, wanted, |_| {}).await
+}
+
+/// Like [`announce`], for a command that does more than the operation and must `adjust` its consequences.
+pub(crate) async fn announce_with(
+    client: &Client,
+    wanted: &ImpactWanted,
+    adjust: impl Fn(&mut Vec<Consequence>),
+) -> Result<Option<Impact>, Failure> {
+    let mut impact = impact(client, wanted).await?;
+    impact.iter_mut().for_each(|impact| adjust(&mut impact.consequences));
     impact.iter().flat_map(|impact| lines(&impact.consequences)).for_each(note);
     Ok(impact)
 }

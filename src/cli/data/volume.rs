@@ -9,6 +9,9 @@ use narun_client::Client;
 use narun_client::wire::states::{NodeStatus, VolumeState};
 use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, VolumeUndeletion, VolumesDeleted};
 
+use super::volume_copy::Cp;
+use super::volume_restore::{Files, Restore};
+use super::volume_transfer::{Cancel, Move, Transfers};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
@@ -29,6 +32,14 @@ pub(crate) enum Volume {
     List(List),
     Delete(Delete),
     Undelete(Undelete),
+    Snapshot(super::snapshots::Take),
+    Snapshots(super::snapshots::Snapshots),
+    Restore(Restore),
+    Files(Files),
+    Cp(Cp),
+    Move(Move),
+    Transfers(Transfers),
+    Cancel(Cancel),
 }
 
 /// List volumes, with their sizes and limits
@@ -113,7 +124,15 @@ impl Volume {
                 output.answer(&volumes, || text(&volumes))
             }
             Self::Delete(delete) => delete.run(&client, output).await,
+            Self::Snapshot(take) => take.run(&client, output).await,
+            Self::Snapshots(snapshots) => snapshots.run(&client, output).await,
             Self::Undelete(undelete) => undelete.run(&client, output).await,
+            Self::Restore(restore) => restore.run(connection, output).await,
+            Self::Files(files) => files.run(&client, output).await,
+            Self::Cp(cp) => cp.run(&client, output).await,
+            Self::Move(moved) => moved.run(connection, output).await,
+            Self::Transfers(transfers) => transfers.run(&client, output).await,
+            Self::Cancel(cancel) => cancel.run(&client, output).await,
         }
     }
 }

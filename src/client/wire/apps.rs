@@ -199,6 +199,17 @@ pub struct AppWait {
     pub timeout_ms: u64,
 }
 
+/// The query of `DELETE /v1/apps/{name}`. By default, the data is kept if a container image of the app has volumes.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppDeletion {
+    /// Keep working directories, volumes and logs permanently.
+    pub keep_data: bool,
+    /// Also delete the volumes of container images.
+    pub volumes: bool,
+}
+
 /// `DELETE /v1/apps/{name}`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -206,4 +217,6 @@ pub struct AppDeleted {
     pub app: String,
     /// False if the app did not exist.
     pub existed: bool,
+    /// Whether the data is kept permanently, for the next revision of the app.
+    pub kept_data: bool,
 }

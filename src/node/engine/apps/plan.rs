@@ -211,8 +211,11 @@ impl Engine {
     }
 
     /// Deletes an app and its parts.
-    pub(crate) fn delete_app(&mut self, name: &ServiceName, keep_data: bool, out: &mut Out) -> Answer {
-        let Some(app) = self.apps.get(name) else { return Ok(Response::Deleted { existed: false }) };
+    pub(crate) fn delete_app(&mut self, name: &ServiceName, keep_data: Option<bool>, out: &mut Out) -> Answer {
+        let keep_data = keep_data.unwrap_or_else(|| self.has_image_volumes(name));
+        let Some(app) = self.apps.get(name) else {
+            return Ok(Response::AppDeleted { existed: false, kept_data: false });
+        };
         let plan = Plan {
             app: name.clone(),
             tag: app.current.revision.tag.clone(),
@@ -230,7 +233,7 @@ impl Engine {
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
-        Ok(Response::Deleted { existed: true })
+        Ok(Response::AppDeleted { existed: true, kept_data: keep_data })
     }
 
     /// The services of an app that are not among the planned parts.

@@ -183,8 +183,7 @@ impl Engine {
 /// The specification of an earlier revision, with any manual scaling done since.
 fn with_scaling(earlier: &Rev, service: &Service) -> ServiceSpec {
     let mut spec = (*earlier.spec).clone();
-    let is_scaled =
-        service.history.iter().any(|rev| rev.id.number > earlier.id.number && rev.revision.cause == "scale");
+    let is_scaled = service.history.iter().any(|rev| rev.id.number > earlier.id.number && rev.changes_placement());
     if is_scaled && spec.mode == RunMode::Service && !spec.singleton {
         spec.placement = service.current.spec.placement.clone();
     }

@@ -163,7 +163,7 @@ fn a_rollback_does_not_run_an_earlier_migration_after_a_later_one() {
         assert_eq!(outcomes(&cluster.node).pop(), Some(AppOutcome::Healthy));
     }
     assert_eq!(deploy(&mut cluster, "v5", 0), ["v5"]);
-    cluster.node.request(Request::DeleteApp { app: name("shop"), keep_data: false }).unwrap();
+    cluster.node.request(Request::DeleteApp { app: name("shop"), keep_data: None }).unwrap();
     run(&mut cluster);
     roll_back(&mut cluster.node, None, &[]).unwrap();
     assert_eq!(run(&mut cluster), ["v5"]);
@@ -271,9 +271,9 @@ fn parts_are_removed_only_after_a_confirmation_and_come_back_with_a_rollback() {
 #[test]
 fn a_deleted_app_is_restored_by_a_rollback_also_after_a_restart() {
     let mut cluster = shop();
-    let down = Request::DeleteApp { app: name("shop"), keep_data: false };
-    assert_eq!(cluster.node.request(down.clone()), Ok(Response::Deleted { existed: true }));
-    assert_eq!(cluster.node.request(down), Ok(Response::Deleted { existed: false }));
+    let down = Request::DeleteApp { app: name("shop"), keep_data: None };
+    assert_eq!(cluster.node.request(down.clone()), Ok(Response::AppDeleted { existed: true, kept_data: false }));
+    assert_eq!(cluster.node.request(down), Ok(Response::AppDeleted { existed: false, kept_data: false }));
     let mut node = Node::start(1, None, cluster.node.stored.clone(), 60_000);
     assert!(programs(&node).is_empty() && node.engine.view().apps.all.is_empty());
     roll_back(&mut node, None, &[]).unwrap();
@@ -293,7 +293,7 @@ fn a_volume_that_a_part_no_longer_has_is_named() {
 fn a_part_that_returns_to_the_file_has_its_data_unless_the_app_was_deleted() {
     const BOTH: &str = "services: {web: {args: [web]}, db: {args: [db], volumes: [{name: data, path: data}]}}";
     let origin = |node: &Node| node.engine.view().service("shop-db").unwrap().current.origin;
-    let down = |node: &mut Node| node.request(Request::DeleteApp { app: name("shop"), keep_data: false }).unwrap();
+    let down = |node: &mut Node| node.request(Request::DeleteApp { app: name("shop"), keep_data: None }).unwrap();
     let mut node = Node::founder();
     up(&mut node, request("v1", BOTH)).unwrap();
     let without_db = request("v1", "services: {web: {args: [web]}}");
@@ -402,7 +402,7 @@ fn a_scope_covers_the_parts_of_its_app_and_nothing_else_with_such_a_name() {
     for parts in ["db: {user: postgres, args: [a]}, web: {}", "web: {}", "db: {user: postgres}, web: {}, prod: {}"] {
         assert!(!is_allowed(with(parts)), "{parts}");
     }
-    assert!(!is_allowed(Request::DeleteApp { app: name("shop"), keep_data: false }));
+    assert!(!is_allowed(Request::DeleteApp { app: name("shop"), keep_data: None }));
     let seen = node.engine.view().within(&grant);
     assert_eq!(seen.services.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["shop-db", "shop-web"]);
     assert!(node.engine.view().within(&Grant { scope: ["shop-*".into()].into(), ..grant }).apps.all.is_empty());

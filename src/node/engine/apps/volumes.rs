@@ -15,11 +15,18 @@ pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
 }
 
 impl Engine {
-    /// Whether a deleted service has kept the volumes of an image. Its tombstone must stay, because the next service of
+    /// Whether a deleted service has kept its data. Its tombstone must stay, because the next service of
     /// that name finds the data through it.
-    pub(crate) fn has_kept_volumes(&self, name: &ServiceName) -> bool {
-        let last = self.last_of_deleted(name).filter(|last| last.keep_data);
-        last.is_some_and(|last| ServiceSpec::from_stored(&last.spec).is_ok_and(|spec| outlives_part(&spec)))
+    pub(crate) fn has_kept_data(&self, name: &ServiceName) -> bool {
+        self.last_of_deleted(name).is_some_and(|last| last.keep_data)
+    }
+
+    /// Whether `down` keeps an app's data by default. Compose users restart a project with `down` and `up`.
+    pub(super) fn has_image_volumes(&self, app: &ServiceName) -> bool {
+        // A later version may have written a part's specification.
+        let is_unreadable = |name: &ServiceName| self.services.unreadable().contains(name);
+        let outlives = |name| self.services.get(name).is_some_and(|service| outlives_part(&service.current.spec));
+        self.apps.owned(app).any(|(name, _)| is_unreadable(name) || outlives(name))
     }
 
     /// Whether a plan keeps the data of the parts that it removes. For `down`, the request decides.

@@ -3,5 +3,6 @@
 pub(crate) mod files;
 pub(crate) mod leftovers;
 pub(crate) mod secrets;
+pub mod transfers;
 mod volume_deletion;
 pub(crate) mod volumes;

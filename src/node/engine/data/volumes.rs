@@ -3,6 +3,7 @@
 //! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
 //! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
 //! node is down. The node sets the data aside and deletes it a day later; `volume_deletion` has the requests.
+//! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::out::Out;
 use crate::services::eligibility::Obstacle;
 use crate::services::placement::Incumbent;
 use crate::services::{Rev, Service};
-use crate::view::{InstanceView, NodeStatus, VolumeState, VolumeView};
+use crate::view::{NodeStatus, VolumeState, VolumeView};
 
 /// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
 pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
@@ -43,9 +44,23 @@ impl Volumes {
         self.is_due = true;
     }
 
+    /// Whether this node's report has every volume on its disk.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_known && !self.is_due && !self.is_asked
+    }
+
     /// Whether a volume of a service is being removed.
     pub(crate) fn is_removing(&self, service: &ServiceName) -> bool {
         self.removing.iter().any(|id| id.instance.service == *service)
+    }
+}
+
+/// Whether one node at a time runs a specification, under a lease.
+pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
+    match &spec.mode {
+        RunMode::Service => spec.singleton,
+        RunMode::Cron(cron) => cron.scope == CronScope::Cluster,
+        RunMode::Job(_) => false,
     }
 }
 
@@ -80,18 +95,22 @@ impl Engine {
             true => (held.id.clone(), VolumeChange::Remove),
             false => (held.id.clone(), VolumeChange::SetAside(self.now.wall)),
         });
+        let replaced = here.iter().filter(|held| !settings.discarded(me).contains(held) && !is_used(&held.id));
+        let replaced =
+            replaced.filter_map(|held| Some((held.id.clone(), VolumeChange::SetAside(self.makes_way(held)?))));
         let of_deleted = self.known.deleted_volumes_on(me).iter().filter_map(|held| {
             let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
+            let is_expired = || self.now.wall.since(held.since) >= DELETED_KEPT && !self.is_kept_aside(me, held);
             let change = if settings.undeleted(me).contains(held) && is_free() {
                 VolumeChange::Restore(held.since)
-            } else if settings.purged(me).contains(held) || self.now.wall.since(held.since) >= DELETED_KEPT {
+            } else if settings.purged(me).contains(held) || is_expired() {
                 VolumeChange::Purge(held.since)
             } else {
                 return None;
             };
             Some((held.id.clone(), change))
         });
-        deletions.chain(of_deleted).collect()
+        deletions.chain(replaced).chain(self.installations()).chain(of_deleted).collect()
     }
 
     /// Handles the result of a scan. Changes that have failed are due again afterwards.
@@ -105,10 +124,12 @@ impl Engine {
             known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
         };
         let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
+        let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
+        self.volumes_vanished(vanished.collect());
         self.say(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
     }
 
-    /// A service's current volumes with their nodes, except those pending deletion.
+    /// A service's current volumes with their nodes, except those that are pending deletion or were replaced.
     pub(crate) fn volumes_of<'a>(
         &'a self,
         service: &'a Service,
@@ -119,6 +140,7 @@ impl Engine {
             held.id.origin == service.current.revision.origin
                 && spec.volumes.iter().any(|volume| volume.name == held.id.name)
                 && !self.settings.discarded(node).contains(held)
+                && self.replaced(node, held).is_none()
         })
     }
 
@@ -137,21 +159,20 @@ impl Engine {
             let home = homes.entry(index).or_insert((rank, *node));
             *home = (*home).max((rank, *node));
         }
-        homes.into_iter().map(|(index, (_, node))| (index, node)).collect()
+        homes.into_iter().map(|(index, (_, node))| (index, node)).chain(self.transferred(service)).collect()
     }
 
     /// For a singleton or a cluster-wide cron spec, the obstacle for a node if the service's volumes are elsewhere.
     pub(crate) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
-        let spec = &service.current.spec;
-        let is_of_one = match &spec.mode {
-            RunMode::Service => spec.singleton,
-            RunMode::Cron(cron) => cron.scope == CronScope::Cluster,
-            RunMode::Job(_) => false,
-        };
-        let mut nodes = self.volumes_of(service).filter(|_| is_of_one).map(|(node, _)| node).peekable();
+        if !runs_once(&service.current.spec) {
+            return None;
+        }
+        let bound = self.transferred(service).next().map(|(_, node)| node);
+        let holders = self.volumes_of(service).map(|(node, _)| *node).filter(|_| bound.is_none());
+        let mut nodes = holders.chain(bound).peekable();
         let first = *nodes.peek()?;
-        let name = self.name_of(first).cloned()?;
-        (!nodes.any(|holder| holder == node)).then_some(Obstacle::Volumes(name))
+        let name = self.name_of(&first).cloned()?;
+        (!nodes.any(|holder| holder == *node)).then_some(Obstacle::Volumes(name))
     }
 
     /// Rejects a deploy that would silently leave data behind.
@@ -183,7 +204,8 @@ impl Engine {
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
-            "copy them first if they are needed; `narun volume delete {name} --node {left}` deletes them"
+            "`narun volume move {name}-0 --from {left} --node {to}` moves them; `narun volume delete {name} --node {left}` \
+             deletes them"
         )))
     }
 
@@ -199,27 +221,6 @@ impl Engine {
         let report = self.known.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
         let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
         running.any(has_it) && self.cluster.status(node).0 != NodeStatus::Down
-    }
-
-    /// Problems for instances that wait for a down node because their volumes are there.
-    pub(crate) fn awaited_volumes(&self, instances: &[InstanceView]) -> Vec<(String, String, String)> {
-        let waits = |one: &&InstanceView| {
-            let service = self.services.get(&one.service);
-            let is_bound = service.is_some_and(|service| {
-                service.current.spec.has_volumes()
-                    && matches!(service.current.spec.placement, Placement::Cluster { .. })
-            });
-            one.wanted && one.node_status == NodeStatus::Down && is_bound
-        };
-        let problem = |one: &InstanceView| {
-            let InstanceView { service, index, node, .. } = one;
-            let text = format!("its volumes are on `{node}`, which is down");
-            let hint = format!(
-                "it runs again when the node returns; `narun volume delete {service}-{index} --node {node}` lets another node run it with empty volumes"
-            );
-            (format!("{service}-{index}"), text, hint)
-        };
-        instances.iter().filter(waits).map(problem).collect()
     }
 
     pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
@@ -238,6 +239,7 @@ impl Engine {
                 _ if self.settings.discarded(node).contains(held) => VolumeState::Deleting,
                 None => VolumeState::Orphaned,
                 Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
+                Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
                 Some(service) if is_wanted(service) => VolumeState::Idle,
                 Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
                     VolumeState::Idle

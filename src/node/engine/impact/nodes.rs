@@ -162,8 +162,8 @@ impl Engine {
         let mut consequences = Vec::new();
         if member.role.carries_work() {
             let text = format!(
-                "the output of services and jobs that ran on `{name}`; save what you need with `narun logs --node \
-                 {name}` and `narun job logs`"
+                "the output of services and jobs that ran on `{name}`, except for copies that other nodes keep for 7 \
+                 days; save what you need with `narun logs --node {name}` and `narun job logs`"
             );
             consequences.push(Consequence::new(Fate::Lost, Kind::Logs, name, text));
         }
@@ -212,6 +212,7 @@ impl Engine {
             let name = referred.name(&hash);
             consequences.push(consequence(fate, Kind::Blob, &name, format!("the data of {why} (`{name}`)")));
         }
+        consequences.extend(self.last_snapshots(&departing.node, |it| self.fate(it, departing, !heirs.is_empty())));
         for (name, secret) in self.secrets.all() {
             let readers = secret.readers.iter().map(|reader| reader.node).collect();
             let has_heir = heirs.iter().any(|heir| secret.nodes.is_empty() || secret.nodes.contains(heir));

@@ -82,6 +82,11 @@ impl Rev {
             .chain(self.files.iter().map(|file| file.content.hash))
     }
 
+    /// Whether the revision only scales the service or follows its volumes. A rollback keeps such a placement.
+    pub(crate) fn changes_placement(&self) -> bool {
+        ["scale", crate::data::transfers::MOVE].contains(&self.revision.cause.as_str())
+    }
+
     /// Whether this is a cron spec that is suspended or stopped.
     pub fn is_suspended(&self) -> bool {
         match &self.spec.mode {

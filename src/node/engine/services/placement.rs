@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_crdt::transfer::Kind;
 use narun_spec::{Place, Placement};
 
 use super::eligibility::{Fit, Obstacle};
@@ -73,12 +74,33 @@ pub enum Withheld {
     Drained,
     /// The node no longer meets these constraints.
     Unmet(Vec<Obstacle>),
+    /// The instance is getting other volumes.
+    Transfer(Kind),
+    /// A restore has failed, and the instance has no volumes.
+    Unrestored,
+    /// A transfer has taken the volumes to this other node.
+    Moved(NodeName),
+    /// The node's volumes are of an earlier generation.
+    Outdated,
+    /// The ledger has not confirmed the generation of a singleton's volumes yet.
+    Unconfirmed,
+}
+
+impl Withheld {
+    pub(crate) fn is_for_volumes(&self) -> bool {
+        !matches!(self, Self::Drained | Self::Unmet(_))
+    }
 }
 
 impl fmt::Display for Withheld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Drained => f.write_str("the node is drained"),
+            Self::Transfer(kind) => write!(f, "a {} of its volumes is in progress", kind.word()),
+            Self::Unrestored => f.write_str("the restore of its volumes has failed"),
+            Self::Moved(node) => write!(f, "its volumes have moved to `{node}`"),
+            Self::Outdated => f.write_str("another node has a later generation of its volumes"),
+            Self::Unconfirmed => f.write_str("the ledger has not confirmed that its volumes are current"),
             Self::Unmet(obstacles) => {
                 let told: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
                 f.write_str(&told.join("; "))
@@ -339,7 +361,7 @@ fn spread(
 }
 
 /// A node's rendezvous score for an index. It is the same on every node and independent of the other nodes.
-pub(super) fn score(service: &ServiceName, index: u32, node: &NodeKey) -> [u8; 32] {
+pub(crate) fn score(service: &ServiceName, index: u32, node: &NodeKey) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(service.as_str().as_bytes());
     hasher.update(&[0]);

@@ -78,6 +78,7 @@ impl Engine {
     pub(crate) fn settle_assignments(&mut self, name: &ServiceName) {
         self.placer.is_stale |= self.placer.floating.remove(name).is_some();
         let waited = self.placer.waits.remove(name);
+        self.watch_singleton(name);
         let Some(service) = self.services.get(name).filter(|service| service.wants_instances()) else {
             self.reserve(name, 0, Counts::new());
             if self.assignments.remove(name).is_some() {
@@ -144,7 +145,8 @@ impl Engine {
     }
 
     /// Stores the assignments of a service. Returns true if they have changed.
-    fn assign(&mut self, name: &ServiceName, assignments: Vec<Assignment>) -> bool {
+    fn assign(&mut self, name: &ServiceName, mut assignments: Vec<Assignment>) -> bool {
+        self.hold_for_volumes(name, &mut assignments);
         let is_changed = self.assignments.get(name) != Some(&assignments);
         if is_changed {
             self.assignments.insert(name.clone(), assignments);

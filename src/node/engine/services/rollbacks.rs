@@ -114,10 +114,10 @@ impl Engine {
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
         let mut spec = (*earlier.spec).clone();
         if let Some(service) = self.services.get(&spec.name) {
-            // Keep any manual scaling done since that revision.
+            // Keep any manual scaling and any move of volumes since that revision.
             let since = before(service).chain([&service.current]);
             let mut since = since.filter(|rev| rev.revision.number > earlier.revision.number);
-            if since.any(|rev| rev.revision.cause == "scale") {
+            if since.any(|rev| rev.changes_placement()) {
                 spec.placement = service.current.spec.placement.clone();
             }
         }

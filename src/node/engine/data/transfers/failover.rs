@@ -1,0 +1,238 @@
+//! Singletons with volumes: automatic failover, and the fence against outdated data. Pure.
+//!
+//! The lease ensures that two nodes never run a singleton at once. Generations ensure that no node runs it on data that
+//! another node has superseded: the holder of the lease starts the instance only after the ledger has confirmed that no
+//! later generation has started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
+use narun_core::time::Mono;
+use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
+use narun_ledger::command::{CommandError, Reply};
+use narun_ledger::generation::Purpose;
+use narun_ledger::question::Answer;
+use narun_ledger::run::Fence;
+
+use super::GenerationCall;
+use super::holds::excludes;
+use crate::Engine;
+use crate::out::Out;
+use crate::services::Service;
+use crate::services::placement::Withheld;
+
+/// The delay before the ledger is asked again: about the time in which it elects a leader or a lease expires.
+const ASK_AGAIN: Duration = Duration::from_secs(2);
+
+/// The minimum interval between a node's failovers of one service, each of which may download a whole volume.
+const FAIL_OVER_AGAIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Singletons {
+    /// The singletons that have volumes and should run.
+    watched: BTreeSet<ServiceName>,
+    /// For those whose lease this node holds: the fence and generation that it has presented, and the result.
+    permits: BTreeMap<ServiceName, ((Fence, u64), Permit)>,
+    /// When this node may next request a failover. `None` while a request is outstanding.
+    pauses: BTreeMap<ServiceName, Option<Mono>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Permit {
+    /// `is_outdated` is the previous response.
+    Asked {
+        is_outdated: bool,
+    },
+    Granted,
+    Denied {
+        is_outdated: bool,
+        retry_at: Mono,
+    },
+}
+
+/// Why a failover cannot start.
+pub(super) enum Blocked {
+    NoSnapshot(VolumeName),
+    NoNode,
+}
+
+fn only_instance(name: &ServiceName) -> InstanceId {
+    InstanceId { service: name.clone(), index: 0 }
+}
+
+impl Engine {
+    /// Records whether a service is a singleton with volumes, after it has changed.
+    pub(crate) fn watch_singleton(&mut self, name: &ServiceName) {
+        let has_both =
+            |it: &Service| it.wants_instances() && it.current.spec.singleton && it.current.spec.has_volumes();
+        let Singletons { watched, permits, pauses } = &mut self.transfers.singletons;
+        if self.services.get(name).is_some_and(has_both) {
+            watched.insert(name.clone());
+        } else if watched.remove(name) {
+            permits.remove(name);
+            pauses.remove(name);
+        }
+    }
+
+    /// The fence of this node's lease, and the generation of the data that it knows to be current.
+    fn credentials(&self, name: &ServiceName) -> Option<(Fence, u64)> {
+        let (_, fence) = self.lease_of(name)?;
+        let switched = self.transfers.all.get(&only_instance(name)).and_then(|custody| custody.switched.as_ref());
+        Some((fence, switched.map_or(0, |switched| switched.generation)))
+    }
+
+    /// Why this node must not start a singleton although it holds the lease.
+    pub(super) fn lacks_start_permit(&self, service: &Service, node: &NodeKey) -> Option<Withheld> {
+        if *node != self.me || !service.current.spec.singleton || !self.runs.runner().is_upgraded() {
+            return None;
+        }
+        let credentials = self.credentials(&service.name)?;
+        match self.transfers.singletons.permits.get(&service.name).filter(|(asked, _)| *asked == credentials) {
+            Some((_, Permit::Granted)) => None,
+            Some((_, Permit::Asked { is_outdated: true } | Permit::Denied { is_outdated: true, .. })) => {
+                Some(Withheld::Outdated)
+            }
+            _ => Some(Withheld::Unconfirmed),
+        }
+    }
+
+    pub(super) fn settle_start_permits(&mut self, out: &mut Out) {
+        let held = self.transfers.singletons.watched.iter().filter_map(|it| Some((it.clone(), self.credentials(it)?)));
+        for (name, credentials) in held.collect::<Vec<_>>() {
+            let known = self.transfers.singletons.permits.get(&name).filter(|(asked, _)| *asked == credentials);
+            let is_outdated = match known.map(|(_, permit)| *permit) {
+                Some(Permit::Granted | Permit::Asked { .. }) => continue,
+                Some(Permit::Denied { retry_at, .. }) if retry_at > self.now.mono => {
+                    self.transfers.wake_at(retry_at);
+                    continue;
+                }
+                Some(Permit::Denied { is_outdated, .. }) => is_outdated,
+                None => false,
+            };
+            // An earlier ledger has no generations, and its upgrade must not stop the instance.
+            if !self.runs.runner().is_upgraded() {
+                self.transfers.singletons.permits.insert(name, (credentials, Permit::Granted));
+                continue;
+            }
+            // Without a failover, the instance would start on empty volumes.
+            if self
+                .services
+                .get(&name)
+                .is_some_and(|it| it.current.spec.failover.is_some() && self.lost_home(it).is_some())
+            {
+                continue;
+            }
+            self.dirty.services.insert(name.clone());
+            self.transfers.singletons.permits.insert(name.clone(), (credentials, Permit::Asked { is_outdated }));
+            let command = (only_instance(&name), credentials.1, Purpose::Start);
+            self.call_generation(GenerationCall::Start(name, credentials), command, out);
+        }
+    }
+
+    pub(super) fn start_permit_answered(&mut self, name: ServiceName, asked: (Fence, u64), answer: &Answer) {
+        let Some((_, permit)) = self.transfers.singletons.permits.get_mut(&name).filter(|(it, _)| *it == asked) else {
+            return;
+        };
+        let is_outdated = matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::Outdated), .. });
+        *permit = match answer {
+            Answer::Applied { reply: Reply::Generation(_), .. } => Permit::Granted,
+            _ if is_outdated && bug!(GenerationIgnored) => Permit::Granted,
+            _ => Permit::Denied { is_outdated, retry_at: self.now.mono + ASK_AGAIN },
+        };
+        self.dirty.services.insert(name);
+    }
+
+    /// The node that has a singleton's current volumes, if that node is down or was removed.
+    pub(super) fn lost_home(&self, service: &Service) -> Option<NodeKey> {
+        let (instance, origin) = (only_instance(&service.name), service.current.revision.origin);
+        let holders = self.holders_of(service, 0);
+        if !holders.is_empty() {
+            return holders.first().copied().filter(|_| holders.iter().all(|node| self.is_lost(node)));
+        }
+        // The reports of a removed node are gone, so only a transfer or a snapshot shows that it had the volumes.
+        let last = self.transfers.all.get(&instance).and_then(|custody| custody.switched.as_ref());
+        let last = last.filter(|last| last.origin == origin).map(|last| (last.started, last.to));
+        let ids = service.current.spec.volumes.iter().map(|it| VolumeId {
+            instance: instance.clone(),
+            origin,
+            name: it.name.clone(),
+        });
+        let snapshots = ids.filter_map(|id| self.snapshots.of(&id).next_back().map(|it| (it.at, it.node)));
+        snapshots.chain(last).max().map(|(_, node)| node).filter(|node| !self.cluster.is_member(node))
+    }
+
+    /// The snapshots and the node of a failover from the node `lost`.
+    pub(super) fn plan_failover(&self, service: &Service, lost: NodeKey) -> Result<(Vec<Source>, NodeKey), Blocked> {
+        let (spec, instance) = (&service.current.spec, only_instance(&service.name));
+        let sources = self.newest_sources(service, &instance, Some(lost));
+        if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name)) {
+            return Err(Blocked::NoSnapshot(missing.name.clone()));
+        }
+        let mut nodes = self.destinations(service, (0, Some(lost)), &sources);
+        nodes.retain(|node| self.name_of(node).is_some_and(|name| !excludes(spec, name)));
+        // The cause of a failure may be that node's disk.
+        let latest = self.transfers.all.get(&instance).map(|custody| &custody.latest);
+        let failed = latest.filter(|it| (it.kind, it.stage) == (Kind::Failover, Stage::Failed)).map(|it| it.to);
+        let next = nodes.iter().position(|node| Some(*node) == failed).map_or(0, |at| (at + 1) % nodes.len());
+        nodes.get(next).map(|to| (sources, *to)).ok_or(Blocked::NoNode)
+    }
+
+    /// The lost node of a singleton, and when its failover is due.
+    fn failover_due(&self, service: &Service) -> Option<(NodeKey, Mono)> {
+        let after = Duration::from_secs(service.current.spec.failover?.after_seconds);
+        let (lost, instance) = (self.lost_home(service)?, only_instance(&service.name));
+        let due = |node: &NodeKey| match self.cluster.is_member(node) {
+            true => self.cluster.down_since(node).map(|since| since + after),
+            false => Some(Mono(0)),
+        };
+        let custody = self.transfers.all.get(&instance);
+        let is_declined = |it: &Transfer| {
+            let since = self.cluster.is_member(&lost).then(|| self.cluster.status(&lost).1);
+            (it.kind, it.stage, it.from) == (Kind::Failover, Stage::Cancelled, Some(lost))
+                && since.is_none_or(|since| it.started >= since)
+        };
+        if custody.is_some_and(|custody| is_declined(&custody.latest)) {
+            return None;
+        }
+        let open = custody.and_then(Custody::open).map_or(Some(Mono(0)), |open| due(&open.to))?;
+        let pause = self.transfers.singletons.pauses.get(&service.name).copied().unwrap_or(Some(Mono(0)))?;
+        Some((lost, due(&lost)?.max(open).max(pause)))
+    }
+
+    /// Requests a generation for each failover that is due and has this node as its destination.
+    pub(super) fn settle_failovers(&mut self, out: &mut Out) {
+        let services = self.transfers.singletons.watched.iter().filter_map(|name| self.services.get(name));
+        let due: Vec<_> = services.filter_map(|it| Some((it.name.clone(), self.failover_due(it)?))).collect();
+        for (name, (lost, due)) in due {
+            if due > self.now.mono {
+                self.transfers.wake_at(due);
+                continue;
+            }
+            let planned = self.services.get(&name).and_then(|service| self.plan_failover(service, lost).ok());
+            let Some((sources, to)) = planned.filter(|(_, to)| *to == self.me) else { continue };
+            let (id, instance) = (self.new_transfer_id(), only_instance(&name));
+            let Some(service) = self.services.get(&name) else { continue };
+            let from = (Some(lost), self.name_of(&lost).cloned());
+            let transfer = self.new_transfer(service, &instance, (id, Kind::Failover), (from, to), sources);
+            self.transfers.singletons.pauses.insert(name, None);
+            // Without reports of volumes, any node may hold the lease. It waits for the failover.
+            let purpose = if self.cluster.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
+            let command = (instance.clone(), transfer.generation - 1, purpose);
+            self.call_generation(GenerationCall::Issue(None, instance, Box::new(transfer)), command, out);
+        }
+    }
+
+    pub(super) fn start_failover(&mut self, instance: &InstanceId, planned: Transfer, answer: &Answer, out: &mut Out) {
+        let mut pause = ASK_AGAIN;
+        if let Answer::Applied { reply: Reply::Generation(generation), .. } = answer
+            && self.transfers.generation(instance) < planned.generation
+        {
+            self.write_transfer(instance, Custody::of(Transfer { generation: *generation, ..planned }), out);
+            pause = FAIL_OVER_AGAIN;
+        }
+        if let Some(paused) = self.transfers.singletons.pauses.get_mut(&instance.service) {
+            *paused = Some(self.now.mono + pause);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Restores, moves and failovers, which give an instance other volumes. Pure.
+//!
+//! A *transfer* is recorded in the catalog, and the two nodes that it concerns advance it there. The destination
+//! unpacks snapshots beside its volumes and renames them only after the switch, so a failure changes no data.
+//!
+//! ```text
+//! move:  Copying ─▶ Preloading ─▶ Stopping ─▶ Loading ─▶ Loaded ─▶ Switched ─▶ Done
+//! restore, failover:                           ▲    any stage before the switch ─▶ Failed, Cancelled
+//! ```
+//!
+//! `requests` starts a transfer from the snapshots that `sources` selects, and `steps` advances it. `holds` keeps
+//! instances away from incomplete and outdated data, and `failover` has the rules for singletons.
+
+mod failover;
+mod holds;
+mod requests;
+mod sources;
+mod steps;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{InstanceId, ServiceName, VolumeId};
+use narun_core::time::Mono;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::snapshot::SnapshotId;
+use narun_crdt::transfer::{Custody, Replaced, Transfer};
+use narun_ledger::command::Command;
+use narun_ledger::generation::{GenerationCommand, Purpose};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::run::Fence;
+
+use crate::Engine;
+use crate::ledger_calls::Call;
+use crate::out::Out;
+use crate::snapshots::Source;
+
+pub use requests::{Places, TransferRequest};
+pub(crate) use steps::MOVE;
+pub use view::{SourceView, TransferView};
+
+/// Work for the shell that unpacks snapshots. It first cancels any earlier task of the instance.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StagingTask {
+    pub id: u64,
+    pub instance: InstanceId,
+    /// If empty, the instance's staged data is removed and no outcome is reported.
+    pub volumes: Vec<StagedVolume>,
+}
+
+/// A volume to unpack into its [staging folder](narun_core::layout::Layout::staged_volume).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StagedVolume {
+    pub id: VolumeId,
+    pub source: Source,
+    /// The snapshot that the folder already holds.
+    pub over: Option<Source>,
+}
+
+/// The outcome of a [`StagingTask`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Staged {
+    pub id: u64,
+    pub error: Option<String>,
+}
+
+/// The purpose of a request to the ledger.
+#[derive(Debug)]
+pub(crate) enum GenerationCall {
+    /// A generation for this transfer, which a client has requested or else is a failover.
+    Issue(Option<u64>, InstanceId, Box<Transfer>),
+    /// Permission to start a singleton under this fence and generation.
+    Start(ServiceName, (Fence, u64)),
+}
+
+/// The transfers of all instances, and this node's part in them.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    all: BTreeMap<InstanceId, Custody>,
+    /// The instances for which this node may have a step to take.
+    active: BTreeSet<InstanceId>,
+    staging: BTreeMap<InstanceId, steps::Staging>,
+    tasks: u64,
+    singletons: failover::Singletons,
+    /// The earliest retry or failover.
+    deadline: Option<Mono>,
+}
+
+impl Transfers {
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.deadline
+    }
+
+    fn wake_at(&mut self, at: Mono) {
+        self.deadline = Some(self.deadline.map_or(at, |known| known.min(at)));
+    }
+
+    fn of_service<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a InstanceId, &'a Custody)> {
+        let first = InstanceId { service: name.clone(), index: 0 };
+        self.all.range(first..).take_while(move |(instance, _)| instance.service == *name)
+    }
+
+    fn open(&self, instance: &InstanceId) -> Option<&Transfer> {
+        self.all.get(instance)?.open()
+    }
+
+    /// The latest generation that was issued for an instance, as far as the catalog shows.
+    fn generation(&self, instance: &InstanceId) -> u64 {
+        self.all.get(instance).map_or(0, |custody| custody.latest.generation)
+    }
+
+    /// Whether an open transfer needs a snapshot.
+    pub(crate) fn uses(&self, id: &SnapshotId) -> bool {
+        let mut open =
+            self.all.values().flat_map(|custody| [Some(&custody.latest), custody.switched.as_ref()]).flatten();
+        open.any(|it| {
+            it.stage.is_open() && (it.passes().contains(id) || it.sources.iter().any(|of| of.snapshot == *id))
+        })
+    }
+}
+
+impl Engine {
+    /// Applies a change of an instance's document.
+    pub(crate) fn transfer_changed(&mut self, instance: InstanceId) {
+        match self.catalog.get(&DocKey::transfer(&instance)).and_then(|entry| Custody::read(entry.content())) {
+            Some(custody) => drop(self.transfers.all.insert(instance.clone(), custody)),
+            None => drop(self.transfers.all.remove(&instance)),
+        }
+        self.dirty.services.insert(instance.service.clone());
+        self.dirty.rows.insert(instance.service.clone());
+        self.transfers.active.insert(instance);
+    }
+
+    /// Reads the stored documents.
+    pub(crate) fn restore_transfers(&mut self) {
+        let instances: Vec<InstanceId> = self.catalog.iter().filter_map(|(key, _)| key.as_transfer()).collect();
+        instances.into_iter().for_each(|instance| self.transfer_changed(instance));
+    }
+
+    /// Takes the steps that are due. Returns true if services must be settled again.
+    pub(crate) fn settle_transfers(&mut self, out: &mut Out) -> bool {
+        self.transfers.deadline = None;
+        // A node that has just started may not know that its transfer was superseded.
+        if self.caught_up && self.instances.is_known() {
+            for instance in std::mem::take(&mut self.transfers.active) {
+                self.advance_transfer(&instance, out);
+            }
+            self.settle_failovers(out);
+        }
+        self.settle_start_permits(out);
+        !self.dirty.services.is_empty()
+    }
+
+    fn write_transfer(&mut self, instance: &InstanceId, news: Custody, out: &mut Out) {
+        let mut custody = self.transfers.all.get(instance).cloned().into_iter().fold(news, Custody::join);
+        custody.replaced.retain(|Replaced { node, volume, kept_as }| {
+            let is_kept = || self.known.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
+            let is_there = self.known.volumes_on(node).contains(volume) || is_kept();
+            self.cluster.is_member(node) && (is_there || !self.is_up(node))
+        });
+        let key = DocKey::transfer(instance);
+        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| custody.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+
+    fn call_generation(&mut self, call: GenerationCall, command: (InstanceId, u64, Purpose), out: &mut Out) {
+        let (instance, known, purpose) = command;
+        let command = Command::Generation(GenerationCommand { instance, known, purpose });
+        self.call(Call::Generation(call), Question::Propose(command), out);
+    }
+
+    pub(crate) fn generation_answered(&mut self, call: GenerationCall, answer: Answer, out: &mut Out) {
+        match call {
+            GenerationCall::Issue(Some(id), instance, transfer) => {
+                let response = self.start_requested(&instance, *transfer, &answer, out);
+                out.reply(id, response);
+            }
+            GenerationCall::Issue(None, instance, transfer) => self.start_failover(&instance, *transfer, &answer, out),
+            GenerationCall::Start(name, asked) => self.start_permit_answered(name, asked, &answer),
+        }
+    }
+}

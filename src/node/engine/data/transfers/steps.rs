@@ -1,0 +1,327 @@
+//! This node's steps in a transfer, as its source or its destination. Pure and level-triggered.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use narun_core::ids::{InstanceId, NodeKey, VolumeId};
+use narun_core::time::Mono;
+use narun_crdt::roster::HeldVolume;
+use narun_crdt::snapshot::{Cause, SnapshotId, State};
+use narun_crdt::transfer::{Custody, Kind, Replaced, Source, Stage, Transfer};
+use narun_spec::backup::Consistency;
+use narun_spec::{Place, Placement};
+
+use super::holds::excludes;
+use super::{Staged, StagedVolume, StagingTask};
+use crate::Engine;
+use crate::effect::{Effect, VolumeChange};
+use crate::out::Out;
+use crate::requests::Draft;
+use crate::view::NodeStatus;
+
+/// The cause recorded in the revision that changes `nodes` after a transfer.
+pub(crate) const MOVE: &str = "move";
+
+/// How long the destination waits for the record of a snapshot and the reports of its holders, which gossip may
+/// deliver after the transfer. Anti-entropy repairs a lost message well within this time.
+const KNOWN_WITHIN: Duration = Duration::from_secs(120);
+
+/// The delay before unpacking is repeated after the switch, when the transfer can no longer fail.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// How soon the source looks at its snapshot again. Snapshots advance later in a turn, and the instance may be stopped.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The maximum length of a recorded reason, in bytes. Every node stores it.
+const REASON_LEN_MAX: usize = 500;
+
+/// What the staging folders of an instance hold. It is not stored: a node that starts removes them.
+#[derive(Debug)]
+pub(super) struct Staging {
+    transfer: SnapshotId,
+    sources: Vec<Source>,
+    progress: Progress,
+}
+
+#[derive(Debug)]
+enum Progress {
+    /// A snapshot is unknown or unreachable so far. `over` is what the folders hold.
+    Waiting {
+        until: Mono,
+        over: Vec<StagedVolume>,
+    },
+    Running(u64, Vec<StagedVolume>),
+    Complete(Vec<StagedVolume>),
+    Failed {
+        error: String,
+        retry_at: Mono,
+    },
+}
+
+/// `Ok(None)` means that there is nothing to record yet.
+type Step = Result<Option<Transfer>, String>;
+
+impl Engine {
+    pub(super) fn advance_transfer(&mut self, instance: &InstanceId, out: &mut Out) {
+        // Each step records a later stage, so this ends.
+        while let Some(open) = self.own_transfer(instance).cloned() {
+            let next = match self.step(instance, &open, out) {
+                Ok(Some(next)) => next,
+                Ok(None) => break,
+                Err(mut error) => {
+                    error.truncate(error.floor_char_boundary(REASON_LEN_MAX));
+                    if open.stage == Stage::Switched && open.reason.is_some() {
+                        break;
+                    }
+                    Transfer { stage: open.stage.max(Stage::Failed), reason: Some(error), ..open.clone() }
+                }
+            };
+            let replaced = if next.stage == Stage::Done { self.left_behind(instance, &next) } else { BTreeSet::new() };
+            self.write_transfer(instance, Custody { replaced, ..Custody::of(next.clone()) }, out);
+            if next.stage == Stage::Done {
+                self.follow_with_nodes(instance, &next, out);
+            }
+        }
+        let open = self.own_transfer(instance).map(|open| open.id);
+        if self.transfers.staging.get(instance).is_some_and(|staging| Some(staging.transfer) != open) {
+            self.transfers.staging.remove(instance);
+            out.act(Effect::Stage(StagingTask { id: 0, instance: instance.clone(), volumes: Vec::new() }));
+        }
+        match open {
+            Some(_) => drop(self.transfers.active.insert(instance.clone())),
+            None => self.release_if_deleted(instance, out),
+        }
+    }
+
+    /// The open transfer in which this node has a part.
+    fn own_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
+        self.transfers.open(instance).filter(|it| it.to == self.me || it.from == Some(self.me))
+    }
+
+    /// The transfer whose volumes this node must put in place, and has staged.
+    pub(super) fn installing(&self, instance: &InstanceId) -> Option<&Transfer> {
+        let open = self.own_transfer(instance).filter(|it| it.stage == Stage::Switched && it.to == self.me)?;
+        let staging = self.transfers.staging.get(instance)?;
+        let is_staged = staging.transfer == open.id && staging.sources == open.sources;
+        (is_staged && matches!(staging.progress, Progress::Complete(_))).then_some(open)
+    }
+
+    /// The staged volumes whose places are free.
+    pub(crate) fn installations(&self) -> impl Iterator<Item = (VolumeId, VolumeChange)> {
+        let open = self.transfers.staging.keys().filter_map(|instance| Some((instance, self.installing(instance)?)));
+        let ids = open.flat_map(|(instance, open)| ids(instance, open));
+        let free = ids.filter(|id| self.known.volumes_on(&self.me).iter().all(|held| held.id != *id));
+        free.map(|id| (id, VolumeChange::Install))
+    }
+
+    /// Schedules a look at the transfers of instances whose volumes on this node have disappeared.
+    pub(crate) fn volumes_vanished(&mut self, instances: Vec<InstanceId>) {
+        self.transfers.active.extend(instances.into_iter().filter(|it| self.transfers.all.contains_key(it)));
+    }
+
+    fn step(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Step {
+        let next = |stage| Transfer { stage, ..open.clone() };
+        let (is_source, is_destination) = (open.from == Some(self.me), open.to == self.me);
+        if open.stage < Stage::Switched {
+            self.check_transfer(instance, open)?;
+            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && self.is_up(from)) {
+                let reason = Some(format!("`{}` has returned", self.shown(&from)));
+                return Ok(Some(Transfer { reason, ..next(Stage::Cancelled) }));
+            }
+        }
+        let is_idle = !self.instances.is_active(&instance.service, instance.index)
+            && !self.runs.has_attempts(&instance.service)
+            && self.volumes.is_current();
+        let [first, last] = open.passes();
+        Ok(match open.stage {
+            Stage::Copying if is_source => self.has_taken(instance, open, first)?.then(|| next(Stage::Preloading)),
+            Stage::Preloading if is_destination => self.has_staged(instance, open, out)?.then(|| next(Stage::Stopping)),
+            Stage::Stopping if is_source && is_idle => {
+                // A deploy may have added a volume since the first pass.
+                let of = |held: HeldVolume| Source {
+                    taken_from: held.id.name.clone(),
+                    volume: held.id.name,
+                    snapshot: last,
+                };
+                let service = self.services.get(&instance.service).into_iter();
+                let here = service.flat_map(|service| self.volumes_of(service));
+                let here = here.filter(|(node, held)| **node == self.me && held.id.instance == *instance);
+                let sources = here.map(|(_, held)| of(held.clone())).collect();
+                let loading = Transfer { sources, boot: self.boot, ..next(Stage::Loading) };
+                self.has_taken(instance, &loading, last)?.then_some(loading)
+            }
+            Stage::Loading if is_destination => (self.has_staged(instance, open, out)? && is_idle).then(|| {
+                let mut displaced = self.held_on(&self.me, instance, open.origin);
+                displaced.retain(|held| !is_source || ids(instance, open).any(|id| id == held.id));
+                Transfer { displaced, ..next(Stage::Loaded) }
+            }),
+            Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == self.boot {
+                true => Some(next(Stage::Switched)),
+                // The instance may have run since the snapshot, after a failure that was not stored.
+                false => return Err(format!("`{}` has restarted", self.config.name)),
+            },
+            Stage::Loaded if open.kind != Kind::Move && is_destination => {
+                let runs = |from: &NodeKey| {
+                    let report = self.known.report(&instance.service, from).filter(|_| !self.is_lost(from));
+                    report.is_some_and(|it| {
+                        it.instances.iter().any(|one| one.index == instance.index && one.pid.is_some())
+                    })
+                };
+                (!open.from.as_ref().is_some_and(runs)).then(|| next(Stage::Switched))
+            }
+            Stage::Switched if is_destination => {
+                let here = self.held_on(&self.me, instance, open.origin);
+                let is_installed = self.volumes.is_current()
+                    && here.iter().all(|held| !open.displaced.contains(held))
+                    && ids(instance, open).all(|id| here.iter().any(|held| held.id == id));
+                if !is_installed {
+                    self.has_staged(instance, open, out)?;
+                }
+                is_installed.then(|| Transfer { reason: None, ..next(Stage::Done) })
+            }
+            _ => None,
+        })
+    }
+
+    /// Whether a node is known to be down, or is no member.
+    pub(super) fn is_lost(&self, node: &NodeKey) -> bool {
+        self.is_gone(node) || self.cluster.status(node).0 == NodeStatus::Down
+    }
+
+    /// Fails if a transfer has lost its purpose or a node that it needs.
+    fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), String> {
+        let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
+        let service = service.ok_or("the service was deleted")?;
+        let needed = [Some(open.to), open.from.filter(|_| open.kind == Kind::Move)];
+        if let Some(lost) = needed.iter().flatten().find(|node| self.is_lost(node)) {
+            return Err(format!("`{}` is down", self.shown(lost)));
+        }
+        let is_held = || self.holders_of(service, instance.index).contains(&self.me);
+        match open.kind == Kind::Move && open.from == Some(self.me) && !is_held() {
+            true => Err(format!("`{}` no longer has the current volumes", self.config.name)),
+            false => Ok(()),
+        }
+    }
+
+    fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {
+        let all = self.known.volumes_on(node).iter();
+        all.filter(|held| held.id.instance == *instance && held.id.origin == origin).cloned().collect()
+    }
+
+    /// Takes a snapshot for a move. Returns true once the destination has it.
+    fn has_taken(&mut self, instance: &InstanceId, open: &Transfer, id: SnapshotId) -> Result<bool, String> {
+        self.transfers.wake_at(self.now.mono + LOOK_EVERY);
+        match self.snapshot_state(&self.me, id) {
+            Some(State::Complete) => Ok(true),
+            Some(State::Failed(error)) => Err(error.clone()),
+            Some(_) => Ok(false),
+            None if self.snapshots.with_id(id).count() == open.sources.len() => Ok(true),
+            None => {
+                self.take_snapshot(id, ids(instance, open).collect(), Cause::Move(open.to), Consistency::None);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Unpacks a transfer's snapshots. Returns true once that has finished.
+    fn has_staged(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Result<bool, String> {
+        let now = self.now.mono;
+        let waiting = |over| Progress::Waiting { until: now + KNOWN_WITHIN, over };
+        let before = self.transfers.staging.remove(instance).filter(|staging| staging.transfer == open.id);
+        let mut progress = match before.map(|staging| (staging.sources == open.sources, staging.progress)) {
+            Some((true, Progress::Failed { retry_at, .. })) if retry_at <= now => waiting(Vec::new()),
+            Some((true, progress)) => progress,
+            Some((false, Progress::Complete(over))) => waiting(over),
+            _ => waiting(Vec::new()),
+        };
+        if let Progress::Waiting { until, over } = &progress {
+            let volume = |(id, source): (VolumeId, &Source)| {
+                let snapshot = self.snapshot_of(source).filter(|it| self.is_readable(it)).ok_or(source.snapshot)?;
+                let over = over.iter().find(|it| it.id == id).map(|it| it.source.clone());
+                Ok(StagedVolume { id, source: self.snapshot_source(snapshot), over })
+            };
+            match ids(instance, open).zip(&open.sources).map(volume).collect::<Result<Vec<_>, SnapshotId>>() {
+                Ok(volumes) => {
+                    self.transfers.tasks += 1;
+                    let id = self.transfers.tasks;
+                    out.act(Effect::Stage(StagingTask { id, instance: instance.clone(), volumes: volumes.clone() }));
+                    progress = Progress::Running(id, volumes);
+                }
+                Err(id) if *until <= now => {
+                    let error = format!("no node that has the snapshot `{id}` is up");
+                    progress = Progress::Failed { error, retry_at: now + RETRY_AFTER };
+                }
+                Err(_) => self.transfers.wake_at(*until),
+            }
+        }
+        let result = match &progress {
+            Progress::Failed { error, retry_at } => {
+                self.transfers.wake_at(*retry_at);
+                Err(error.clone())
+            }
+            progress => Ok(matches!(progress, Progress::Complete(_))),
+        };
+        let staging = Staging { transfer: open.id, sources: open.sources.clone(), progress };
+        self.transfers.staging.insert(instance.clone(), staging);
+        result
+    }
+
+    pub(crate) fn apply_staged(&mut self, Staged { id, error }: Staged) {
+        for Staging { progress, .. } in self.transfers.staging.values_mut() {
+            if let Progress::Running(task, volumes) = progress
+                && *task == id
+            {
+                *progress = match error {
+                    Some(error) => Progress::Failed { error, retry_at: self.now.mono + RETRY_AFTER },
+                    None => Progress::Complete(std::mem::take(volumes)),
+                };
+                return;
+            }
+        }
+    }
+
+    /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay.
+    fn left_behind(&self, instance: &InstanceId, done: &Transfer) -> BTreeSet<Replaced> {
+        let Some((from, service)) = done.from.filter(|from| *from != done.to).zip(self.services.get(&instance.service))
+        else {
+            return BTreeSet::new();
+        };
+        let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
+        let kept_as = is_newer.then_some(self.now.wall);
+        let volumes = self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance == *instance);
+        volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
+    }
+
+    /// Replaces the source with this node in the service's `nodes`.
+    fn follow_with_nodes(&mut self, instance: &InstanceId, done: &Transfer, out: &mut Out) {
+        let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == done.origin);
+        let Some(service) = service.filter(|it| excludes(&it.current.spec, &self.config.name)) else { return };
+        let mut spec = (*service.current.spec).clone();
+        let (Placement::Named(places), Some(from)) = (&mut spec.placement, &done.from_name) else { return };
+        let Some(place) = places.iter_mut().find(|place| matches!(&place.node, Place::Node(name) if name == from))
+        else {
+            return;
+        };
+        place.node = Place::Node(self.config.name.clone());
+        let draft = Draft { stopped: service.current.revision.stopped, ..Draft::like(service, MOVE) };
+        self.revise(&spec, draft, false, out);
+    }
+
+    /// Frees an instance from this node once the volumes that a transfer has brought are gone.
+    fn release_if_deleted(&mut self, instance: &InstanceId, out: &mut Out) {
+        let switched = self.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
+        let Some(done) = switched.filter(|it| it.stage == Stage::Done && it.to == self.me) else { return };
+        if !self.volumes.is_current() {
+            self.transfers.active.insert(instance.clone());
+        } else if self.held_on(&self.me, instance, done.origin).is_empty() {
+            self.write_transfer(instance, Custody::of(Transfer { stage: Stage::Released, ..done.clone() }), out);
+        }
+    }
+}
+
+/// The volumes that a transfer fills, in the order of its sources.
+fn ids(instance: &InstanceId, transfer: &Transfer) -> impl Iterator<Item = VolumeId> {
+    let id =
+        |source: &Source| VolumeId { instance: instance.clone(), origin: transfer.origin, name: source.volume.clone() };
+    transfer.sources.iter().map(id)
+}
