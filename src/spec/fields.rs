@@ -11,7 +11,7 @@ use crate::ports::PORTS_MAX;
 use crate::sockets::SOCKETS_MAX;
 use crate::traffic::{self, CONNECT_MAX, ROUTE_FIELDS, ROUTES_MAX, WAIT_SECONDS_MAX};
 use crate::volumes::VOLUMES_MAX;
-use crate::{ServiceSpec, container, cron, job, privileges, words};
+use crate::{ServiceSpec, backup, container, cron, job, logs, privileges, words};
 
 /// Fields that this version validates and then rejects, unless they have their default value. Remove a field from this
 /// list when you implement it.
@@ -239,6 +239,9 @@ pub(crate) const FIELDS: &[Field] = &[
         Empty,
         "folders for data that outlives instances and revisions",
     ),
+    ordinary("failover", Map(backup::FAILOVER_FIELDS), Unlike, "start from snapshots if the volumes' node is lost")
+        .since(0, 13),
+    ordinary("logs", Map(logs::FIELDS), Empty, "copies and export of the output").since(0, 13),
     field("ports", List(&Map(PORTS), PORTS_MAX), Empty, "ports to assign to each instance")
         .since(0, 7)
         .in_steps()
@@ -364,6 +367,8 @@ pub(crate) const FIELDS: &[Field] = &[
     .since(0, 13),
     // How it is supervised.
     ordinary("restart", Choice(&["always", "on-failure", "never"]), Word(&["always"]), "when to restart an instance"),
+    ordinary("maxRestarts", Whole(0, RETRIES_MAX), Unlike, "restarts after consecutive failures; default: no limit")
+        .since(0, 13),
     field("health", Map(HEALTH), Unlike, "the health check")
         .since(0, 7)
         .class(Privileged("a health check's `address` other than loopback", privileges::probes_beyond_loopback)),
@@ -431,6 +436,8 @@ pub(crate) const FIELDS: &[Field] = &[
     ordinary("priority", Whole(0, job::PRIORITY_MAX), Absent::Whole(0), "jobs with a higher priority start first")
         .in_steps(),
     ordinary("terminal", Text(&words::TERMINAL), Empty, "the size of the job's terminal, such as `80x24`"),
+    ordinary("checkout", Shape::Own(r#"{"type": ["string", "object"]}"#), Unlike, "a git repository to run the job in")
+        .since(0, 13),
     ordinary("suspend", Flag, Absent::Flag(false), "suspend the schedule"),
     ordinary(
         "historyLimit",
@@ -478,6 +485,7 @@ const VOLUME: &[Field] = &[
     field("name", Text(&words::VOLUME), Refused, "the volume's name"),
     field("path", Text(&words::TARGET), Refused, "a path under the working directory, or an absolute path"),
     field("sizeMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the size limit, in MiB; 0: none"),
+    field("backup", Map(backup::FIELDS), Unlike, "how snapshots are taken, stored and retained"),
 ];
 
 const PORTS: &[Field] = &[

@@ -9,8 +9,8 @@
 //! - `fields` (the field table), `words` (rules for single strings) and `check` (which validates a tree against them);
 //! - `mistake` to collect all errors;
 //! - `variables` for the short forms of `env` and for `envFile`, whose files `dotenv` reads;
-//! - `execution` (sandbox, limits and supervision), `mounts`, `volumes`, `ports`, `sockets`, `health` (health checks
-//!   and updates), `traffic`, `container`, `cron` and `job` for each group of fields.
+//! - `execution` (sandbox, limits and supervision), `mounts`, `volumes`, `backup`, `logs`, `ports`, `sockets`,
+//!   `health` (health checks and updates), `traffic`, `container`, `cron` and `job` for each group of fields.
 //!
 //! `changes` compares two specifications. `flags` reads the options of `narun deploy` by the same rules, and
 //! `node_file` reads a node's configuration. `stored` writes the stored form, `yaml` writes YAML for users, and
@@ -20,17 +20,21 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod app;
+pub mod backup;
 pub mod container;
 pub mod convert;
 pub mod dotenv;
 pub mod inherit;
 pub mod platform;
+pub mod queue_labels;
 pub mod schedule;
 pub mod traffic;
 pub mod workflow;
 
 mod changes;
 mod check;
+mod checkout;
+mod command_use;
 mod cron;
 mod encoding;
 mod execution;
@@ -41,6 +45,7 @@ mod health;
 mod http_check;
 mod job;
 mod json;
+mod logs;
 mod mistake;
 mod mounts;
 mod node_file;
@@ -64,6 +69,7 @@ mod yaml;
 mod tests;
 
 pub use changes::Change;
+pub use command_use::CommandUse;
 pub use cron::{
     CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, HISTORY_LIMIT_MAX, OnNodeLoss, RETRY_BACKOFF_SECONDS_MAX,
     retry_pause,
@@ -79,6 +85,7 @@ pub use flags::Flags;
 pub use health::{Health, Probe, Timing, Updates};
 pub use http_check::HttpRequest;
 pub use job::{JobSpec, PRIORITY_MAX, QUEUE_DEFAULT};
+pub use logs::Logs;
 pub use mistake::{Mistake, Mistakes};
 pub use mounts::{Mount, OnChange, Source};
 pub use node_file::{CONNECTIONS_MAX, NodeFile, SLOTS_MAX};
@@ -131,6 +138,9 @@ pub struct ServiceSpec {
     pub reload: Vec<String>,
     /// Folders for persistent data. Their paths overlap with each other or with mounts only in an image.
     pub volumes: Vec<Volume>,
+    /// Only for a singleton whose volumes all have scheduled backups.
+    pub failover: Option<backup::Failover>,
+    pub logs: Logs,
     /// Ports assigned to each instance.
     pub ports: Vec<Port>,
     /// Sockets shared by the instances on a node.

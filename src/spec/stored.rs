@@ -13,7 +13,7 @@ use crate::mistake::Mistakes;
 use crate::tree::{Node, WRITTEN_LEN_MAX};
 use crate::{
     Constraints, HttpRequest, OnChange, Place, Placement, RunMode, ServiceSpec, Updates, cron, execution, health, job,
-    mounts, ports, sockets, traffic, volumes, yaml,
+    logs, mounts, ports, sockets, traffic, volumes, yaml,
 };
 
 /// The format version that this program writes, and the only one so far. Raise it when a field changes its meaning. A
@@ -111,6 +111,8 @@ impl ServiceSpec {
             reload: _,
             supervision: _,
             updates: _,
+            failover: _,
+            logs: _,
             // Only tells clients where to scrape.
             metrics: _,
             // Only for readers.
@@ -145,7 +147,9 @@ impl ServiceSpec {
             input.push(Value::Object(mounts::write(mounts, OnChange::default())));
         }
         if !volumes.is_empty() {
-            input.push(Value::Object(volumes::write(volumes)));
+            // The node takes snapshots of an instance that is already running.
+            let mounted = volumes.iter().map(|volume| crate::Volume { backup: None, ..volume.clone() });
+            input.push(Value::Object(volumes::write(&mounted.collect::<Vec<_>>())));
         }
         if !ports.is_empty() {
             input.push(Value::Object(ports::write(ports, None)));
@@ -205,7 +209,8 @@ impl ServiceSpec {
         // `ports[].address` requires `image`.
         let has_udp = self.ports.iter().any(|port| port.protocol == Protocol::Udp).then_some("ports[].protocol");
         let has_target = self.ports.iter().any(|port| port.target.is_some()).then_some("ports[].target");
-        gated.chain(nested.chain(has_udp).chain(has_target).map(|path| (path, (0, 13))))
+        let has_backup = self.volumes.iter().any(|volume| volume.backup.is_some()).then_some("volumes[].backup");
+        gated.chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
@@ -226,6 +231,8 @@ impl ServiceSpec {
             on_change,
             reload,
             volumes,
+            failover,
+            logs,
             ports,
             sockets,
             traffic,
@@ -279,6 +286,10 @@ impl ServiceSpec {
             fields.insert("reload".to_owned(), json!(reload));
         }
         fields.extend(volumes::write(volumes));
+        if let Some(failover) = failover {
+            fields.insert("failover".to_owned(), json!({ "afterSeconds": failover.after_seconds }));
+        }
+        fields.extend(logs::write(logs));
         fields.extend(ports::write(ports, metrics.as_ref()));
         fields.extend(sockets::write(sockets));
         fields.extend(traffic::write(traffic));

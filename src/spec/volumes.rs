@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use narun_core::ids::VolumeName;
 
 use crate::ServiceSpec;
+use crate::backup::{self, Backup};
 use crate::mistake::Mistake;
 use crate::mounts::{Mount, cleaned};
 use crate::tree::{self, Node, shortened};
@@ -23,6 +24,7 @@ pub struct Volume {
     pub path: String,
     /// The size limit in MiB; 0 for none.
     pub size_mb: u64,
+    pub backup: Option<Backup>,
 }
 
 impl ServiceSpec {
@@ -59,7 +61,9 @@ pub(crate) fn volumes(list: &[Node], mounts: &[Mount], can_nest: bool, mistakes:
             mistakes.push(Mistake::new(format!("volumes[{position}].path"), message));
             continue;
         }
-        volumes.push(Volume { name, path, size_mb });
+        let backup = tree::field(given, "backup").and_then(Node::fields);
+        let backup = backup.map(|given| backup::read(given, &format!("volumes[{position}].backup"), mistakes));
+        volumes.push(Volume { name, path, size_mb, backup });
     }
     volumes
 }
@@ -77,6 +81,9 @@ pub(crate) fn write(volumes: &[Volume]) -> Map<String, Value> {
         fields.insert("path".to_owned(), json!(volume.path));
         if volume.size_mb != 0 {
             fields.insert("sizeMB".to_owned(), json!(volume.size_mb));
+        }
+        if let Some(backup) = &volume.backup {
+            fields.insert("backup".to_owned(), Value::Object(backup::write(backup)));
         }
         Value::Object(fields)
     };

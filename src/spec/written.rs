@@ -16,7 +16,8 @@ use crate::schedule::{self, ScheduleError, Zone};
 use crate::tree::{self, Fields, Node};
 use crate::{
     Constraints, CronScope, CronSpec, EnvFiles, EnvVar, FileKind, NamedPlace, Place, Placement, RunMode, ServiceSpec,
-    check, container, cron, execution, health, job, mounts, ports, sockets, syntax, traffic, variables, volumes,
+    backup, check, container, cron, execution, health, job, logs, mounts, ports, sockets, syntax, traffic, variables,
+    volumes,
 };
 
 impl ServiceSpec {
@@ -107,7 +108,8 @@ impl ServiceSpec {
         Mistakes::check(rules.mistakes)?;
         let spec = spec.expect("a specification without mistakes can be built");
         // These rules compare groups of fields, and would repeat the error of an invalid field.
-        Mistakes::check([container::between_fields(&spec), traffic::between_fields(&spec)].concat())?;
+        let rules = [container::between_fields, traffic::between_fields, backup::between_fields];
+        Mistakes::check(rules.iter().flat_map(|rule| rule(&spec)).collect())?;
         Ok(spec)
     }
 }
@@ -178,6 +180,8 @@ impl<'a> Rules<'a> {
             pre_start,
             env,
             volumes: volumes::volumes(self.list("volumes"), &mounts, has_image, &mut self.mistakes),
+            failover: backup::failover(self.top),
+            logs: logs::read(self.top),
             mounts,
             on_change: mounts::on_change(self.top, !reload.is_empty(), &mut self.mistakes),
             reload,
@@ -418,6 +422,10 @@ impl<'a> Rules<'a> {
     fn between_fields(&mut self) {
         execution::between_fields(self.top, &mut self.mistakes);
         cron::between_fields(self.top, &mut self.mistakes);
+        job::between_fields(self.top, &mut self.mistakes);
+        if self.asked("maxRestarts").is_some() && self.runs_once() {
+            self.wrong("maxRestarts", "applies only to services; use `jobMaxRetries`");
+        }
         let mode = text(self.top, "mode").unwrap_or("exec");
         for name in ["landlock", "jail"] {
             if mode != name && self.asked(name).is_some() {
@@ -457,8 +465,10 @@ impl<'a> Rules<'a> {
                 self.wrong(name, "applies only to services; a cron run or job receives no traffic");
             }
         }
-        if self.asked("connect").is_some() && self.kind() == Some(Kind::Job) {
-            self.wrong("connect", "applies only to services and schedules");
+        for name in ["connect", "logs"] {
+            if self.asked(name).is_some() && self.kind() == Some(Kind::Job) {
+                self.wrong(name, "applies only to services and schedules");
+            }
         }
         if self.asked("order").is_some() {
             self.start_first();
@@ -502,7 +512,7 @@ impl<'a> Rules<'a> {
 }
 
 /// Rejects a command line that was written as a single string: no program has such a name.
-fn one_word(name: &str, words: &[String]) -> Option<Mistake> {
+pub(crate) fn one_word(name: &str, words: &[String]) -> Option<Mistake> {
     let [only] = words else { return None };
     let only = Some(tree::shortened(only)).filter(|only| only.contains(' '))?;
     Some(Mistake::new(
@@ -578,7 +588,7 @@ const FAILURE_FIELDS: [&str; 6] = [
 ];
 
 /// Fields that apply only to jobs.
-const JOB_FIELDS: [&str; 3] = ["queue", "priority", "terminal"];
+const JOB_FIELDS: [&str; 4] = ["queue", "priority", "terminal", "checkout"];
 
 /// The value of `runMode`.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -202,7 +202,8 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
             let singleton =
                 mode == RunMode::Service && placement == Placement::Cluster { replicas: 1 } && args.is_empty();
             let name_of = |text| VolumeName::new(text).unwrap();
-            let volume = Volume { name: name_of("data"), path: "/.kept/data".into(), size_mb: args.len() as u64 };
+            let volume =
+                Volume { name: name_of("data"), path: "/.kept/data".into(), size_mb: args.len() as u64, backup: None };
             let port = |name: &str, port| Port::new(name, port);
             let ports = vec![port("http", None), port("a-1", Some(80))];
             let mut spec = ServiceSpec {
@@ -215,6 +216,8 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 release: Default::default(),
                 container: Default::default(),
                 traffic: Default::default(),
+                failover: None,
+                logs: Default::default(),
                 pre_deploy: Vec::new(),
                 pre_start: args.iter().filter(|arg| !arg.is_empty()).cloned().collect(),
                 args,
@@ -277,6 +280,7 @@ fn confinement() -> impl Strategy<Value = Confinement> {
             network,
             // `require: strict` requires Landlock.
             require_strict: strict && landlock.is_some(),
+            refuses_root: false,
             landlock,
             best_effort,
             reach,
@@ -333,6 +337,7 @@ fn supervision() -> impl Strategy<Value = Supervision> {
     let signal = prop::sample::select(SIGNALS.map(|(_, number)| number).to_vec());
     (restart, signal, 0..1000_u64).prop_map(|(restart, stop_signal, stop_grace_seconds)| Supervision {
         restart,
+        restarts_max: None,
         stop_signal,
         stop_grace_seconds,
     })
