@@ -140,6 +140,16 @@ impl Group {
         sweep::signal_members(&self.path, number, spared);
     }
 
+    /// Starts to freeze the cgroup and its descendants, or thaws them. Frozen processes can still be killed.
+    pub(crate) fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
+        write(&self.path.join("cgroup.freeze"), if is_frozen { "1" } else { "0" })
+    }
+
+    /// Whether every process has stopped. None is then in the middle of a write.
+    pub(crate) fn is_frozen(&self) -> bool {
+        read(&self.path.join("cgroup.events")).is_some_and(|text| text.lines().any(|line| line == "frozen 1"))
+    }
+
     /// Kills processes that left the v2 cgroup, which root processes can do, but are still in the v1 cgroups.
     pub(crate) fn kill_strays(&self) {
         for path in &self.others {

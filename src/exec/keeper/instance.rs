@@ -739,6 +739,20 @@ impl Instance {
         Some(now + Duration::from_millis(grace_ms).min(grace_max))
     }
 
+    /// Starts to freeze the run's processes, or thaws them.
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) -> Result<(), String> {
+        if let Some(told) = self.told.as_mut().filter(|_| !is_frozen) {
+            told.state.reset_watchdog(boot_clock());
+        }
+        let without = "this node has no cgroups, so it cannot freeze an instance; use `consistency: stop`";
+        let Watched { group, .. } = self.tree.group.as_ref().ok_or(without)?;
+        group.set_frozen(is_frozen).map_err(|cause| format!("cannot write `cgroup.freeze`: {cause}"))
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.tree.group.as_ref().is_some_and(|watched| watched.group.is_frozen())
+    }
+
     /// Kills all of the run's processes.
     pub(super) fn kill_tree(&mut self) {
         self.is_killed = true;

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | 3 | 0.4.0 | `Hello` to `Extend`; the fields of a plan up to `lease_until`, except `open_files` and `disk_max` |
 //! | 8 | 0.12.1 | `Check` to `Resize`; the other fields of a plan; a job's report |
-//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets`, `Names`, `Notified` |
+//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets` to `Thaw`, `Notified` |
 //!
 //! Only a keeper of the node's own version gets launches and start checks, so a new field of a plan needs no version
 //! test unless it matters to a command or a refresh in a running instance (`client/retiring.rs`).
@@ -28,9 +28,6 @@ pub(super) const VERSION_OLDEST: u32 = 3;
 pub(super) const VERSION_0_12: u32 = 8;
 /// The newest supported protocol version.
 pub(super) const VERSION_NEWEST: u32 = 9;
-
-/// This program's version of narun.
-pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// A request from a node to its keeper.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -152,6 +149,26 @@ pub(super) enum Request {
         run: RunId,
         #[n(1)]
         names: Names,
+    },
+    /// Freezes all runs of an instance; answered by [`Event::Checked`] once no process of theirs can write.
+    #[n(16)]
+    Freeze {
+        /// Identifies the response.
+        #[n(0)]
+        name: RunId,
+        #[n(1)]
+        instance: InstanceId,
+        /// When the keeper thaws the instance by itself, in milliseconds.
+        #[n(2)]
+        limit_ms: u64,
+    },
+    /// Ends a freeze; answered by [`Event::Checked`], with an error if the freeze has not lasted until now.
+    #[n(17)]
+    Thaw {
+        #[n(0)]
+        name: RunId,
+        #[n(1)]
+        instance: InstanceId,
     },
 }
 

@@ -104,7 +104,7 @@ impl Notifications {
         }
     }
 
-    fn reset_watchdog(&mut self, now: Mono) {
+    pub(super) fn reset_watchdog(&mut self, now: Mono) {
         if let Stage::Running { .. } = self.stage {
             self.stage = Stage::Running { reset_at: now, extended_until: now };
         }

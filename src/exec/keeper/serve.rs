@@ -1,5 +1,6 @@
 //! The keeper's single-threaded event loop. Shell.
 
+mod freeze;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::signalfd::SignalFd;
 use nix::unistd::Pid;
 
-use narun_core::ids::RunId;
+use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Kept, Notified};
 use narun_core::time::Mono;
 
@@ -87,6 +88,7 @@ pub(super) struct Keeper {
     kills: BTreeSet<(Instant, RunId)>,
     /// The expiry times of leases.
     leases: BTreeMap<RunId, Mono>,
+    freezes: BTreeMap<InstanceId, freeze::Freeze>,
     /// The runs by their epoll numbers, which are never reused.
     numbers: BTreeMap<u64, RunId>,
     next_number: u64,
@@ -159,6 +161,7 @@ impl Keeper {
             ending: BTreeSet::new(),
             kills: BTreeSet::new(),
             leases: BTreeMap::new(),
+            freezes: BTreeMap::new(),
             numbers: BTreeMap::new(),
             next_number: 0,
             escapees: Escapees::default(),
@@ -228,7 +231,8 @@ impl Keeper {
         let recheck = (!self.ending.is_empty()).then(|| Instant::now() + TREE_RECHECK);
         let lease = self.leases.values().min().map(|until| Instant::now() + until.since(boot_clock()));
         let echo = self.echoes.values().min().copied();
-        [kill, orphaned, self.ending_by, recheck, lease, echo, self.notified_at, self.retell_at]
+        let freeze = self.next_freeze_deadline();
+        [kill, orphaned, self.ending_by, recheck, lease, echo, freeze, self.notified_at, self.retell_at]
             .into_iter()
             .flatten()
             .min()
@@ -252,6 +256,7 @@ impl Keeper {
             }
         }
         self.end_leases();
+        self.watch_freezes(now);
         self.report_notifications(now);
         self.show_echoes(now);
         for run in self.ending.clone() {
@@ -289,6 +294,7 @@ impl Keeper {
     fn shut_down(&mut self, grace_max: Duration) {
         let now = Instant::now();
         tracing::info!(instances = self.instances.len(), ?grace_max, "shutting down");
+        self.break_freezes("the node is shutting down");
         for (run, instance) in self.instances.iter_mut().filter(|(_, one)| one.is_alive() && !one.plan().is_proxy()) {
             self.kills.extend(instance.stop(now, grace_max).map(|at| (at, *run)));
         }
@@ -365,6 +371,8 @@ impl Keeper {
         if let Some(node) = self.node.take() {
             tracing::info!(why, "the node disconnected");
             let _ = self.epoll.delete(&node);
+            self.break_freezes("the node disconnected");
+            self.freezes.clear();
             if node.is_greeted() {
                 self.alone_since = Some(Instant::now());
                 // Complete any stops that the node has started.
@@ -419,6 +427,9 @@ impl Keeper {
             _ if !self.node.as_ref().is_some_and(Node::is_greeted) => self.drop_node("request before handshake"),
             Request::Launch { plan } | Request::Check { plan } => self.launch(*plan),
             Request::Signal { run, signal, why } => {
+                if let Some(plan) = self.instances.get(&run).map(Instance::plan).filter(|plan| plan.check.is_none()) {
+                    self.break_freeze(&plan.instance.clone(), "the instance was stopped during the freeze");
+                }
                 if let Some(instance) = self.instances.get_mut(&run) {
                     let log = self.logs.get_mut(&instance.plan().log_dir);
                     if let (Some(why), Some((log, _))) = (why, log) {
@@ -466,6 +477,10 @@ impl Keeper {
                     instance.set_names(names);
                 }
             }
+            Request::Freeze { name, instance, limit_ms } => {
+                self.freeze(name, instance, Duration::from_millis(limit_ms));
+            }
+            Request::Thaw { name, instance } => self.thaw(name, &instance),
             Request::List => self.list(),
             Request::Shutdown { grace_ms } => self.shut_down(Duration::from_millis(grace_ms)),
         }
@@ -483,7 +498,7 @@ impl Keeper {
             return;
         };
         node.version = Some(version);
-        node.tell(Event::Welcome { version, release: Some(message::RELEASE.to_owned()) }, Vec::new());
+        node.tell(Event::Welcome { version, release: Some(narun_core::version::own().to_owned()) }, Vec::new());
         self.alone_since = None;
         self.list();
     }

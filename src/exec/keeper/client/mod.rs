@@ -136,6 +136,17 @@ impl KeeperClient {
         self.ask(Request::Resize { instance, size });
     }
 
+    /// Freezes an instance for at most `limit`. The result arrives as [`ProcessEvent::Checked`] for `name`, unless the
+    /// connection breaks.
+    pub fn freeze(&self, name: RunId, instance: InstanceId, limit: Duration) {
+        self.ask(Request::Freeze { name, instance, limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX) });
+    }
+
+    /// Ends a freeze. The result is an error if the instance has not been frozen all the time.
+    pub fn thaw(&self, name: RunId, instance: InstanceId) {
+        self.ask(Request::Thaw { name, instance });
+    }
+
     /// Stops a command running alongside an instance: sends SIGHUP, and kills it after a grace period.
     pub fn end_beside(&self, run: RunId) {
         self.ask(Request::Signal { run, signal: libc::SIGHUP, why: None });

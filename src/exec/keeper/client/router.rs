@@ -19,7 +19,7 @@ use super::prepare::Preparation;
 use super::retiring::Retiring;
 use super::startup::Keepers;
 use super::{Ask, failed, reports, request_of};
-use crate::keeper::message::Request;
+use crate::keeper::message::{Request, VERSION_0_12};
 
 pub(super) struct Router {
     current: Connection,
@@ -135,6 +135,15 @@ impl Router {
             | Request::Extend { run, .. } => self.keeper_of_run(&run).send(request),
             Request::Terminal { ref instance } | Request::Resize { ref instance, .. } => {
                 self.keeper_of_terminal(instance).send(request);
+            }
+            Request::Freeze { name, ref instance, .. } | Request::Thaw { name, ref instance } => {
+                let keeper = self.keeper(|keeper| keeper.foreign_runs().any(|it| it.instance == *instance));
+                if keeper.version > VERSION_0_12 {
+                    return keeper.send(request);
+                }
+                let error =
+                    "an earlier version of narun started the instance and cannot freeze it; restart the service";
+                self.events.push(ProcessEvent::Checked { run: name, error: Some(error.to_owned()) });
             }
             request => self.current.send(request),
         }
@@ -257,7 +266,7 @@ impl Router {
     }
 
     fn report_table(&mut self, kept: Vec<Kept>) {
-        self.ports = Ports::of(&kept);
+        self.ports.adopt(&kept);
         self.names.adopt(&kept);
         self.events.extend(reports(&kept));
         self.events.push(ProcessEvent::Holding(kept));

@@ -76,6 +76,9 @@ impl Keeper {
             let until = || Instant::now() + Duration::from_millis(probe.within_ms);
             probed_until = (!probe.is_handed).then(until);
         }
+        if !is_check || plan.is_handed() {
+            self.break_freeze(&plan.instance, "a process of the instance was started during the freeze");
+        }
         let check = is_check.then(|| plan.clone());
         if let Err(error) = self.try_launch(plan) {
             if let Some(plan) = &check {
@@ -97,6 +100,7 @@ impl Keeper {
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
             return Err("its lease expired before it could start".to_owned());
         }
+        crate::logs::mark_if_unredacted(&plan)?;
         let network = self.setup.networks.request(&plan)?;
         self.open_log(&plan.instance, &log_dir).map_err(|e| e.to_string())?;
         self.next_number += 1;
