@@ -33,6 +33,17 @@ pub struct NodeHandle {
     user: Option<String>,
 }
 
+/// A handle for the engine's own shells. It does not keep the engine running.
+#[derive(Clone, Debug)]
+pub struct WeakHandle(mpsc::WeakSender<Command>, watch::Receiver<Arc<View>>);
+
+impl WeakHandle {
+    /// A handle with all rights, or `None` if the node is stopping.
+    pub fn upgrade(&self) -> Option<NodeHandle> {
+        Some(NodeHandle::new(self.0.upgrade()?, self.1.clone()))
+    }
+}
+
 #[derive(Debug)]
 struct OnBehalf {
     id: String,
@@ -45,6 +56,10 @@ impl NodeHandle {
     /// Creates a handle from the two channels that the runtime serves.
     pub fn new(commands: mpsc::Sender<Command>, view: watch::Receiver<Arc<View>>) -> Self {
         Self { commands, view, token: None, user: None }
+    }
+
+    pub fn downgrade(&self) -> WeakHandle {
+        WeakHandle(self.commands.downgrade(), self.view.clone())
     }
 
     /// A handle that acts for a token: the engine authorizes its requests, and its views have only what is in scope.

@@ -114,6 +114,9 @@ impl Machine {
             | Command::SubmitWorkflowRun { .. }
             | Command::ResealPlan(_)
             | Command::NoteStatus(_)
+            | Command::ChangeState { .. }
+            | Command::ClaimBackup { .. }
+            | Command::Generation(_)
             | Command::Depart(_)
             | Command::Stay(_) => true,
             Command::Grant { .. }

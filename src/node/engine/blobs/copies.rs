@@ -39,10 +39,12 @@ pub(crate) struct Need {
     pub(crate) to_run: bool,
     /// For a release to run, the blobs that are unpacked with it.
     pub(crate) parts: Vec<narun_core::release::Blob>,
-    /// Whether the blob is a part of a release that this node is about to unpack.
+    /// Whether this node reads the blob itself: a part of a release that it is about to unpack, or a Terraform state.
     pub(crate) to_unpack: bool,
     /// Members that hold the blob or received its upload.
     pub(crate) holders: BTreeSet<NodeKey>,
+    /// Whether nothing waits for the blob, although its reference is new to this node.
+    pub(crate) is_repair: bool,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,8 @@ pub(crate) struct Copies {
     held: BTreeMap<BlobHash, Held>,
     /// Counts uses of blobs, to order them.
     uses: u64,
+    /// How many blobs were added and removed.
+    counts: (u64, u64),
     /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new,
     /// and a client may be waiting for its first replicas.
     referred: Option<BTreeSet<BlobHash>>,
@@ -166,12 +170,14 @@ impl Copies {
 
     fn hold(&mut self, hash: BlobHash, size: u64, uploaded_at: Option<Mono>) {
         self.release(hash);
+        self.counts.0 += 1;
         self.uses += 1;
         self.held.insert(hash, Held { size, last_use: self.uses, unreferenced_since: None, uploaded_at });
     }
 
     fn release(&mut self, hash: BlobHash) {
         self.changed.insert(HashPart::of(&hash));
+        self.counts.1 += u64::from(self.holds(&hash));
         if let Some(since) = self.held.remove(&hash).and_then(|held| held.unreferenced_since) {
             self.unreferenced.remove(&(since, hash));
         }
@@ -202,6 +208,16 @@ impl Copies {
     /// Whether a transfer of the blob is in progress.
     pub(crate) fn is_fetching(&self, hash: &BlobHash) -> bool {
         self.fetches.get(hash).is_some_and(Fetch::is_under_way)
+    }
+
+    /// Whether the last transfer of the blob has failed.
+    pub(crate) fn has_failed(&self, hash: &BlobHash) -> bool {
+        self.fetches.get(hash).is_some_and(|fetch| fetch.error.is_some())
+    }
+
+    /// How many blobs have been added and removed so far.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        self.counts
     }
 
     /// Whether a blob is completely stored on this node.
@@ -309,7 +325,7 @@ impl Copies {
                     now,
                     hash,
                     need,
-                    need.to_run || need.to_unpack || is_new || is_handed_over,
+                    need.to_run || need.to_unpack || (is_new && !need.is_repair) || is_handed_over,
                 ));
             }
         }

@@ -30,10 +30,14 @@ pub enum Reference {
     File(FileName),
     /// The ledger retains a job or a workflow run that uses the blob.
     Job,
+    /// The blob is a binary of the latest upgrade.
+    Upgrade,
     /// A step of this workflow names the program.
     Workflow(ServiceName),
     /// The blob belongs to a container image that is stored under this name.
     Image(oci::Reference),
+    /// The blob is a version of this Terraform state.
+    State(ServiceName),
 }
 
 /// Why a revision is retained.
@@ -91,6 +95,8 @@ impl Reference {
             Self::Revision(.., Role::Deleted) => "restore",
             Self::File(_) => "file",
             Self::Job => "job",
+            Self::Upgrade => "upgrade",
+            Self::State(_) => "state",
             Self::Workflow(_) => "workflow",
             Self::Image(_) => "image",
         }
@@ -105,6 +111,8 @@ impl Reference {
             )),
             Self::Revision(name, _, Role::Running) => Some(format!("wait for the update: `narun why {name}`")),
             Self::File(name) => Some(format!("`narun files delete {name}` deletes the file")),
+            Self::State(name) => Some(format!("`narun state delete {name}` deletes the state")),
+            Self::Upgrade => Some("`narun upgrade --cancel` releases it".to_owned()),
             Self::Job => Some("it is kept as long as the job or run is; `narun job delete` deletes a job".to_owned()),
             Self::Workflow(name) => Some(format!("deploy the workflow `{name}` with another `image` first")),
         }
@@ -121,6 +129,8 @@ impl fmt::Display for Reference {
                 Role::Deleted => write!(f, "a restore of the deleted service `{name}` at revision {number}"),
             },
             Self::File(name) => write!(f, "the shared file `{name}`"),
+            Self::State(name) => write!(f, "the Terraform state `{name}`"),
+            Self::Upgrade => f.write_str("the latest upgrade of narun"),
             Self::Job => f.write_str("a job or a workflow run"),
             Self::Workflow(name) => write!(f, "a step of the workflow `{name}`"),
             Self::Image(name) => write!(f, "the stored image `{name}`"),
@@ -159,6 +169,12 @@ impl Engine {
         }
         for (workflow, image) in self.images_of_workflows() {
             add(image.hash, image.size, None, None, Reference::Workflow(workflow.clone()));
+        }
+        for (name, hash, size) in self.state_blobs() {
+            add(hash, size, None, None, Reference::State(name.clone()));
+        }
+        for binary in self.upgrades.binaries() {
+            add(binary.hash, binary.size, None, None, Reference::Upgrade);
         }
         for one in self.demand.of_jobs() {
             add(one.hash, one.size, None, None, Reference::Job);
@@ -240,7 +256,11 @@ impl Engine {
             match reference {
                 Reference::Revision(name, id, _) => by_service.entry(DocKey::service(name)).or_default().push(*id),
                 Reference::Image(name) => self.delete_image_name(name, out),
-                Reference::File(_) | Reference::Job | Reference::Workflow(_) => {}
+                Reference::State(_)
+                | Reference::File(_)
+                | Reference::Job
+                | Reference::Workflow(_)
+                | Reference::Upgrade => {}
             }
         }
         for (key, revisions) in by_service {

@@ -12,6 +12,7 @@ use super::demand::Uses;
 use crate::Engine;
 use crate::cluster::Availability;
 use crate::compat::Feature;
+use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::placement::Drain;
 
@@ -45,16 +46,25 @@ impl Engine {
         };
         let is_all = self.copies.set_peers(peers) || self.dirty.copies;
         let mut scope = self.dirty.blobs.take().filter(|_| !is_all);
+        let pins = self.settle_pins(is_all);
         if let Some(scope) = &mut scope {
+            scope.extend(pins);
             scope.extend(self.copies.active().chain(self.awaited().flat_map(|(_, rev)| rev.blobs())));
             let releases = scope.iter().filter(|hash| !self.copies.is_executable(hash));
             let parts = releases.filter_map(|hash| self.demand.uses(hash)).flat_map(Uses::parts);
             scope.extend(parts.map(|part| part.hash).collect::<Vec<_>>());
         }
-        let needs = self.needs_among(scope.as_ref());
-        out.act_all(
-            self.copies.settle(now, scope.as_ref(), &needs, |hash, nodes| replica_nodes(hash, nodes).contains(&me)),
-        );
+        let mut needs = self.needs_among(scope.as_ref());
+        self.add_pins(scope.as_ref(), &mut needs);
+        let snapshots = &self.snapshots;
+        let is_keeper = |hash: &_, nodes: &_| snapshots.pins(hash) || replica_nodes(hash, nodes).contains(&me);
+        for effect in self.copies.settle(now, scope.as_ref(), &needs, is_keeper) {
+            match &effect {
+                // A holder must not lose a snapshot's document in a crash.
+                Effect::Fetch { hash, .. } if snapshots.pins(hash) => out.act_when_durable(effect),
+                _ => out.act(effect),
+            }
+        }
         if self.knows_references() {
             out.act_all(self.copies.sweep_unused(now));
         }
@@ -99,7 +109,7 @@ impl Engine {
     fn needs_among(&self, scope: Option<&BTreeSet<BlobHash>>) -> BTreeMap<BlobHash, Need> {
         let need = |(hash, uses): (&BlobHash, &Uses)| {
             let (parts, holders) = (uses.parts().to_vec(), uses.authors().copied().collect());
-            (*hash, Need { size: uses.size(), to_run: uses.is_to_run(), parts, to_unpack: false, holders })
+            (*hash, Need { size: uses.size(), to_run: uses.is_to_run(), parts, holders, ..Need::default() })
         };
         let mut needs: BTreeMap<BlobHash, Need> = match scope {
             Some(scope) => scope.iter().filter_map(|hash| Some((hash, self.demand.uses(hash)?))).map(need).collect(),
@@ -131,6 +141,7 @@ impl Engine {
             (need.size, need.to_unpack) = (part.size, true);
         }
         for (hash, need) in &mut needs {
+            need.to_unpack |= self.keeps_state_blob(hash);
             need.holders.extend(self.known.holders(hash));
             need.holders.retain(|node| self.cluster.connected().contains(node));
         }

@@ -100,6 +100,7 @@ impl Engine {
         let reason = |hash: &BlobHash| match needs.get(hash) {
             need if running.contains(hash) || need.is_some_and(|need| need.to_run || need.to_unpack) => Reason::InUse,
             _ if !is_informed => Reason::Unknown,
+            _ if self.snapshots.pins(hash) => Reason::Replica,
             Some(_) if !is_safe_elsewhere(hash) => Reason::Replica,
             _ if self.copies.is_fresh_upload(self.now.mono, hash) => Reason::Uploaded,
             Some(_) => Reason::Cached,

@@ -1,0 +1,129 @@
+//! Starts the snapshots that the schedules of this node's volumes ask for. Pure.
+//!
+//! Only the latest slot counts, so a node that was down takes one snapshot when it returns. The ledger gives each slot
+//! to one node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use narun_core::ids::{InstanceId, VolumeId};
+use narun_core::time::{Mono, Wall};
+use narun_crdt::snapshot::{Cause, Order, SnapshotId};
+use narun_ledger::command::{Command, CommandError, Reply};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::time::Slot;
+
+use super::LOOK_EVERY;
+use crate::Engine;
+use crate::ledger_calls::Call;
+use crate::out::Out;
+
+/// The pause after a claim that the ledger has not decided.
+const CLAIM_AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// The time from the start of an attempt to the next one for the same slot. A busy moment or an outage has passed then.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+
+/// Maximum attempts for one slot. Each may freeze the instance.
+const ATTEMPTS_MAX: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    pub(super) next_slot: Option<Wall>,
+    /// The progress of each volume's latest slot.
+    slots: BTreeMap<VolumeId, Progress>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    slot: Wall,
+    attempts: u32,
+    next: Next,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Next {
+    Claim(Mono),
+    /// The ledger has yet to respond.
+    Asked,
+    Nothing,
+}
+
+impl Engine {
+    pub(super) fn settle_backup_schedules(&mut self, out: &mut Out) {
+        let (now, me) = (self.now, self.me);
+        let scheduled = self.known.volumes_on(&me).iter().filter_map(|held| {
+            let schedule = self.backup_of(&held.id)?.slots(&held.id.instance.service)?;
+            let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
+            Some((held.id.clone(), slot, schedule.next_after(now.wall)))
+        });
+        let scheduled: Vec<_> = scheduled.collect();
+        self.snapshots.schedule.next_slot = scheduled.iter().filter_map(|(.., next)| *next).min();
+        let mut before = std::mem::take(&mut self.snapshots.schedule.slots);
+        let mut due: BTreeMap<(InstanceId, Wall), Vec<VolumeId>> = BTreeMap::new();
+        for (volume, slot, _) in scheduled {
+            let Some(slot) = slot else { continue };
+            let known = before.remove(&volume).filter(|known| known.slot == slot);
+            let mut progress = known.unwrap_or(Progress { slot, attempts: 0, next: Next::Claim(now.mono) });
+            if let Next::Claim(at) = progress.next {
+                if self.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
+                    progress.next = Next::Nothing;
+                } else if at <= now.mono && self.is_free_for_slot(&volume) {
+                    due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
+                    progress.next = Next::Asked;
+                } else {
+                    self.snapshots.wake_at(if at > now.mono { at } else { now.mono + LOOK_EVERY });
+                }
+            }
+            self.snapshots.schedule.slots.insert(volume, progress);
+        }
+        for ((instance, slot), volumes) in due {
+            if self.is_per_node(&instance.service) {
+                // No other node can have these volumes.
+                self.begin_slot(volumes, slot);
+                continue;
+            }
+            let claim = Command::ClaimBackup { volumes: volumes.clone(), slot: Slot::at(slot), node: me };
+            self.call(Call::Backup(volumes, slot), Question::Propose(claim), out);
+        }
+    }
+
+    fn is_free_for_slot(&self, volume: &VolumeId) -> bool {
+        self.may_change_snapshots()
+            && self.runs.runner().is_upgraded()
+            && self.is_home(&self.me, volume)
+            && !self.is_transferring(&volume.instance)
+            && !self.snapshots.attempts.has(&volume.instance)
+    }
+
+    pub(crate) fn backup_claimed(&mut self, volumes: Vec<VolumeId>, slot: Wall, answer: &Answer) {
+        match answer {
+            Answer::Applied { reply: Reply::Done, .. } => self.begin_slot(volumes, slot),
+            Answer::Applied { reply: Reply::Refused(CommandError::Cursor(_)), .. } => {
+                self.advance_slot(&volumes, slot, |progress| progress.next = Next::Nothing);
+            }
+            _ => {
+                let next = Next::Claim(self.now.mono + CLAIM_AGAIN_AFTER);
+                self.advance_slot(&volumes, slot, |progress| progress.next = next);
+            }
+        }
+    }
+
+    fn begin_slot(&mut self, volumes: Vec<VolumeId>, slot: Wall) {
+        let retry = Next::Claim(self.now.mono + RETRY_AFTER);
+        self.advance_slot(&volumes, slot, |progress| {
+            progress.attempts += 1;
+            progress.next = if progress.attempts < ATTEMPTS_MAX { retry } else { Next::Nothing };
+        });
+        let (id, at, cause) = (SnapshotId(self.rng.random()), self.now.wall, Cause::Slot(slot));
+        self.accept(Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });
+    }
+
+    fn advance_slot(&mut self, volumes: &[VolumeId], slot: Wall, change: impl Fn(&mut Progress)) {
+        let slots = self.snapshots.schedule.slots.iter_mut();
+        slots.filter(|(volume, it)| volumes.contains(volume) && it.slot == slot).for_each(|(_, it)| change(it));
+        self.snapshots.is_dirty = true;
+    }
+}

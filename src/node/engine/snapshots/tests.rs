@@ -1,0 +1,167 @@
+//! The order of an attempt's steps, and what a failure at each of them leaves behind.
+
+use narun_core::ids::{BlobHash, InstanceId};
+use narun_core::plan::ProcessEvent;
+use narun_core::release::Blob;
+use narun_crdt::snapshot::Content;
+
+use super::task::{Event, Step, Task};
+use super::*;
+use crate::effect::{Effect, Response};
+use crate::input::{FilesEvent, Input, WhichVolumes};
+use crate::solo_cluster::name;
+use crate::tests::Node;
+use crate::view::ProblemCode;
+
+const PACK: Blob = Blob { hash: BlobHash([9; 32]), size: 10 };
+
+fn database(backup: &str, rest: &str) -> Node {
+    let mut node = Node::founder();
+    node.deploy(&format!("{{name: db, tag: v1, volumes: [{{name: data, path: data, backup: {backup}}}], {rest}}}"))
+        .unwrap();
+    node.obey();
+    let instance = InstanceId { service: name("db"), index: 0 };
+    let present = [VolumeId { instance, origin: 0, name: "data".parse().unwrap() }].into();
+    node.input(Input::Files(FilesEvent::Volumes { present, deleted: [].into() }));
+    node.wait(Duration::from_secs(2));
+    node.obey();
+    node
+}
+
+fn order(node: &mut Node) -> SnapshotId {
+    let which = WhichVolumes { service: name("db"), index: None, name: None, node: None, unused: false };
+    let take = Take { which, to: Vec::new(), consistency: None, is_full: false, cause: Cause::Request };
+    match node.request(crate::input::Request::Snapshots(Request::Take(Box::new(take)))) {
+        Ok(Response::SnapshotsOrdered(ordered)) => ordered[0].id,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Acts as the shell and the keeper, and returns the steps. The step `failing` fails, and `hanging` gets no response.
+fn serve(node: &mut Node, failing: &str, hanging: &str) -> Vec<String> {
+    let mut steps = Vec::new();
+    loop {
+        let effects = node.take(|effect| match effect {
+            Effect::Snapshots(_) | Effect::Sweep(..) | Effect::Signal { .. } | Effect::Launch(_) => {
+                Some(effect.clone())
+            }
+            Effect::Check(plan) if plan.probe().is_some() => Some(effect.clone()),
+            _ => None,
+        });
+        if effects.is_empty() {
+            return steps;
+        }
+        for effect in effects {
+            let error = |step: &str| (step == failing).then(|| "broken".to_owned());
+            let checked =
+                |step: &str, run| (step.to_owned(), vec![ProcessEvent::Checked { run, error: error(step) }.into()]);
+            let read = |step: &str, id| {
+                let events = [Event::Stored(id, PACK), Event::Read(id, error(step).map_or(Ok(()), Err))];
+                (step.to_owned(), events.into_iter().skip(usize::from(step != "read")).map(Input::Snapshots).collect())
+            };
+            let (step, inputs): (String, Vec<Input>) = match effect {
+                Effect::Check(plan) => checked(&plan.probe().unwrap().command[0], plan.run),
+                Effect::Snapshots(Task::Freeze { name, .. }) => checked("freeze", name),
+                Effect::Snapshots(Task::Thaw { name, .. }) => checked("thaw", name),
+                Effect::Snapshots(Task::Open(id, _)) => read("read", id),
+                Effect::Snapshots(Task::Continue(id, Step::LastPass)) => read("reread", id),
+                Effect::Snapshots(Task::Continue(id, Step::Finish)) => {
+                    let content = Content { root: PACK.hash, blobs: vec![PACK], files: 1, size: 1, added: 10 };
+                    ("finish".to_owned(), vec![Input::Snapshots(Event::Written(id, Ok(vec![content])))])
+                }
+                Effect::Signal { run, .. } => {
+                    ("stop".to_owned(), vec![ProcessEvent::Exited { run, ended: Default::default() }.into()])
+                }
+                Effect::Launch(plan) => {
+                    let (run, at, enforced) = (plan.run, node.now.wall, Default::default());
+                    (
+                        "start".to_owned(),
+                        vec![ProcessEvent::Launched { run, pid: 7, at, enforced, ports: Vec::new() }.into()],
+                    )
+                }
+                Effect::Sweep(..) => ("discard".to_owned(), Vec::new()),
+                _ => continue,
+            };
+            if step != hanging {
+                node.inputs(inputs);
+            }
+            steps.push(step);
+        }
+    }
+}
+
+fn state(node: &Node, id: SnapshotId) -> State {
+    node.engine.view().snapshots.state(id).unwrap().clone()
+}
+
+#[test]
+fn a_failure_at_any_step_thaws_the_instance_runs_after_and_leaves_nothing() {
+    for (failing, expected) in [
+        ("nothing", "before read freeze reread thaw after finish"),
+        ("before", "before after"),
+        ("read", "before read after discard"),
+        ("freeze", "before read freeze thaw after discard"),
+        ("reread", "before read freeze reread thaw after discard"),
+        ("thaw", "before read freeze reread thaw thaw after discard"),
+        ("after", "before read freeze reread thaw after discard"),
+    ] {
+        let mut node = database("{before: [before], after: [after]}", "");
+        let id = order(&mut node);
+        assert_eq!(serve(&mut node, failing, "").join(" "), expected);
+        let is_complete = state(&node, id) == State::Complete;
+        assert_eq!(is_complete, failing == "nothing", "{failing}: {:?}", state(&node, id));
+        let local: Vec<bool> = node.engine.view().snapshots.all.iter().map(|it| it.is_local).collect();
+        assert_eq!(local, if is_complete { vec![true] } else { vec![] });
+        assert!(!node.engine.is_paused_for_snapshot(&name("db")));
+    }
+}
+
+#[test]
+fn a_frozen_instance_is_not_probed_and_is_thawed_at_the_limit() {
+    let mut node =
+        database("{freezeMaxSeconds: 40}", "health: {exec: {command: [probe]}, intervalSeconds: 1, retries: 1}");
+    let id = order(&mut node);
+    assert_eq!(serve(&mut node, "", "reread").last().unwrap(), "reread");
+    node.wait(Duration::from_secs(39));
+    assert!(serve(&mut node, "", "").is_empty());
+    node.wait(Duration::from_secs(2));
+    assert_eq!(serve(&mut node, "", "")[..3], ["thaw", "probe", "discard"]);
+    assert_eq!(state(&node, id), State::Failed("the freeze took longer than `freezeMaxSeconds` (40 s)".to_owned()));
+}
+
+#[test]
+fn a_stopped_instance_starts_only_after_the_last_pass() {
+    let mut node = database("{consistency: stop, after: [after]}", "");
+    let id = order(&mut node);
+    assert_eq!(serve(&mut node, "", "reread"), ["read", "stop", "reread"]);
+    node.wait(Duration::from_secs(60));
+    assert!(serve(&mut node, "", "").is_empty());
+    node.input(Input::Snapshots(Event::Read(id, Ok(()))));
+    assert_eq!(serve(&mut node, "", ""), ["start"]);
+    node.wait(Duration::from_secs(2));
+    assert_eq!(serve(&mut node, "", ""), ["after", "finish"]);
+    assert_eq!(state(&node, id), State::Complete);
+}
+
+#[test]
+fn an_order_is_carried_out_once_even_if_the_node_restarts() {
+    let mut node = database("{}", "");
+    let id = order(&mut node);
+    serve(&mut node, "", "read");
+    let mut again = Node::start(1, None, node.stored.clone(), node.now.mono.0);
+    again.wait(Duration::from_secs(2));
+    assert!(!serve(&mut again, "", "").contains(&"read".to_owned()));
+    assert_eq!(state(&again, id), State::Failed("the node was restarted".to_owned()));
+}
+
+#[test]
+fn a_backup_that_waits_for_the_ledger_is_overdue() {
+    let mut node = database("{schedule: '@hourly'}", "");
+    let codes = |node: &Node| node.engine.snapshot_problems().into_iter().map(|it| it.code).collect::<Vec<_>>();
+    assert!(codes(&node).is_empty());
+    node.jump(Duration::from_secs(2 * 3_600));
+    assert_eq!(codes(&node), [ProblemCode::BackupOverdue]);
+    order(&mut node);
+    serve(&mut node, "", "");
+    assert!(codes(&node).is_empty());
+}

@@ -1,0 +1,159 @@
+//! Deletes the snapshots that retention does not keep, and finishes what failed attempts have left. Pure.
+//!
+//! Deleting a snapshot deletes its document. Holders then remove the blobs that no other snapshot lists, and buckets
+//! are pruned under locks of their own, so no deletion can harm another snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_core::ids::VolumeId;
+use narun_core::time::{Mono, Wall};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::snapshot::{Cause, Snapshot, SnapshotId};
+
+use super::task::Task;
+use super::{Document, Stage};
+use crate::Engine;
+use crate::effect::Effect;
+use crate::out::Out;
+
+/// How long the snapshot of a move is kept without a move that uses it. Their documents may arrive in any order.
+const MOVE_KEPT_FOR: Duration = Duration::from_secs(120);
+
+/// How long the snapshot for a backup of the cluster is kept until that backup, which waits for all volumes, names it.
+const BACKUP_KEPT_FOR: Duration = Duration::from_secs(6 * 3_600);
+
+/// How long an incomplete snapshot is kept while a member that may hold it cannot be asked.
+const INCOMPLETE_KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
+
+/// The pause after a bucket has not removed a snapshot.
+const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(900);
+
+/// The removal of snapshots from buckets. One runs at a time, because each prunes.
+#[derive(Debug, Default)]
+pub(super) struct Forgetting {
+    running: Option<DocKey>,
+    again_at: BTreeMap<DocKey, Mono>,
+}
+
+impl Engine {
+    pub(super) fn tidy_snapshots(&mut self, out: &mut Out) {
+        self.expire_attempts();
+        if !self.may_change_snapshots() || self.snapshots.documents.is_empty() {
+            return;
+        }
+        let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
+        let (pinned, expired) = (self.pinned_snapshots(), self.expired());
+        let is_all_connected = || self.cluster.connected().len() + 1 >= self.cluster.members().len();
+        for (key, Document { snapshot, stage }) in &self.snapshots.documents {
+            let age = self.now.wall.since(snapshot.at);
+            let is_unneeded = match (stage, snapshot.cause) {
+                _ if self.snapshots.attempts.uses(snapshot.id) || self.transfers.uses(&snapshot.id) => false,
+                // The node may have reported success just before it was lost.
+                (Stage::Copying, _) if self.adopts(snapshot) => {
+                    whole.push(key.clone());
+                    false
+                }
+                (Stage::Copying, _) => {
+                    let is_abandoned = is_all_connected() || age > INCOMPLETE_KEPT_FOR;
+                    is_abandoned && self.looks_after(snapshot) && !self.is_held_elsewhere(snapshot)
+                }
+                (Stage::Released, _) => false,
+                (Stage::Complete, _) if pinned.contains(&snapshot.id.to_string()) => false,
+                (Stage::Complete, Cause::Request) => false,
+                (Stage::Complete, Cause::Slot(_)) => expired.contains(&(&snapshot.volume, snapshot.id)),
+                (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.looks_after(snapshot),
+                (Stage::Complete, Cause::Backup) => age > BACKUP_KEPT_FOR && self.looks_after(snapshot),
+            };
+            unneeded.extend(is_unneeded.then(|| key.clone()));
+        }
+        whole.iter().for_each(|key| self.complete_snapshot(key, out));
+        unneeded.iter().for_each(|key| self.release_snapshot(key, out));
+        self.forget_in_buckets(out);
+    }
+
+    /// Whether this node does what a snapshot needs: it has taken the snapshot, or stands in for a former member.
+    fn looks_after(&self, snapshot: &Snapshot) -> bool {
+        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
+        let deputy = || members.map(|member| member.key).find(|node| self.is_up(node));
+        snapshot.node == self.me || (!self.cluster.is_member(&snapshot.node) && deputy() == Some(self.me))
+    }
+
+    fn is_held_elsewhere(&self, snapshot: &Snapshot) -> bool {
+        self.snapshot_holders(snapshot).iter().any(|node| *node != snapshot.node)
+    }
+
+    /// Whether this node completes a snapshot whose attempt has ended before its holders had it.
+    fn adopts(&self, snapshot: &Snapshot) -> bool {
+        match snapshot.node == self.me {
+            true => self.is_held_elsewhere(snapshot) || !snapshot.buckets.is_empty(),
+            false => !self.is_up(&snapshot.node) && self.snapshots.holding.held.contains(&snapshot.content.root),
+        }
+    }
+
+    /// The scheduled snapshots of this node's volumes that retention does not keep.
+    fn expired(&self) -> BTreeSet<(&VolumeId, SnapshotId)> {
+        let mut expired = BTreeSet::new();
+        for volume in self.known.volumes_on(&self.me).iter().map(|held| &held.id) {
+            let Some(backup) = self.backup_of(volume).filter(|_| self.is_home(&self.me, volume)) else { continue };
+            let mut series = self.series(&self.me, volume);
+            series.retain(|it| matches!(it.cause, Cause::Slot(_)));
+            let times: Vec<Wall> = series.iter().map(|it| it.at).collect();
+            let kept = backup.keep.selects(&times, backup.timezone);
+            // While a target is out of reach, new snapshots do not replace the last one that it has.
+            let off_node = series.iter().rposition(|it| self.is_held_elsewhere(it) && !self.is_local(it));
+            let in_buckets =
+                backup.to.buckets.iter().map(|name| series.iter().rposition(|it| it.buckets.contains(name)));
+            let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes)]).flatten().collect();
+            let surplus = series.iter().enumerate().filter(|(at, _)| !kept.contains(at) && !last.contains(at));
+            expired.extend(surplus.map(|(_, snapshot)| (volume, snapshot.id)));
+        }
+        expired
+    }
+
+    /// Deletes a snapshot. The document stays until the buckets have removed theirs.
+    pub(super) fn release_snapshot(&mut self, key: &DocKey, out: &mut Out) {
+        let has_buckets = self.snapshots.documents.get(key).is_some_and(|it| !it.snapshot.buckets.is_empty());
+        match self.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
+            Some(revision) => {
+                let delta = self.catalog.release(key, self.actor(), &[revision]);
+                self.document_changed(key, out);
+                self.spread_document(delta, out);
+            }
+            None => self.delete_snapshot_document(key, out),
+        }
+    }
+
+    fn delete_snapshot_document(&mut self, key: &DocKey, out: &mut Out) {
+        if let Some(delta) = self.catalog.delete(key, self.actor(), self.now.wall) {
+            self.document_changed(key, out);
+            self.spread_document(delta, out);
+        }
+    }
+
+    fn forget_in_buckets(&mut self, out: &mut Out) {
+        let now = self.now.mono;
+        self.snapshots.forgetting.again_at.retain(|_, at| *at > now);
+        let Forgetting { running: None, again_at } = &self.snapshots.forgetting else { return };
+        let mut released = self.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
+        let next = released.find(|(key, it)| !again_at.contains_key(key) && self.looks_after(&it.snapshot));
+        let Some((key, Document { snapshot, .. })) = next else { return };
+        let buckets = self.snapshot_source(snapshot).buckets;
+        out.act_when_durable(Effect::Snapshots(Task::Forget {
+            id: snapshot.id,
+            volume: snapshot.volume.clone(),
+            buckets,
+        }));
+        self.snapshots.forgetting.running = Some(key.clone());
+    }
+
+    pub(super) fn snapshot_forgotten(&mut self, is_done: bool, out: &mut Out) {
+        let Some(key) = self.snapshots.forgetting.running.take() else { return };
+        self.snapshots.is_dirty = true;
+        if !is_done {
+            self.snapshots.forgetting.again_at.insert(key, self.now.mono + FORGET_AGAIN_AFTER);
+        } else if self.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
+            self.delete_snapshot_document(&key, out);
+        }
+    }
+}

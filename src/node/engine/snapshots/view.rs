@@ -1,0 +1,91 @@
+//! The snapshots as users see them. Pure.
+
+use std::sync::Arc;
+
+use narun_core::ids::NodeName;
+use narun_crdt::access::Grant;
+use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State};
+
+use super::{Snapshots, Source};
+use crate::Engine;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SnapshotsView {
+    /// The complete snapshots, oldest first, except those of moves.
+    pub all: Vec<SnapshotView>,
+    /// The nodes' current and recent attempts, oldest first.
+    pub attempts: Vec<(NodeName, Attempt)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotView {
+    pub source: Source,
+    /// The members that have the snapshot, each with whether it is up.
+    pub holders: Vec<(NodeName, bool)>,
+    /// Whether only the volume's own node has the snapshot, so that it is no backup.
+    pub is_local: bool,
+}
+
+impl SnapshotsView {
+    /// The snapshots with this ID, one for each volume.
+    pub fn with_id(&self, id: SnapshotId) -> impl Iterator<Item = &SnapshotView> {
+        self.all.iter().filter(move |it| it.source.snapshot.id == id)
+    }
+
+    pub fn state(&self, id: SnapshotId) -> Option<&State> {
+        self.attempts.iter().find(|(_, attempt)| attempt.id == id).map(|(_, attempt)| &attempt.state)
+    }
+
+    /// The snapshots of the services in a grant's scope.
+    pub(crate) fn within(&self, grant: &Grant) -> Self {
+        let all = self.all.iter().filter(|it| grant.covers(it.source.snapshot.volume.instance.service.as_str()));
+        let attempts = self.attempts.iter().filter(|(_, it)| grant.covers(it.instance.service.as_str()));
+        Self { all: all.cloned().collect(), attempts: attempts.cloned().collect() }
+    }
+}
+
+impl Snapshots {
+    pub(crate) fn view(&self) -> Arc<SnapshotsView> {
+        self.view.clone()
+    }
+}
+
+impl Engine {
+    pub(super) fn show_snapshots(&mut self) {
+        self.snapshots.reports.retain(|node, _| self.roster.subjects_of(node).next().is_some());
+        let listed = self.snapshots.complete().filter(|it| !matches!(it.cause, Cause::Move(_)));
+        let mut all: Vec<SnapshotView> = listed.map(|snapshot| self.snapshot_view(snapshot)).collect();
+        all.sort_by_key(|it| (it.source.snapshot.at, it.source.snapshot.id, it.source.snapshot.volume.name.clone()));
+        let mut attempts = Vec::new();
+        for (node, report) in &self.snapshots.reports {
+            let Some(name) = self.name_of(node) else { continue };
+            for attempt in report.attempts.iter().filter(|it| !matches!(it.cause, Cause::Move(_))) {
+                let state = match &attempt.state {
+                    state if state.is_open() && !self.is_up(node) => State::Failed(format!("node `{name}` is down")),
+                    state => state.clone(),
+                };
+                attempts.push((name.clone(), Attempt { state, ..attempt.clone() }));
+            }
+        }
+        attempts.sort_by_key(|(_, attempt)| attempt.started);
+        let view = SnapshotsView { all, attempts };
+        if view != *self.snapshots.view {
+            self.snapshots.view = Arc::new(view);
+            self.dirty.problems = true;
+        }
+    }
+
+    fn snapshot_view(&self, snapshot: &Arc<Snapshot>) -> SnapshotView {
+        let named = |node| Some((self.name_of(&node)?.clone(), self.is_up(&node)));
+        let mut holders: Vec<_> = self.snapshot_holders(snapshot).into_iter().filter_map(named).collect();
+        holders.sort();
+        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local: self.is_local(snapshot) }
+    }
+
+    pub(super) fn is_local(&self, snapshot: &Arc<Snapshot>) -> bool {
+        let (holders, homes) = (self.snapshot_holders(snapshot), self.volume_nodes(snapshot));
+        !holders.is_empty()
+            && holders.iter().all(|node| homes.contains(node))
+            && self.snapshot_source(snapshot).buckets.is_empty()
+    }
+}
