@@ -63,6 +63,8 @@ pub(crate) struct Deployment {
     pub(crate) ballast: usize,
     pub(crate) secret: Option<SecretName>,
     pub(crate) volumes: Vec<Volume>,
+    /// If set, the service is a singleton.
+    pub(crate) failover: Option<narun_spec::backup::Failover>,
     /// The timing of the health check, if there is one.
     pub(crate) health: Option<Timing>,
     /// How many instances are replaced at once.
@@ -94,6 +96,7 @@ impl Deployment {
             ballast: 0,
             secret: None,
             volumes: Vec::new(),
+            failover: None,
             health: None,
             max_unavailable: 1,
             start_first: false,
@@ -153,7 +156,7 @@ impl Deployment {
 
     pub(crate) fn volume(mut self, name: &str) -> Self {
         let name = VolumeName::new(name).expect("the simulator's volumes have good names");
-        self.volumes.push(Volume { path: name.to_string(), name, size_mb: 0 });
+        self.volumes.push(Volume { path: name.to_string(), name, size_mb: 0, backup: None });
         self
     }
 
@@ -227,10 +230,12 @@ impl Deployment {
             directory: None,
             metrics: None,
             volumes: self.volumes.clone(),
+            failover: self.failover,
+            logs: Default::default(),
             placement: self.placement.clone(),
             constraints: self.constraints.clone(),
             spread: self.spread.clone(),
-            singleton: false,
+            singleton: self.failover.is_some(),
             confinement,
             health: self.health.map(|timing| Health { probe: Probe::Tcp { port: 80 }, timing }),
             updates: Updates { max_unavailable: self.max_unavailable, rollback: None, start_first: self.start_first },

@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) struct Operator {
     node: NodeHandle,
     ledger: Ledger,
-    shelf: Shelf,
+    pub(crate) shelf: Shelf,
     name: String,
 }
 
@@ -100,6 +100,7 @@ impl Operator {
             timeout_seconds: 0,
             on_node_loss: OnNodeLoss::Fail,
             terminal: None,
+            checkout: None,
         };
         self.shelf.import(job.blob, job.size).await;
         let Ok(Response::JobPrepared(job)) = self.request(job.submission(spec)).await else { return false };

@@ -15,7 +15,7 @@ use crate::traffic::fixture::deploy_backend;
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// Runs a script against the cluster. Each node serves HTTP on a port that is stable across restarts.
-fn drive(cluster: &mut Cluster, script: &str, mut more: Value) {
+pub(crate) fn drive(cluster: &mut Cluster, script: &str, mut more: Value) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/page");
     if !folder.join("node_modules").is_dir() || !BROWSERS.iter().any(|name| program(name).is_some()) {
         return skip(script, "needs chromium, and `npm ci` in tests/page");
@@ -118,6 +118,11 @@ fn apps_and_revisions_are_shown_and_rolled_back_on_the_page() {
 }
 
 #[test]
+fn the_web_ui_changes_settings_and_targets_and_shows_hosts() {
+    drive(&mut Cluster::start_with(2, &["--http", "off"]), "settings.mjs", json!({}));
+}
+
+#[test]
 fn workflows_are_run_and_answered_on_the_page() {
     drive(&mut Cluster::start(1), "workflows.mjs", json!({}));
 }
@@ -125,6 +130,33 @@ fn workflows_are_run_and_answered_on_the_page() {
 #[test]
 fn the_web_ui_creates_limited_tokens_and_hides_what_they_forbid() {
     drive(&mut Cluster::start(1), "tokens.mjs", json!({}));
+}
+
+#[test]
+fn the_web_ui_takes_checks_and_deletes_snapshots() {
+    let mut cluster = Cluster::start(1);
+    let volumes = "volumes: [{name: data, path: data, backup: {consistency: none}}]";
+    let spec = cluster.file("db.yaml", format!("name: db\ntag: v1\ncommand: /bin/sleep\nargs: ['600']\n{volumes}\n"));
+    cluster[0].ok(&["deploy", "--config", &spec, "--wait"]);
+    drive(&mut cluster, "snapshots.mjs", json!({}));
+}
+
+#[test]
+fn the_web_ui_restores_downloads_and_moves_volumes() {
+    let mut cluster = Cluster::start(2);
+    let volumes = "volumes: [{name: data, path: data, backup: {consistency: none}}]";
+    let spec = cluster.file("db.yaml", format!("name: db\ntag: v1\nnodes: [{{name: n1}}]\n{volumes}\n"));
+    cluster[0].ok(&["deploy", "--config", &spec, &cluster.sleeper(), "--wait"]);
+    let note = cluster.file("note", "content of the volume");
+    crate::cluster::eventually("the volume", || {
+        (cluster[0].run(&["volume", "cp", &note, "db-0:"]).code == 0).then_some(())
+    });
+    drive(&mut cluster, "transfers.mjs", json!({}));
+}
+
+#[test]
+fn the_web_ui_pushes_restores_and_deletes_states() {
+    drive(&mut Cluster::start(1), "states.mjs", json!({}));
 }
 
 #[test]

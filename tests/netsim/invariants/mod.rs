@@ -11,8 +11,10 @@ pub(crate) mod one_run;
 pub(crate) mod replicas;
 pub(crate) mod rollouts;
 pub(crate) mod slots;
+pub(crate) mod snapshots;
 pub(crate) mod verified;
 pub(crate) mod work;
+pub(crate) mod writers;
 
 use crate::calm::Calm;
 use crate::world::World;
