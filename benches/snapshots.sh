@@ -2,7 +2,7 @@
 # Measures snapshots beside restic: the first snapshot and the restore of a large volume, the bytes stored after 1 % of
 # a database's pages have changed, and the time and memory for many unchanged files. Both write to the same MinIO
 # server; narun also to its own node, and restic to a directory. Prints one JSON object per line. Takes about ten
-# minutes and 15 GiB of disk space. Needs root, and minio and restic in PATH (conda-forge has both).
+# minutes and 20 GiB of disk space. Needs root, and minio and restic in PATH (conda-forge has both).
 #
 #   benches/snapshots.sh [MIB [FILES]]
 #

@@ -81,16 +81,27 @@ class Pair:
 
     def snapshot(self) -> tuple[Cost, Cost]:
         """The memory of narun is the peak of the whole node."""
+        assert self.node.process
         process = Path(f"/proc/{self.node.process.pid}")
         (process / "clear_refs").write_text("5")
         own = self.narun("volume", "snapshot", f"{self.name}-0", "-o", "json")
         own.peak_mib = int((process / "status").read_text().split("VmHWM:")[1].split()[0]) >> 10
         return own, self.restic("backup", "--json", self.volume)
 
-    def restore(self) -> tuple[Cost, Cost]:
+    def restore_to_folder(self) -> tuple[Cost, Cost]:
         own = self.narun("volume", "restore", f"{self.name}-0/data", "--to", "restored")
         self.verify()
         other = self.restic("restore", f"latest:{self.volume}", "--target", "restored")
+        self.verify()
+        return own, other
+
+    def restore_in_place(self) -> tuple[Cost, Cost]:
+        """Both wait until the files are on disk. narun also restarts the instance."""
+        other = self.restic("restore", f"latest:{self.volume}", "--target", "restored")
+        began = time.monotonic()
+        os.sync()
+        other.seconds += time.monotonic() - began
+        own = self.narun("volume", "restore", f"{self.name}-0", "--yes")
         self.verify()
         return own, other
 
@@ -102,13 +113,14 @@ class Pair:
     def compare(self, what: str, costs: list[tuple[Cost, Cost]]) -> None:
         own, other = (statistics.median(pair[side].seconds for pair in costs) for side in (0, 1))
         peaks = [max(pair[side].peak_mib for pair in costs) for side in (0, 1)]
-        memory = {} if what == "restore" else {"narun_mib": peaks[0], "restic_mib": peaks[1]}
+        memory = {} if what.startswith("restore") else {"narun_mib": peaks[0], "restic_mib": peaks[1]}
         report(what, to=self.to, narun_s=round(own, 2), restic_s=round(other, 2), ratio=round(own / other, 2), **memory)
 
     def compare_added(self, what: str) -> None:
         own, other = self.snapshot()
         added = json.loads(own.output)[0]["added"], json.loads(other.output.splitlines()[-1])["data_added_packed"]
-        report(what, to=self.to, narun_bytes=added[0], restic_bytes=added[1], restic_to_narun=round(added[1] / added[0], 1))
+        factor = round(added[1] / added[0], 1)
+        report(what, to=self.to, narun_bytes=added[0], restic_bytes=added[1], restic_to_narun=factor)
 
 
 def large_files(folder: Path, mib: int) -> None:
@@ -178,7 +190,8 @@ def measure(node: Node, mib: int, files: int) -> None:
     for to in ("nodes", "bucket"):
         pair = Pair(node, "large", to, lambda folder: large_files(folder, mib))
         pair.compare("first snapshot", [pair.snapshot()])
-        pair.compare("restore", [pair.restore() for _ in range(ROUNDS)])
+        pair.compare("restore to a folder", [pair.restore_to_folder() for _ in range(ROUNDS)])
+        pair.compare("restore in place", [pair.restore_in_place()])
         overwrite_pages(pair.volume / "random")
         pair.compare_added("1 % of the pages of a random file")
         for file in pair.volume.iterdir():

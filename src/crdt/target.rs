@@ -203,7 +203,7 @@ pub struct Run {
     pub attempt: u32,
     #[n(4)]
     pub state: RunState,
-    /// The boot counter of the node, if it has started the run itself. After a restart, the node fails the run.
+    /// How many times the node had started, if the run is its own decision. After a restart, the node fails the run.
     #[n(5)]
     pub boot: Option<u64>,
 }

@@ -33,8 +33,6 @@ pub enum Error {
     UnknownKey,
     #[error(transparent)]
     Blobs(#[from] BlobError),
-    #[error("`{bucket}` denied access: {cause}; check the access key, the secret key and their permissions")]
-    Denied { bucket: String, cause: String },
     #[error("cannot {what} `{bucket}`: {cause}")]
     Bucket { what: &'static str, bucket: String, cause: String },
     #[error("`{0}` contains no narun backups")]
@@ -82,7 +80,7 @@ impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         let code = match error {
             Error::NoSuchPath(_) | Error::NoSnapshot { .. } | Error::NoBackups(_) => RefusalCode::NotFound,
-            Error::NotAFile(_) | Error::Denied { .. } | Error::Passphrase { .. } => RefusalCode::Invalid,
+            Error::NotAFile(_) | Error::Passphrase { .. } => RefusalCode::Invalid,
             _ => RefusalCode::Unavailable,
         };
         Self::new(code, error)

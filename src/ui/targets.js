@@ -30,7 +30,8 @@ const [BUSY_EVERY, IDLE_EVERY] = [1_000, 5_000];
 const isBusy = ({ last_run: run }) => run !== null && run.state !== "complete" && run.state !== "failed";
 
 function add() {
-  const input = { name: "", url: "", endpoint: "", region: "", access_key: "", secret_key: "", passphrase: "", replace: false };
+  const secrets = { access_key: "", secret_key: "", passphrase: "" };
+  const input = { name: "", url: "", endpoint: "", region: "", replace: false, ...secrets };
   const repeated = { passphrase: "" };
   const hidden = { type: "password", required: true, autocomplete: "new-password" };
   let isSending = false;
@@ -54,7 +55,7 @@ function add() {
       field("Region", line(input, "region", { placeholder: "us-east-1" })),
       field("Access key", line(input, "access_key", { required: true, autocomplete: "off" })),
       field("Secret key", line(input, "secret_key", hidden)),
-      field("Passphrase", line(input, "passphrase", hidden), "Keep it outside the cluster: a restore on new hosts needs it."),
+      field("Passphrase", line(input, "passphrase", hidden), "Keep it outside the cluster: a rebuild needs it."),
       field("Repeat the passphrase", line(repeated, "passphrase", hidden)),
       check(input, "replace", "Change the keys or the address of an existing target"),
     ),
@@ -65,7 +66,8 @@ function add() {
 function schedule({ name, schedule, timezone, keep }) {
   const input = { schedule: schedule ?? "", timezone: timezone ?? "UTC", keep };
   const send = async (/** @type {() => void} */ close) => {
-    if (await act(() => call("POST", `${PATH}/${named(name)}/schedule`, { ...input, keep: Number(input.keep) }))) close();
+    const change = { ...input, keep: Number(input.keep) };
+    if (await act(() => call("POST", `${PATH}/${named(name)}/schedule`, change))) close();
     refresh();
   };
   dialog(`Backups to ${name}`, (close) => [
@@ -87,7 +89,7 @@ async function verify(name) {
   if (!snapshots) throw new Error(error?.message ?? "The check was interrupted");
   const damaged = snapshots.filter(({ damage }) => damage);
   if (damaged.length === 0) say(`Everything in \`${name}\` is intact`);
-  else say(`${count(damaged.length, "snapshot")} cannot be restored; \`${damaged[0].id}\`: ${damaged[0].damage}`, "bad");
+  else say(`${count(damaged.length, "snapshot")} damaged; \`${damaged[0].id}\`: ${damaged[0].damage}`, "bad");
 }
 
 /** @param {Target} target */
@@ -101,11 +103,15 @@ function row(target) {
     h("th", { scope: "row" }, mark(kind, run?.state ?? "no backup"), name),
     h("td.wide", null, url, h("small", null, endpoint ?? "Amazon S3")),
     h("td.wide", null, target.schedule ?? "none", h("small", null, count(backups.length, "backup"))),
-    h("td", { title: exact(run?.started_at) }, run ? ago(run.started_at) : "never", h("small", null, run?.error ?? run?.state)),
+    run
+      ? h("td", { title: exact(run.started_at) }, ago(run.started_at), h("small", null, run.error ?? run.state))
+      : h("td", null, "never"),
     h(
       "td.num",
       null,
-      button("Back up", () => call("POST", `${path}/backups`, {}).then(refresh), { label: `Back up the cluster to ${name}` }),
+      button("Back up", () => call("POST", `${path}/backups`, {}).then(refresh), {
+        label: `Back up the cluster to ${name}`,
+      }),
       button("Schedule", async () => schedule(target), { label: `Schedule backups to ${name}` }),
       button("Check", () => verify(name), { label: `Check the backup target ${name}` }),
       button("Delete", () => call("DELETE", path).then(refresh), {

@@ -45,8 +45,9 @@ impl Server {
         let script = match name {
             "minio" => format!("mkdir -p disk/backups && exec minio server disk --quiet --address {ADDRESS}"),
             _ => format!(
-                "mkdir disk && mount -t tmpfs -o size={DISK_LEN} none disk && mkdir disk/backups && exec rclone serve s3 \
-                 disk --config '' --dir-cache-time 0 --addr {ADDRESS} --auth-key {ACCESS_KEY},{SECRET_KEY}"
+                "mkdir disk && mount -t tmpfs -o size={DISK_LEN} none disk && mkdir disk/backups && \
+                 exec rclone serve s3 disk \
+                 --config '' --dir-cache-time 0 --addr {ADDRESS} --auth-key {ACCESS_KEY},{SECRET_KEY}"
             ),
         };
         let mut command = Command::new("unshare");
@@ -134,7 +135,7 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         assert!(server.add_to(&old[1]).contains("ready for backups"));
         let add =
             |url, secret| old[0].run(&server.opening(&["backup-target", "add", "other", url], secret, "passphrase"));
-        let denied = add(URL, "wrong").refused(1, &["denied access", "SignatureDoesNotMatch"]);
+        let denied = add(URL, "wrong").refused(1, &["cannot list", "SignatureDoesNotMatch"]);
         assert!(!denied.contains(ACCESS_KEY));
         add("s3://missing", "secret").refused(1, &["NoSuchBucket"]);
 
@@ -218,7 +219,7 @@ fn a_full_bucket_a_kill_and_a_damaged_pack_harm_no_other_snapshot() {
         client.wait().unwrap();
         cluster.named("n1").start();
         fs::remove_file(volume.join("large")).unwrap();
-        assert!(cluster[0].ok(&["backup-target", "check", "offsite"]).contains("of 2 snapshots: no damage"));
+        assert!(cluster[0].ok(&["backup-target", "check", "offsite"]).contains("checked 2 snapshots"));
         let copy = server.file("copy");
         server.extract(&["--snapshot", &first, "--to", &copy]).done();
         assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(1, 2 << 20));

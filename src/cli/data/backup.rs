@@ -33,7 +33,8 @@ Examples:
   narun backup /mnt/backup/narun-monday")]
 pub(crate) struct Backup {
     /// Destination directory; must be empty or not exist
-    #[arg(value_name = "DIR", required_unless_present = "target", conflicts_with_all = ["target", "schedule", "timezone", "keep"])]
+    #[arg(value_name = "DIR", required_unless_present = "target")]
+    #[arg(conflicts_with_all = ["target", "schedule", "timezone", "keep"])]
     to: Option<PathBuf>,
     /// Back up the whole cluster to this backup target
     #[arg(long, value_name = "NAME")]

@@ -196,8 +196,8 @@ pub(super) fn print_stored(all: &[StoredSnapshot], output: &mut Output) -> Resul
     }
     let row = |it: &StoredSnapshot| {
         let is_partial = it.backup.as_ref().is_some_and(|backup| !backup.incomplete.is_empty());
-        let cluster =
-            it.cluster.as_ref().map(|id| format!("cluster {id}{}", if is_partial { " (incomplete)" } else { "" }));
+        let remark = if is_partial { " (incomplete)" } else { "" };
+        let cluster = it.cluster.as_ref().map(|id| format!("cluster {}{remark}", words::short(id)));
         let (of, node) = (cluster.or(it.volume.clone()).unwrap_or_default(), it.node.clone().unwrap_or_default());
         [it.id.clone(), words::seconds(&it.taken_at), of, node, words::size(it.size)]
     };
@@ -224,7 +224,7 @@ async fn check(client: &Client, name: &str, output: &mut Output) -> Result<(), F
     let (damaged, all) = (damaged.collect::<Vec<_>>(), words::count(results.len(), "snapshot"));
     let count = damaged.len();
     output.answer(&results, || match count {
-        0 => format!("read {} of {all}: no damage\n", words::size(done)),
+        0 => format!("checked {all} ({}): no damage\n", words::size(done)),
         _ => table(["ID", "OF", "DAMAGE"], damaged),
     })?;
     match count {

@@ -19,8 +19,9 @@ use narun_client::wire::routes::Route;
 
 use super::export_format::{
     BLOBS, CATALOG, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
-    FORMAT, SECRETS,
+    FORMAT, SECRETS, STATES,
 };
+use super::state::exported as states;
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -30,10 +31,10 @@ use crate::local::output_file::Target;
 
 /// Export the cluster's configuration to a file
 ///
-/// The export contains apps, services and schedules with their binaries, workflows, shared files and secrets. It does
-/// not contain instance data, logs or run history. Use `narun import` to load it into another cluster. Secrets are
-/// encrypted with a passphrase, which narun prompts for, or to age public keys. JSON keys: to, services, files,
-/// secrets, workflows, size.
+/// The export contains apps, services and schedules with their binaries, workflows, shared files, secrets and Terraform
+/// states. It does not contain instance data, logs or run history. Use `narun import` to load it into another cluster.
+/// Secrets and states are encrypted with a passphrase, which narun prompts for, or to age public keys. JSON keys: to,
+/// services, files, secrets, workflows, size.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -53,7 +54,7 @@ pub(crate) struct Export {
     /// Omit this secret, for example if this node may not read it; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "no_secrets")]
     without_secret: Vec<String>,
-    /// Omit the values of all secrets
+    /// Omit the values of all secrets, and the Terraform states
     #[arg(long)]
     no_secrets: bool,
     /// Overwrite an existing file
@@ -83,27 +84,23 @@ impl Export {
             secrets: self.secrets(&client).await?,
             workflows: workflows(&client).await?,
             apps: apps(&client).await?,
+            states: if self.no_secrets { Vec::new() } else { states::current(&client).await? },
             acme: super::certificate::changed_settings(&client).await?,
         };
-        let values = match catalog.secrets.is_empty() || self.no_secrets {
-            true => None,
-            false => Some(client.export_secrets(&self.lock()?).await?),
-        };
-        let sealed =
-            values.map(|values| BASE64.decode(values.sealed.as_bytes())).transpose().map_err(Failure::failed)?;
+        let sealed = self.sealed(&client, &catalog).await?;
         let failed = |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", self.to.display()));
         let size = if to_output {
-            let size = write(&client, &catalog, sealed.as_deref(), |bytes| output.bytes(bytes)).await;
+            let size = write(&client, &catalog, &sealed, |bytes| output.bytes(bytes)).await;
             size.and_then(|size| output.flush().map(|()| size)).map_err(whole)?
         } else {
             // Readable only by the owner, because specifications may contain passwords.
             let mut file = Target::open(&self.to, 0o600).map_err(failed)?;
-            let size = write(&client, &catalog, sealed.as_deref(), |bytes| file.write_all(bytes).map_err(failed));
+            let size = write(&client, &catalog, &sealed, |bytes| file.write_all(bytes).map_err(failed));
             let size = size.await?;
             file.finish().map_err(failed)?;
             size
         };
-        omitted(&client).await.into_iter().for_each(note);
+        omitted(&client, &catalog).await.into_iter().for_each(note);
         let Catalog { services, files, secrets, .. } = &catalog;
         let of_secrets = if self.no_secrets { " without values" } else { "" };
         let with_workflows = match catalog.workflows.len() {
@@ -137,6 +134,23 @@ impl Export {
         Ok(secrets)
     }
 
+    /// The encrypted entries of the archive.
+    async fn sealed(&self, client: &Client, catalog: &Catalog) -> Result<Vec<(&'static str, Vec<u8>)>, Failure> {
+        let mut entries = Vec::new();
+        if self.no_secrets || (catalog.secrets.is_empty() && catalog.states.is_empty()) {
+            return Ok(entries);
+        }
+        let lock = self.lock()?;
+        if !catalog.secrets.is_empty() {
+            let values = client.export_secrets(&lock).await?;
+            entries.push((SECRETS, BASE64.decode(values.sealed.as_bytes()).map_err(Failure::failed)?));
+        }
+        if !catalog.states.is_empty() {
+            entries.push((STATES, states::sealed(client, &catalog.states, &lock).await?));
+        }
+        Ok(entries)
+    }
+
     /// Chooses how to encrypt the secrets.
     fn lock(&self) -> Result<SecretsExport, Failure> {
         let without = self.without_secret.clone();
@@ -148,15 +162,14 @@ impl Export {
     }
 }
 
-/// Warnings about the traffic settings that an export does not contain. A node of an earlier version has none.
-async fn omitted(client: &Client) -> BTreeSet<String> {
+/// Warnings about the settings and states that an export does not contain. A node of an earlier version has none.
+async fn omitted(client: &Client, catalog: &Catalog) -> BTreeSet<String> {
     let setting = |route: Route| match route.service {
         None => Some(format!("the API's route `{}`; set it again with `narun route api`", route.host)),
         Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
     };
     let settings = client.routes().await.into_iter().flatten().filter_map(setting);
-    let state = |name| format!("the state `{name}`; copy it with `narun state pull` and `narun state push`");
-    let settings = settings.chain(client.states().await.into_iter().flatten().map(|it| state(it.name)));
+    let settings = settings.chain(states::omitted(client, &catalog.states).await);
     settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
 }
 
@@ -239,7 +252,7 @@ fn whole(failure: Failure) -> Failure {
 async fn write(
     client: &Client,
     catalog: &Catalog,
-    secrets: Option<&[u8]>,
+    sealed: &[(&str, Vec<u8>)],
     mut sink: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
     let mut size = 0;
@@ -249,8 +262,8 @@ async fn write(
     };
     let text = serde_json::to_vec_pretty(catalog).map_err(Failure::failed)?;
     let digest = blake3::hash(&text).to_string();
-    let small = [(CATALOG, Some(text.as_slice())), (DIGEST, Some(digest.as_bytes())), (SECRETS, secrets)];
-    for (name, content) in small.into_iter().filter_map(|(name, content)| Some((name, content?))) {
+    let plain = [(CATALOG, text.as_slice()), (DIGEST, digest.as_bytes())];
+    for (name, content) in plain.into_iter().chain(sealed.iter().map(|(name, content)| (*name, content.as_slice()))) {
         put(&header(name, content.len() as u64)?)?;
         put(content)?;
         put(padding(content.len() as u64))?;

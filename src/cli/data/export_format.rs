@@ -5,6 +5,7 @@
 //! | `catalog.json` | a [`Catalog`]: apps, services, workflows, shared files, and secrets without their values |
 //! | `catalog.b3` | the BLAKE3 hash of `catalog.json`; remove it after editing the catalog by hand |
 //! | `secrets.age` | the secret values, encrypted with `age`: a JSON array of names and base64 values |
+//! | `states.age` | the Terraform states, encrypted in the same way: a JSON object of names and file texts |
 //! | `blobs/HASH` | binaries and shared files by BLAKE3 hash; directories as tar archives |
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ pub(crate) const FORMAT: u32 = 1;
 pub(crate) const CATALOG: &str = "catalog.json";
 pub(crate) const DIGEST: &str = "catalog.b3";
 pub(crate) const SECRETS: &str = "secrets.age";
+pub(crate) const STATES: &str = "states.age";
 pub(crate) const BLOBS: &str = "blobs/";
 
 /// The size limit of `catalog.json`, in bytes: enough for more than ten thousand typical services.
@@ -40,6 +42,8 @@ pub(crate) struct Catalog {
     /// Their parts are among `services`. Versions without apps import those as plain services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) apps: Vec<ExportedApp>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) states: Vec<super::state::exported::ExportedState>,
     /// Absent if they are the defaults. The certificates are not exported: each cluster orders its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acme: Option<narun_client::wire::certificates::AcmeSettings>,

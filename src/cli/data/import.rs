@@ -23,8 +23,9 @@ use narun_spec::workflow::Workflow;
 use super::export::{apps, key_file, passphrase_for};
 use super::export_format::{
     BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedPart, ExportedSecret,
-    ExportedService, ExportedWorkflow, FORMAT, SECRETS,
+    ExportedService, ExportedWorkflow, FORMAT, SECRETS, STATES,
 };
+use super::state::exported::{self as states, StateFiles};
 use crate::connection::{Connection, TIMEOUT_DEFAULT};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
@@ -70,7 +71,7 @@ pub(crate) struct Import {
     /// Decrypt secrets with the passphrase in this file
     #[arg(long, value_name = "PATH", conflicts_with = "no_secrets")]
     passphrase_file: Option<PathBuf>,
-    /// Do not import secrets
+    /// Do not import secrets and Terraform states
     #[arg(long)]
     no_secrets: bool,
 }
@@ -80,6 +81,7 @@ pub(super) struct Package {
     file: File,
     pub(super) catalog: Catalog,
     secrets: Option<Vec<u8>>,
+    states: Option<Vec<u8>>,
     /// The offset and size of each blob in the file.
     blobs: BTreeMap<String, (u64, u64)>,
 }
@@ -108,7 +110,7 @@ impl Import {
         let (mut package, mut changes) = self.plan(&client).await?;
         if self.dry_run {
             // Secrets can be checked only with a key.
-            if self.identity.is_some() || self.passphrase_file.is_some() || package.secrets.is_none() {
+            if self.identity.is_some() || self.passphrase_file.is_some() || package.sealed().is_none() {
                 self.values(&package)?;
             }
             output.answer(&changes, || text(&changes))?;
@@ -151,6 +153,7 @@ impl Import {
         let mut package = Package::open(&self.from)?;
         if self.no_secrets {
             package.catalog.secrets.clear();
+            package.catalog.states.clear();
         }
         Nodes::read(&self.nodes)?.apply(&mut package.catalog)?;
         let changes = self.changes(client, &package.catalog).await?;
@@ -237,30 +240,30 @@ impl Import {
             settings = Some(of("settings", &"acme".to_owned(), there.is_some(), there == catalog.acme));
         }
         let others = files.chain(catalog.secrets.iter().map(secret)).chain(settings);
+        let others = others.chain(states::changes(client, &catalog.states).await?);
         let others = others.chain(plain).chain(catalog.apps.iter().map(app));
         Ok(others.chain(catalog.workflows.iter().map(workflow)).collect())
     }
 
-    /// Decrypts the secret values.
-    fn values(&self, package: &Package) -> Result<Vec<PlainSecret>, Failure> {
-        if package.catalog.secrets.is_empty() {
-            return Ok(Vec::new());
+    /// Decrypts the secret values and the states.
+    fn values(&self, package: &Package) -> Result<(Vec<PlainSecret>, StateFiles), Failure> {
+        if package.catalog.secrets.is_empty() && package.catalog.states.is_empty() {
+            return Ok(Default::default());
         }
-        if package.secrets.as_ref().is_some_and(|sealed| self.identity.is_none() && !wants_passphrase(sealed)) {
+        if package.sealed().is_some_and(|sealed| self.identity.is_none() && !wants_passphrase(sealed)) {
             return Err(Failure::failed("the secrets are encrypted to age keys")
                 .hint("pass a key file with `--identity PATH`, or skip the secrets with `--no-secrets`"));
         }
-        let Some(sealed) = &package.secrets else {
+        if package.sealed().is_none() {
             return Err(Failure::failed("the export contains secret names but no values")
                 .hint("import the rest with --no-secrets, and store the secrets with `narun secret set`"));
-        };
+        }
         let key = match &self.identity {
             Some(path) => Key::Identities(key_file(path)?),
             None => Key::Passphrase(passphrase_for("the secrets", self.passphrase_file.as_deref(), false)?),
         };
-        let plain = unlock(sealed, &key);
-        let plain = plain.map_err(|error| Failure::failed(format!("cannot decrypt the secrets: {error}")))?;
-        serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the secrets are corrupt: {error}")))
+        let secrets = decrypted("secrets", package.secrets.as_deref(), &key)?;
+        Ok((secrets, decrypted("states", package.states.as_deref(), &key)?))
     }
 
     /// Makes the planned changes, and records the error of each.
@@ -271,7 +274,7 @@ impl Import {
         package: &mut Package,
         changes: &mut [Change],
     ) -> Result<(), Failure> {
-        let values = &self.values(package)?;
+        let (values, state_files) = &self.values(package)?;
         let timeout = connection.timeout().unwrap_or(TIMEOUT_DEFAULT);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let catalog = package.catalog.clone();
@@ -313,6 +316,7 @@ impl Import {
                     }
                     stored.map(drop)
                 }
+                "state" => states::import(client, &change.name, state_files).await,
                 "settings" => {
                     let settings = catalog.acme.clone().expect("they were listed").replacing();
                     client.change_acme_settings(&settings).await.map(drop).map_err(Failure::from)
@@ -348,6 +352,16 @@ impl Import {
         }
         Ok(())
     }
+}
+
+fn decrypted<T: serde::de::DeserializeOwned + Default>(
+    what: &str,
+    sealed: Option<&[u8]>,
+    key: &Key,
+) -> Result<T, Failure> {
+    let Some(sealed) = sealed else { return Ok(T::default()) };
+    let plain = unlock(sealed, key).map_err(|error| Failure::failed(format!("cannot decrypt the {what}: {error}")))?;
+    serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the {what} are corrupt: {error}")))
 }
 
 async fn store(client: &Client, package: &mut Package, file: &ExportedFile) -> Result<(), Failure> {
@@ -488,6 +502,11 @@ impl Nodes {
 }
 
 impl Package {
+    /// One of the encrypted entries, which share a key.
+    fn sealed(&self) -> Option<&[u8]> {
+        self.secrets.as_deref().or(self.states.as_deref())
+    }
+
     fn open(path: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| Failure::failed(format!("cannot read `{}`: {error}", path.display()));
         let mut file = match path.as_os_str() == "-" {
@@ -500,6 +519,7 @@ impl Package {
                 .hint("copy the whole file, or export again")
         };
         let (mut catalog, mut digest, mut secrets, mut blobs) = (None, None, None, BTreeMap::new());
+        let mut states = None;
         let mut archive = tar::Archive::new(io::BufReader::new(file.try_clone().map_err(failed)?));
         for entry in archive.entries_with_seek().map_err(failed)? {
             let mut entry = entry.map_err(|_| match catalog {
@@ -515,16 +535,17 @@ impl Package {
             }
             let mut whole = Vec::new();
             match name {
-                CATALOG | SECRETS | DIGEST if entry.size() > CATALOG_LEN_MAX => {
+                CATALOG | SECRETS | STATES | DIGEST if entry.size() > CATALOG_LEN_MAX => {
                     let (size, limit) = (words::size(entry.size()), words::size(CATALOG_LEN_MAX));
                     let text = format!("`{name}` in `{}` has a size of {size}; the limit is {limit}", path.display());
                     return Err(Failure::failed(text));
                 }
-                CATALOG | SECRETS | DIGEST => {
+                CATALOG | SECRETS | STATES | DIGEST => {
                     entry.read_to_end(&mut whole).map_err(failed)?;
                     *match name {
                         CATALOG => &mut catalog,
                         SECRETS => &mut secrets,
+                        STATES => &mut states,
                         _ => &mut digest,
                     } = Some(whole);
                 }
@@ -563,7 +584,7 @@ impl Package {
         if !images.chain(catalog.files.iter().map(|file| &file.hash)).all(|hash| blobs.contains_key(hash)) {
             return Err(cut_off());
         }
-        Ok(Self { file, catalog, secrets, blobs })
+        Ok(Self { file, catalog, secrets, states, blobs })
     }
 
     /// Uploads a blob unless the node already has it.

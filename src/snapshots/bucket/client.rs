@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::{Either, select};
-use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
@@ -19,6 +18,7 @@ use zeroize::Zeroizing;
 use narun_crdt::certificate::one_line;
 use narun_crdt::target::Location;
 
+use super::lenient::LenientConnector;
 use crate::Error;
 
 /// How long a connection may take.
@@ -78,6 +78,7 @@ impl Client {
             .with_secret_access_key(credentials.secret_key.as_str())
             .with_bucket_name(&location.bucket)
             .with_region(&location.region)
+            .with_http_connector(LenientConnector)
             .with_client_options(options.with_connect_timeout(CONNECT_WITHIN).with_timeout_disabled())
             .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: REQUEST_WITHIN })
             // Not every server has it.
@@ -149,9 +150,6 @@ impl Client {
         let timer = AbortOnDropHandle::new(self.runtime.spawn(async move { tokio::time::sleep(limit).await }));
         match self.runtime.block_on(select(timer, pin!(request))) {
             Either::Right((Ok(value), _)) => Ok(value),
-            Either::Right((Err(error @ (PermissionDenied { .. } | Unauthenticated { .. })), _)) => {
-                Err(Error::Denied { bucket: bucket(), cause: cause(&error) })
-            }
             Either::Right((Err(error), _)) => Err(Error::Bucket { what, bucket: bucket(), cause: cause(&error) }),
             Either::Left((Ok(()), _)) => {
                 Err(Error::Bucket { what, bucket: bucket(), cause: format!("no response in {} s", limit.as_secs()) })
@@ -163,7 +161,7 @@ impl Client {
 
 async fn if_found<T>(request: impl Future<Output = object_store::Result<T>>) -> object_store::Result<Option<T>> {
     match request.await {
-        Err(NotFound { .. }) => Ok(None),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
         result => result.map(Some),
     }
 }

@@ -12,6 +12,7 @@
 //! series' name.
 
 mod client;
+mod lenient;
 mod lock;
 mod series;
 

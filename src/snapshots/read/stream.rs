@@ -4,7 +4,7 @@
 //! the entry (u32, big-endian), its CBOR, and the content of its chunks. A length of zero marks the end.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -80,7 +80,7 @@ impl Snapshot {
             sink.write_all(&(bytes.len() as u32).to_be_bytes())?;
             sink.write_all(&bytes)?;
             let stored = entry.extents().iter().filter(|extent| matches!(extent, Extent::Chunks { .. }));
-            io::copy(&mut (&mut chunks).take(stored.map(Extent::len).sum()), sink).map(drop)
+            chunks.write_to(stored.map(Extent::len).sum(), sink)
         };
         selection.entries().try_for_each(send).map_err(Error::of_stream)?;
         sink.write_all(&[0; 4]).map_err(Error::Stream)
@@ -180,10 +180,21 @@ impl<'a> InOrder<'a> {
         self.fetched.extend(parallel::map(&wanted, parallel::REQUESTS, fetch)?);
         Ok(())
     }
-}
 
-impl Read for InOrder<'_> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+    /// Writes the next `len` bytes, without the copy that [`Read`] would make.
+    fn write_to(&mut self, mut len: u64, sink: &mut dyn Write) -> io::Result<()> {
+        while len > 0 {
+            let bytes = self.refilled()?.fill_buf()?;
+            let count = len.min(bytes.len() as u64) as usize;
+            sink.write_all(&bytes[..count])?;
+            self.decoded.consume(count);
+            len -= count as u64;
+        }
+        Ok(())
+    }
+
+    /// The decoded bytes, of which there is at least one.
+    fn refilled(&mut self) -> Result<&mut io::Cursor<Vec<u8>>, Error> {
         if self.decoded.position() == self.decoded.get_ref().len() as u64 {
             if self.runs.is_empty() {
                 self.fetch_window()?;
@@ -201,7 +212,13 @@ impl Read for InOrder<'_> {
                 self.fetched[&run.pack].decode(run.chunks.clone(), &mut self.decoder, self.decoded.get_mut())
             })?;
         }
-        self.decoded.read(bytes)
+        Ok(&mut self.decoded)
+    }
+}
+
+impl Read for InOrder<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.refilled()?.read(bytes)
     }
 }
 

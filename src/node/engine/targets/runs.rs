@@ -98,7 +98,7 @@ impl Engine {
 
     fn start_backup(&mut self, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
         let id = SnapshotId(self.rng.random());
-        let boot = (node == self.me).then_some(self.boot);
+        let boot = (node == self.me).then(|| self.view().me.boot);
         let run = Run { id, node, started: self.now.wall, attempt, state: RunState::Volumes, boot };
         let backups = self.targets.all[name].history.backups.clone();
         self.write_backups(name, History { backups, last: Some(run) }, out);
