@@ -22,7 +22,7 @@ await client.send("HeapProfiler.collectGarbage");
 const { usedSize } = await client.send("Runtime.getHeapUsage");
 assert(usedSize < 100 << 20, `the page takes ${usedSize >> 20} MiB`);
 
-// Another node dies. The page says so, and shows the output of what has moved.
+// Another node dies. The page says so, and shows its copied output and the output of what has moved.
 await go(page, "services/roams");
 const log = page.getByRole("log");
 await log.getByText("here I am").first().waitFor();
@@ -36,6 +36,7 @@ const problems = page.getByRole("list", { name: "Problems" });
 await problems.getByText("out of reach since").waitFor();
 assert.equal(await problems.getByRole("link", { name: home, exact: true }).count(), 1, "a dead host is one problem");
 await go(page, "services/roams");
+await log.getByText("showing the copies of its logs").first().waitFor();
 await eventually("it to run elsewhere", async () =>
   (await json(first, "service", "info", "roams")).instances.some((one) => one.state === "running" && one.node !== home),
 );

@@ -107,7 +107,8 @@ fn history_is_told_by_every_node_and_ends() {
     });
     let answer = cluster[1].run(&["logs", "--app", "talks", "--stream", "stderr"]);
     assert!(answer.stderr.contains("n1"), "{answer:?}");
-    assert_eq!(answer.stdout.lines().count(), 1, "{answer:?}");
+    // The line of n1 may have been copied in time.
+    assert!(matches!(answer.stdout.lines().count(), 1 | 2), "{answer:?}");
 }
 
 #[test]

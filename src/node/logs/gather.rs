@@ -54,8 +54,8 @@ impl Gather {
     }
 
     /// The items for `query`, from all nodes that it concerns. Fails if it names an unknown node. The stream ends with
-    /// the last line. A query that follows ends when it is dropped, or when `over` is cancelled and the lines written until
-    /// then are delivered.
+    /// the last line. A query that follows ends when it is dropped, or when `over` is cancelled and the lines written
+    /// until then are delivered.
     pub fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
             return Err(Refusal::new(

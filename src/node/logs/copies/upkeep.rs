@@ -93,17 +93,16 @@ impl Copies {
     async fn maintain(&self, view: &Arc<View>, source: NodeKey, upkeep: &mut Upkeep) -> io::Result<()> {
         let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
         let (me, holders, now) = (view.me.key, holders(view, source), SystemClock.now().wall);
-        if status != Some(NodeStatus::Alive) || holders.contains(&me) {
+        // An unknown source is a member that has just joined, or one of a cluster that this node has left.
+        let is_unknown = status.is_none() && !view.former.contains_key(&source);
+        if !is_unknown && (status != Some(NodeStatus::Alive) || holders.contains(&me)) {
             upkeep.surplus_since.remove(&source);
         } else if upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed() >= SURPLUS_KEPT_FOR {
             return self.with_store(move |store| store.remove_source(source)).await;
         }
         let gone_at = match status {
             Some(NodeStatus::Down) => None,
-            // A new member may send copies before this node has heard of it.
-            None if view.former.contains_key(&source) => {
-                Some(self.with_store(move |store| store.mark_gone(source, now)).await?)
-            }
+            None if !is_unknown => Some(self.with_store(move |store| store.mark_gone(source, now)).await?),
             _ => {
                 upkeep.passed_on.remove(&source);
                 return Ok(());
