@@ -35,9 +35,14 @@ check_image() {
     "${buildah[@]}" build --pull-never --format docker --build-arg BASE=localhost/base -t localhost/narun \
         -f packaging/container/Containerfile --build-context "packages=${CARGO_TARGET_DIR:-target}/package" packaging/container
     container=$("${buildah[@]}" from --pull-never localhost/narun)
-    # shellcheck disable=SC2016  # The inner shell expands them.
-    unshare --net --pid --mount-proc --fork --kill-child sh -c 'ip link set lo up && exec "$@"' sh \
-        "${buildah[@]}" run --cap-add SYS_ADMIN "$container" -- timeout 120 sh -exc '
+    # `buildah run` would need a runtime, or use chroot(2), which a keeper leaves when it enters a mount namespace.
+    # shellcheck disable=SC2016  # The inner shells expand them.
+    unshare --net --mount --pid --fork --kill-child sh -ec '
+        ip link set lo up
+        mount --bind "$0" "$0" && cd "$0"
+        mount -t proc proc proc && mount --rbind /dev dev
+        pivot_root . mnt && cd /
+        exec "$@"' "$("${buildah[@]}" mount "$container")" timeout 120 sh -exc '
             export NARUN_TICKET_FILE=/tmp/ticket
             NARUN_FOUNDER=true tini -s -- narun-node --name a --listen 127.0.0.1:0 --http off >/dev/null &
             NARUN_DATA_DIR=/tmp/b tini -s -- narun-node --name b --listen 127.0.0.1:0 --http off &

@@ -1,10 +1,15 @@
 //! Client methods for upgrades, restarts and power-offs.
 
+use std::time::Duration;
+
 use hyper::Method;
 use serde_json::json;
 
 use crate::wire::upgrade::{NewUpgrade, NodeOrdered, PowerOffStatus, Upgrade, UpgradeCancelled, UpgradeStarted};
 use crate::{Client, ClientError, decode, empty, escaped};
+
+/// Minimum timeout of the start of an upgrade, in which the node reads and hashes all binaries.
+const VERIFIED_WITHIN: Duration = Duration::from_secs(300);
 
 impl Client {
     /// The cluster's latest upgrade.
@@ -14,7 +19,8 @@ impl Client {
 
     /// Starts or retries an upgrade to binaries that have been uploaded.
     pub async fn start_upgrade(&self, new: &NewUpgrade) -> Result<UpgradeStarted, ClientError> {
-        self.post("/v1/upgrade", new).await
+        let patient = Self { timeout: self.timeout.max(VERIFIED_WITHIN), ..self.awaiting("the verification") };
+        patient.post("/v1/upgrade", new).await
     }
 
     /// Lets no further node switch.

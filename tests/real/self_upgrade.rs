@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use narun_core::ids::BlobHash;
 use narun_core::version::{STAMP_MARKER, find_stamp, own};
 
-use crate::cluster::{Answer, Cluster, Node, eventually, program, text};
+use crate::cluster::{Answer, Cluster, Node, WAIT_MAX, eventually, program, text, within};
 use crate::host::{exe, is_root, keepers_of};
 use crate::skip::skip;
 use crate::traffic::fixture::{cluster as cluster_with_ingress, deploy_backend};
@@ -70,8 +70,6 @@ fn a_signed_binary_replaces_all_nodes_without_a_failed_request() {
     cluster[1].ok(&["settings", "set", "upgrade.keys", &key]);
     let other = cluster.file("other", "other content");
     cluster[1].run(&["upgrade", &other, "--signature", &format!("{binary}.minisig")]).refused(1, &["does not match"]);
-    assert!(cluster[1].ok(&["upgrade", &binary, "--dry-run"]).contains("nothing was changed"));
-    assert_eq!(cluster[1].json(&["upgrade", "--status"])["state"], "none");
 
     let is_over = AtomicBool::new(false);
     let upgraded = std::thread::scope(|scope| {
@@ -91,7 +89,8 @@ fn a_signed_binary_replaces_all_nodes_without_a_failed_request() {
     assert!(cluster.nodes[..3].iter_mut().all(Node::is_up), "the processes are the same");
 
     cluster[3].start();
-    eventually("n4 to catch up", || (versions(&cluster[0]) == [NEW; 4]).then_some(()));
+    // An unoptimized build takes long to transfer and to hash itself.
+    within(5 * WAIT_MAX, || (versions(&cluster[0]) == [NEW; 4]).then_some(())).expect("n4 catches up");
     // The installed binary hands over to the newer one, which starts steps and instances under a keeper of its own.
     cluster[2].crash();
     cluster[2].start();
@@ -130,6 +129,8 @@ fn a_node_returns_from_a_binary_that_fails_crashes_or_hangs() {
     node.ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);
     let (before, (binary, digest)) = (pids(node, "web", 1), new_binary(&cluster));
     node.run(&["upgrade", &binary, "--digest", &"0".repeat(64)]).refused(1, &["does not have the given digest"]);
+    assert!(node.ok(&["upgrade", &binary, "--digest", &digest, "--dry-run"]).contains("nothing was changed"));
+    assert_eq!(node.json(&["upgrade", "--status"])["state"], "none");
     let has_returned = |answer: Answer, reason: &str| {
         answer.refused(1, &["has stopped after 0 of 1 nodes", reason]);
         assert_eq!((versions(node), pids(node, "web", 1)), (vec![own().to_owned()], before.clone()));
@@ -150,7 +151,7 @@ fn a_node_returns_from_a_binary_that_fails_crashes_or_hangs() {
         let earlier = trials();
         std::thread::scope(|scope| {
             let upgrade = scope.spawn(|| node.run(&["upgrade", &binary, "--digest", &digest]));
-            eventually("the trial", || (trials() > earlier).then_some(()));
+            within(5 * WAIT_MAX, || (trials() > earlier).then_some(())).expect("the trial begins");
             node.signal(signal);
             has_returned(upgrade.join().unwrap(), reason);
         });

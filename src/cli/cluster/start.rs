@@ -70,7 +70,7 @@ pub(crate) struct Start {
     self_test: bool,
     /// Return to the previous binary unless the node becomes healthy
     #[arg(long, hide = true)]
-    on_trial: bool,
+    switched: bool,
     /// Why the binary on trial has returned to this one
     #[arg(long, value_name = "REASON", hide = true)]
     trial_failed: Option<String>,
@@ -176,7 +176,7 @@ impl Start {
         if self.self_test {
             options.announce = Box::new(|_| stop_everything());
         }
-        let arrival = if self.on_trial { Arrival::OnTrial } else { Arrival::Ordinary };
+        let arrival = if self.switched { Arrival::OnTrial } else { Arrival::Ordinary };
         run_node(Node::Start(options), self.trial_failed.map_or(arrival, Arrival::TrialFailed))
     }
 }

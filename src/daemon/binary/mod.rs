@@ -3,7 +3,7 @@
 //! An upgrade never changes the installed binary, which may belong to a package manager. It keeps the new binary in
 //! the data directory, and the installed one hands over to it at every start while that is the newer of the two.
 //!
-//! The options `--on-trial`, `--trial-failed` and `--self-test` of `narun start` are a contract between versions.
+//! The options `--switched`, `--trial-failed` and `--self-test` of `narun start` are a contract between versions.
 
 mod shelf;
 mod state;
@@ -125,7 +125,7 @@ impl Process {
             Successor::Previous { reason } => self.return_to(self.previous.as_ref().unwrap_or(&self.own), reason),
             Successor::New(trial) => {
                 let mut command = self.start(&Shelf::of(&self.layout).binary(&trial.candidate.version));
-                let error = replace::replace(command.arg("--on-trial"), Some(TRIAL_ENDS_WITHIN));
+                let error = replace::replace(command.arg("--switched"), Some(TRIAL_ENDS_WITHIN));
                 self.return_to(&self.own, &format!("cannot run the binary: {}", why(&error)))
             }
         };

@@ -143,7 +143,10 @@ async fn follow(client: &Client, mut upgrade: wire::Upgrade, within: Duration) -
             let is_routine = matches!(node.state, UpgradeNodeState::Preparing | UpgradeNodeState::Ready);
             !upgrade.nodes.contains(node) && (!is_routine || node.reason.is_some())
         };
-        next.nodes.iter().filter(is_news).map(text::node).for_each(note);
+        let mut news: Vec<&wire::UpgradeNode> = next.nodes.iter().filter(is_news).collect();
+        // One node's turn ends before the next begins.
+        news.sort_by_key(|node| node.state == UpgradeNodeState::Switching);
+        news.into_iter().map(text::node).for_each(note);
         upgrade = next;
     }
     if upgrade.state != UpgradeState::Stopped {

@@ -9,10 +9,13 @@ use narun_core::version::Version;
 use narun_crdt::upgrade::{Action, Binary};
 use narun_engine::input::Request;
 use narun_engine::upgrades::{NewUpgrade, NodeState, UpgradeRequest, UpgradeResponse, UpgradeState, UpgradeStatus};
+use narun_ledger::job::{JobQuery, JobState};
+use narun_ledger::question::{Answer, Question};
 use narun_spec::{Concurrency, CronPolicy};
 
 use super::*;
 use crate::binaries::Flaw;
+use crate::operator::Operator;
 use crate::random;
 
 const NEW: &str = "9.0.0";
@@ -104,6 +107,28 @@ fn an_upgrade_interrupts_nothing_and_ends_with_the_leader() {
         assert_eq!(upgrade(&mut world, 3, NEW, "amd64").await, Ok(false));
         assert_eq!(upgrade(&mut world, 3, "8.0.0", "amd64").await, Err(RefusalCode::Conflict));
         assert_eq!(upgrade(&mut world, 3, "10.0.0", "arm64").await, Err(RefusalCode::Invalid));
+    });
+}
+
+#[test]
+fn an_upgrade_loses_no_job() {
+    scenario_with_ledger("an_upgrade_loses_no_job", 4, async |mut world| {
+        // The leader restarts last, so it can accept jobs until then.
+        let leader = leader(&world).unwrap();
+        let (operator, mut count) = (Operator::at(&world, leader), 0);
+        assert_eq!(upgrade(&mut world, leader, NEW, "amd64").await, Ok(true));
+        while upgraded(&world).len() < 3 {
+            let (operator, job) = (operator.clone(), Deployment::new("job", "job", anywhere(1)).program(QUICK));
+            count += usize::from(world.answer(tokio::spawn(async move { operator.submit_job(job).await })).await);
+            world.run_for(Duration::from_millis(30)).await;
+        }
+        assert_eq!(status(&mut world).await.state, UpgradeState::Complete);
+        let (operator, query) = (Operator::at(&world, 0), JobQuery { limit: 1_000, ..JobQuery::default() });
+        let answer = world.answer(tokio::spawn(async move { operator.ask(Question::Jobs(query)).await })).await;
+        let Answer::Jobs(page) = answer else { panic!("{answer:?}") };
+        let states: Vec<JobState> = page.jobs.iter().map(|job| job.state()).collect();
+        assert!(count > 20, "{count}");
+        assert_eq!(states, vec![JobState::Succeeded; count]);
     });
 }
 
