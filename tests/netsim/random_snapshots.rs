@@ -1,6 +1,6 @@
 //! Snapshots generated from seeds. Under random faults, schedules and users take snapshots, and operators delete them,
 //! drain nodes and clean stores. `invariants::snapshots` must hold throughout. Once the faults are healed, retention
-//! must hold, and every snapshot must survive the loss of its volume's host together with one holder.
+//! must hold, and two hosts without the volume must have every snapshot.
 
 use std::panic::catch_unwind;
 use std::time::Duration;
@@ -59,9 +59,17 @@ fn act(world: &World, stream: &mut Stream, reported: &Reported) {
         }
         2 => Request::DrainNode { node },
         3 => Request::UncordonNode { node },
-        // This removes at once what the node would remove a quarter of an hour later.
-        _ => Request::CleanStore(Cleanup { all: true, ..Cleanup::default() }),
+        _ => clean(),
     };
+    ask(world, host, request);
+}
+
+/// Removes at once what the node would remove a quarter of an hour later.
+fn clean() -> Request {
+    Request::CleanStore(Cleanup { all: true, ..Cleanup::default() })
+}
+
+fn ask(world: &World, host: usize, request: Request) {
     world.trace.record(world.hosts[host].name.as_str(), &format!("asked for {request:?}"), &[]);
     let handle = world.handle(host);
     tokio::spawn(async move { handle.request(request).await });
@@ -85,23 +93,27 @@ fn is_settled(world: &World, reported: &Reported, since: narun_core::time::Wall)
     Ok(())
 }
 
+async fn start(world: &mut World) {
+    world.found(world.hosts.len()).await;
+    world.run_for(Duration::from_secs(5)).await;
+    let deployed = workload::demand(world, 0, Operation::Deploy(database()), 1).await;
+    assert!(matches!(deployed, Some(Ok(_))), "{deployed:?}");
+    world.run_for(Duration::from_secs(15)).await;
+}
+
 async fn story(mut world: World) {
     let (seed, hosts) = (world.plan.seed, world.hosts.len());
     let (mut stream, mut reported) = (random::stream(seed, "users of snapshots"), Reported::default());
-    world.found(hosts).await;
-    world.run_for(Duration::from_secs(5)).await;
-    let deployed = workload::demand(&mut world, 0, Operation::Deploy(database()), 1).await;
-    assert!(matches!(deployed, Some(Ok(_))), "{deployed:?}");
-    world.run_for(Duration::from_secs(15)).await;
+    start(&mut world).await;
     let mut fate = random::stream(seed, "faults of snapshots");
     let span = random::millis(&mut fate, 80_000, 120_000);
     let mut schedule = faults::schedule(&mut fate, hosts, span).into_iter().peekable();
-    let (start, mut next_operation) = (Instant::now(), Duration::ZERO);
-    while start.elapsed() < span {
-        while let Some((_, fault)) = schedule.next_if(|(at, _)| *at <= start.elapsed()) {
+    let (began, mut next_operation) = (Instant::now(), Duration::ZERO);
+    while began.elapsed() < span {
+        while let Some((_, fault)) = schedule.next_if(|(at, _)| *at <= began.elapsed()) {
             faults::strike(&mut world, fault).await;
         }
-        if next_operation <= start.elapsed() {
+        if next_operation <= began.elapsed() {
             act(&world, &mut stream, &reported);
             next_operation += random::millis(&mut stream, 50, 1_000);
         }
@@ -118,8 +130,7 @@ async fn story(mut world: World) {
         }
         if !is_uncordoned && healed.elapsed() > Duration::from_secs(15) {
             for node in world.hosts.iter().map(|host| host.name.clone()) {
-                let handle = world.handle(0);
-                tokio::spawn(async move { handle.request(Request::UncordonNode { node }).await });
+                ask(&world, 0, Request::UncordonNode { node });
             }
             is_uncordoned = true;
         }
@@ -127,7 +138,8 @@ async fn story(mut world: World) {
         reported.check(&world);
         match is_settled(&world, &reported, since) {
             Ok(()) if is_uncordoned => break,
-            settled => assert!(healed.elapsed() < 2 * REST, "the snapshots do not settle: {settled:?}"),
+            _ if healed.elapsed() < 2 * REST => {}
+            settled => panic!("the snapshots do not settle: {settled:?}; {:#?}", world.view(0).snapshots.attempts),
         }
     }
     world.run_for(STEP).await;
@@ -150,7 +162,43 @@ fn random_snapshots() {
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }
 
-fn is_found(bug: Bug) -> bool {
+/// Drains both holders at once, while every store removes what it does not need as soon as it can.
+async fn both_holders_are_drained(mut world: World) {
+    let (hosts, mut reported) = (world.hosts.len(), Reported::default());
+    start(&mut world).await;
+    let (since, began) = (world.hosts[0].clock.wall(), Instant::now());
+    let mut drained = Vec::new();
+    loop {
+        (0..hosts).for_each(|host| ask(&world, host, clean()));
+        world.run_for(STEP).await;
+        reported.check(&world);
+        if is_settled(&world, &reported, since).is_ok() {
+            if drained.is_empty() {
+                let snapshot = reported.living.values().next().unwrap();
+                let is_home = |host: &usize| world.hosts[*host].keeper.volumes().contains(&snapshot.volume);
+                drained.extend((0..hosts).filter(|host| !is_home(host) && is_whole_on(&world, *host, snapshot)));
+                for host in &drained {
+                    ask(&world, 0, Request::DrainNode { node: world.hosts[*host].name.clone() });
+                }
+            } else if reported.living.values().all(|it| drained.iter().all(|host| !is_whole_on(&world, *host, it))) {
+                return;
+            }
+        }
+        assert!(began.elapsed() < REST, "the snapshots do not leave {drained:?}");
+    }
+}
+
+fn drain_holders(seed: u64) {
+    let plan = Plan { seed, hosts: 5, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
+    simulate(plan, "scripts/test.sh --test netsim drained_holders", both_holders_are_drained);
+}
+
+#[test]
+fn drained_holders_hand_their_snapshots_over() {
+    drain_holders(0);
+}
+
+fn is_found(bug: Bug, run: fn(u64)) -> bool {
     let _switch = Switch::on(bug);
     (0..4 * SEEDS).any(|seed| {
         let panic = catch_unwind(|| run(seed)).err();
@@ -160,10 +208,10 @@ fn is_found(bug: Bug) -> bool {
 
 #[test]
 fn a_snapshot_that_is_complete_before_its_copies_is_found() {
-    assert!(is_found(Bug::SnapshotCompleteEarly), "no seed finds the bug");
+    assert!(is_found(Bug::SnapshotCompleteEarly, run), "no seed finds the bug");
 }
 
 #[test]
 fn a_holder_that_lets_go_too_early_is_found() {
-    assert!(is_found(Bug::SnapshotsNotHandedOver), "no seed finds the bug");
+    assert!(is_found(Bug::SnapshotsNotHandedOver, drain_holders), "no seed finds the bug");
 }

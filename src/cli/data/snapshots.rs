@@ -217,7 +217,7 @@ async fn check(client: &Client, rows: &[&Row], output: &mut Output) -> Result<()
     match all.iter().filter(|copy| copy.error.is_some()).count() {
         0 => Ok(()),
         failed => Err(Failure::failed(format!("{failed} of {} copies cannot be read", all.len()))
-            .hint("`narun volume snapshot --full` takes a snapshot that shares no data with damaged ones")),
+            .hint("if a copy is damaged, `narun volume snapshot --full` takes a snapshot that shares no data with it")),
     }
 }
 

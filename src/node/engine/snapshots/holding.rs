@@ -147,6 +147,8 @@ impl Engine {
             let interest = match document.stage {
                 Stage::Copying if chosen.contains(&self.me) => Interest::Fetch,
                 _ if chosen.contains(&self.me) => Interest::Repair,
+                // This node may have packs of its parent, which can be deleted at any time.
+                Stage::Copying => Interest::Keep,
                 Stage::Complete if is_safe => continue,
                 _ if self.copies.holds(&snapshot.content.root) => Interest::Keep,
                 _ => continue,
@@ -238,6 +240,11 @@ impl Engine {
         if (is_enough && (lacking.is_empty() || stalled >= STRAGGLER_AWAITED_FOR)) || bug!(SnapshotCompleteEarly) {
             keys.iter().for_each(|key| self.complete_snapshot(key, out));
             return Some(Ok(()));
+        }
+        let mut blobs = lacking.iter().flat_map(|(_, snapshot)| &snapshot.content.blobs);
+        let is_gone = |hash: &BlobHash| !self.copies.holds(hash) && self.known.holders(hash).next().is_none();
+        if measures && stalled >= STRAGGLER_AWAITED_FOR && blobs.any(|blob| is_gone(&blob.hash)) {
+            return Some(Err("the snapshot that it shares data with was deleted or lost in the meantime".to_owned()));
         }
         let trouble = |node: &NodeKey| self.snapshots.reports.get(node)?.trouble.as_ref();
         let limit =

@@ -15,7 +15,7 @@ use narun_ledger::command::{Command, CommandError, Reply};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::time::Slot;
 
-use super::LOOK_EVERY;
+use super::{LOOK_EVERY, Stage};
 use crate::Engine;
 use crate::ledger_calls::Call;
 use crate::out::Out;
@@ -70,7 +70,7 @@ impl Engine {
             if let Next::Claim(at) = progress.next {
                 if self.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
                     progress.next = Next::Nothing;
-                } else if at <= now.mono && self.is_free_for_slot(&volume) {
+                } else if at <= now.mono && self.is_free_for_slot(&volume, slot) {
                     due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
                     progress.next = Next::Asked;
                 } else {
@@ -90,8 +90,12 @@ impl Engine {
         }
     }
 
-    fn is_free_for_slot(&self, volume: &VolumeId) -> bool {
-        self.may_change_snapshots()
+    fn is_free_for_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
+        // The snapshot of an attempt that was interrupted may still be completed.
+        let copying = self.snapshots.documents.values().filter(|it| it.stage == Stage::Copying);
+        let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == self.me && it.volume == *volume);
+        !own.any(|it| it.cause == Cause::Slot(slot))
+            && self.may_change_snapshots()
             && self.runs.runner().is_upgraded()
             && self.is_home(&self.me, volume)
             && !self.is_transferring(&volume.instance)
