@@ -9,7 +9,7 @@ use narun_spec::ServiceSpec;
 const SHELL: &str = "/bin/sh";
 
 /// Enters a directory and runs a program. The shell resolves relative paths and searches `PATH`, but parses no word.
-const ENTER_AND_RUN: &str = r#"cd -- "$0" && exec "$@""#;
+const ENTER_AND_RUN: &str = r#"cd -- "$1" && shift && exec "$@""#;
 
 /// A program of the nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,7 +31,7 @@ impl Program {
             (executable.as_str(), arguments.clone())
         } else {
             let directory = if directory.is_empty() { "." } else { directory };
-            let before = ["-c", ENTER_AND_RUN, directory, executable].map(str::to_owned);
+            let before = ["-c", ENTER_AND_RUN, "sh", directory, executable].map(str::to_owned);
             (SHELL, [&before[..], arguments].concat())
         };
         let env: Vec<Value> = environment.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
@@ -42,7 +42,7 @@ impl Program {
     pub(crate) fn of(spec: &ServiceSpec) -> Self {
         let environment = spec.env.iter().map(|variable| (variable.name.clone(), variable.value.clone())).collect();
         let (executable, arguments, directory) = match &spec.args[..] {
-            [_, script, directory, executable, arguments @ ..] if script == ENTER_AND_RUN => {
+            [_, script, _, directory, executable, arguments @ ..] if script == ENTER_AND_RUN => {
                 (executable.clone(), arguments.to_vec(), if directory == "." { "" } else { directory })
             }
             arguments => (spec.command.clone().unwrap_or_default(), arguments.to_vec(), ""),

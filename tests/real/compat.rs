@@ -92,7 +92,7 @@ fn a_listener_refuses_to_start_with_too_many_rights() {
     for (options, told) in [
         ("--role admin", "the role `operate`"),
         ("--role operate --run-as nobody", "a scope"),
-        ("--role operate --run-as root --scope command", "not root"),
+        ("--role operate --scope command", "exactly one user"),
     ] {
         client(&cluster[0], &url, &format!("--for listener {options}")).run(&srun).refused(1, &[told]);
     }

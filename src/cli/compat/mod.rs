@@ -53,9 +53,9 @@ impl Compat {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         match words[..] {
-            ["airunner", ..] => parsed::<airunner::Airunner>(&words)?.run(connection, output).await,
+            ["airunner", ..] => Box::pin(parsed::<airunner::Airunner>(&words)?.run(connection, output)).await,
             ["k1s", "server", ..] => parsed::<k1s::Server>(&words[1..])?.run(connection).await,
-            ["k1s", ..] => parsed::<k1s::K1s>(&words)?.run(connection, output).await,
+            ["k1s", ..] => Box::pin(parsed::<k1s::K1s>(&words)?.run(connection, output)).await,
             ["srun", ..] => parsed::<srun::Srun>(&srun::with_double_dashes(&words))?.run(connection).await,
             _ => Err(Failure::usage(format!("unknown tool `{}`: expected `airunner`, `k1s` or `srun`", words[0]))),
         }

@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_an_intact_and_current_token_of_the_key_is_accepted() {
-        let [own, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let [own, other] = [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let key = PublicKey::from_pem(&own.public_key_pem().replace('\n', "\r\n")).unwrap();
         let [now, ttl] = [1_000, 60].map(Duration::from_secs);
         let token = |pair: &KeyPair| issue_token(&pair.serialize_pem(), "me", now, ttl).unwrap();
@@ -91,6 +91,7 @@ mod tests {
         assert_eq!(key.verify(&good, now + ttl), Err("token expired"));
         assert_eq!(key.verify(&token(&other), now), Err("invalid token"));
         assert!((0..good.len()).all(|at| key.verify(&good[..at], now).is_err()));
-        assert!(PublicKey::from_pem(&own.serialize_pem()).is_err());
+        let larger = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        assert!([own.serialize_pem(), larger.public_key_pem()].iter().all(|pem| PublicKey::from_pem(pem).is_err()));
     }
 }

@@ -71,6 +71,8 @@ impl Handler for Airunner {
 impl Airunner {
     async fn call(&self, form: Form, request: Request<Incoming>) -> Result<Messages, Status> {
         let (head, body) = request.into_parts();
+        // An HTTP/1.1 client that is still sending would see a broken connection instead of the error.
+        let body = http::body_of(body).await;
         let subject = self.authenticate(&head.headers).map_err(|why| Code::Unauthenticated.because(why))?;
         let path = head.uri.path();
         if ![ENQUEUE, LIST, EVENTS].contains(&path) {
@@ -80,7 +82,7 @@ impl Airunner {
         if ENCODINGS.into_iter().filter_map(|name| text(&head.headers, name)).any(|encoding| encoding != "identity") {
             return Err(Code::Unimplemented.because("compressed requests are not supported"));
         }
-        let body = http::body_of(body).await.map_err(|why| Code::ResourceExhausted.because(why))?;
+        let body = body.map_err(|why| Code::ResourceExhausted.because(why))?;
         let message = match path {
             ENQUEUE => {
                 let mut request: EnqueueJobRequest = form.decode(body)?;

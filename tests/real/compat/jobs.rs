@@ -3,6 +3,7 @@
 use super::{is_ready, path, repository};
 use crate::cluster::{Cluster, eventually, text};
 use crate::rights::words;
+use crate::sandbox::landlock_abi;
 
 #[test]
 fn a_job_runs_in_its_checkout() {
@@ -16,7 +17,13 @@ fn a_job_runs_in_its_checkout() {
     assert_eq!(run(&["--ref", "dev", "--", "sh", "sub/say"]).done(), "second\n");
     let script = cluster.file("uploaded", "./sub/say \"$1\"; test \"$NARUN_COMMIT\" = \"$(git rev-parse HEAD)\"");
     assert_eq!(run(&["--script", &script, "--", "x"]).done(), "first x\n");
-    assert_eq!(run(&["--mode", "landlock", "--script", &cluster.script("direct", "./sub/say")]).done(), "first\n");
+    assert_eq!(run(&["--script", &cluster.script("direct", "./sub/say")]).done(), "first\n");
+    if landlock_abi().is_some() {
+        let sandbox =
+            format!("{{mode: landlock, enforce: best-effort, landlock: {{paths: [{{path: {url}, modes: r}}]}}}}");
+        let config = cluster.file("job.yaml", sandbox);
+        assert_eq!(run(&["--config", &config, "--script", &cluster.script("inside", "./sub/say")]).done(), "first\n");
+    }
     // The program is the job's process: its signals are not blocked, and its terminal is its own.
     assert_eq!(run(&["--", "sh", "-c", "kill $$; sleep 600"]).code, 143);
     assert!(run(&["--tty", "--", "sh", "-c", "stty size </dev/tty"]).done().contains("24 80"));
@@ -38,7 +45,7 @@ fn a_limited_node_runs_only_its_queues() {
         why.contains("queue: default").then_some(id)
     });
     for (queue, name) in [("builds", "n2"), ("mail", "n1"), ("builds", "n2")] {
-        assert_eq!(node.json(&["job", "run", "--queue", queue, "--", "/bin/true"])["node"], name);
+        assert_eq!(node.ok(&["job", "run", "--queue", queue, "--", "printenv", "NARUN_NODE_ID"]).trim(), name);
     }
     assert_eq!(node.json(&["job", "info", &waiting])["state"], "queued");
     node.ok(&words("queue limit n2 --all"));

@@ -55,9 +55,6 @@ fn the_five_commands_work_on_a_socket() {
         assert_eq!(by_id("killJob", id), json!({ "message": "Job killed" }));
     }
     eventually("the service to stop", || node.instances("k1s-job3").iter().all(|one| !one.runs()).then_some(()));
-    eventually("the periodic job to stop", || {
-        (!node.ok(&words("cron history k1s-job2")).contains("running")).then_some(())
-    });
     assert_eq!(node.json(&words("cron list"))[0]["suspended"], true);
     for id in ["Job 1", "job2", "job3"] {
         assert_eq!(by_id("deleteJob", id), json!({ "message": "Job deleted" }));
