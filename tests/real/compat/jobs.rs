@@ -22,7 +22,7 @@ fn a_job_runs_in_its_checkout() {
         let sandbox =
             format!("{{mode: landlock, enforce: best-effort, landlock: {{paths: [{{path: {url}, modes: r}}]}}}}");
         let config = cluster.file("job.yaml", sandbox);
-        assert_eq!(run(&["--config", &config, "--script", &cluster.script("inside", "./sub/say")]).done(), "first\n");
+        assert_eq!(run(&["--config", &config, "--script", &cluster.script("inside", "sh sub/say")]).done(), "first\n");
     }
     // The program is the job's process: its signals are not blocked, and its terminal is its own.
     assert_eq!(run(&["--", "sh", "-c", "kill $$; sleep 600"]).code, 143);
