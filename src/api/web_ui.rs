@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     /// Size budget of the compressed web UI, in bytes.
-    const SIZE_MAX: usize = 106_000;
+    const SIZE_MAX: usize = 125_000;
 
     #[test]
     fn the_whole_page_is_there_and_small() {

@@ -299,6 +299,9 @@ pub struct Progress {
     pub notices: BTreeMap<u64, Notice>,
     #[n(6)]
     pub queues: BTreeMap<ServiceName, Queue>,
+    /// Whether the sender had the lease when it wrote this.
+    #[n(7)]
+    pub has_lease: bool,
 }
 
 /// What a target receives at once.

@@ -125,6 +125,10 @@ fn parse_url(text: &str) -> Result<Url, String> {
     if !is_known || url.host_str().is_none_or(str::is_empty) {
         return Err(format!("invalid URL: {expected}"));
     }
+    // A script has probably expanded an empty variable, and does not mean the default port.
+    if text.split('/').nth(2).is_some_and(|authority| authority.ends_with(':')) {
+        return Err("invalid URL: expected a port after `:`".to_owned());
+    }
     // These would cut a password short, and show its start as the host.
     let has_rest = !url.path().trim_matches('/').is_empty() || url.query().is_some();
     if url.fragment().is_some() || (url.scheme().starts_with("smtp") && has_rest) {

@@ -53,6 +53,7 @@ fn invalid_targets_are_refused_without_quoting_secrets() {
         (web("ftp://example.com/hunter2"), "invalid URL"),
         (web("https://example.com/a hunter2"), "one word"),
         (web("https://ntfy.sh/"), "no topic"),
+        (web("http://example.com:/hunter2"), "a port"),
         (web("smtp://u:hunter2@example.com"), "needs a sender"),
         (mail("smtp://u:12/hunter2@example.com"), "%2F"),
         (mail("smtp+plain://u:hunter2@example.com"), "unencrypted"),

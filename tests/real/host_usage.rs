@@ -30,5 +30,6 @@ fn hosts_are_shown_with_their_usage_and_stay_listed_after_they_leave() {
     assert_eq!(cluster[0].members().len(), 1);
     assert_eq!(cluster[0].json(&["node", "list", "--all"])[1]["status"], "left");
     cluster[0].run(&["node", "info", "n2"]).refused(1, &["left the cluster"]);
+    cluster[0].run(&["why", "n2"]).refused(1, &["left the cluster"]);
     cluster[1].ends();
 }

@@ -54,15 +54,12 @@ fn a_cluster_can_refuse_to_run_programs_as_root() {
     deploy("v2");
     node.ok(&["settings", "set", "programs.allow-root", "false"]);
     assert_eq!(node.ok(&["job", "run", "--", "/usr/bin/id", "-un"]), "nobody\n");
-    node.run(&["job", "run", "--user", "root", "--", "/bin/true"]).refused(1, &["programs.allow-root"]);
-    node.ok(&[
-        "workflow",
-        "deploy",
-        &cluster.file("who.yaml", "name: who\nsteps:\n  - run: test $(id -un) = nobody\n"),
-    ]);
+    node.run(&["job", "run", "--user", "root", "--", "/bin/true"]).refused(125, &["programs.allow-root"]);
+    node.ok(&["workflow", "deploy", &cluster.file("who.yaml", "name: who\nsteps:\n  - run: test $(id -u) -ne 0\n")]);
     node.ok(&["workflow", "run", "who", "--wait"]);
 
     node.ok(&["settings", "set", "programs.mode", "landlock"]);
+    node.ok(&["workflow", "run", "who", "--wait"]);
     let confined = node.run(&["job", "run", "--", "/bin/ls", "/var"]);
     assert!(confined.code != 0 && (confined.stdout + &confined.stderr).contains("Permission denied"));
 

@@ -60,6 +60,10 @@ impl Why {
             return output.answer(&findings, || text(&findings));
         }
         if findings.is_empty() {
+            if client.departed_nodes().await.is_ok_and(|nodes| nodes.iter().any(|node| node.name == self.thing)) {
+                // The node's refusal says when and how.
+                client.node(&self.thing).await?;
+            }
             let refusal = Failure::failed(unknown(&self.thing));
             let is_job = self.thing.len() >= JOB_DIGITS_MIN && self.thing.bytes().all(|byte| byte.is_ascii_hexdigit());
             return Err(refusal.hint(match (is_job, meant(&self.thing, &status, &services)) {

@@ -142,7 +142,7 @@ async fn all_that_answer_are_shown_and_all_others_named() {
     let found = UsageGather::new(handle(0), Arc::new(peers), known()).query(&service()).await;
     assert_eq!(told(&found), [("n0".to_owned(), 0), ("n1".to_owned(), 1)]);
     assert_eq!(found.instances[1].1.run, RunId([1; 16]));
-    assert_eq!(found.instances[1].1.usage, None, "nobody counts it");
+    assert!(found.instances[1].1.usage.as_ref().is_some_and(|usage| usage.memory_is_summed), "it has no cgroup");
     let silent: Vec<_> = found.silent.iter().map(|(node, reason)| (node.to_string(), reason.as_str())).collect();
     assert_eq!(silent[0].0, "n2");
     assert!(silent[0].1.starts_with("the stream broke"), "{silent:?}");

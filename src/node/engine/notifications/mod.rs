@@ -230,6 +230,7 @@ impl Engine {
         self.follow_runs(sender, has_lease, out);
         let deliveries = self.due_deliveries(sender, has_lease);
         if std::mem::take(&mut sender.is_unpublished) {
+            sender.progress.has_lease = has_lease;
             let clock = &mut sender.progress.clock;
             clock.retain(|node, _| self.cluster.is_member(node));
             *clock.entry(self.me).or_default() += 1;

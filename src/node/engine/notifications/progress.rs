@@ -76,11 +76,11 @@ pub(super) fn includes(progress: &Progress, author: &NodeKey, record: &Progress)
     progress.clock.get(author) >= record.clock.get(author)
 }
 
-/// A record that no other record includes: of several, the one with the most writes.
+/// A record that no other record includes: of several, one from the side of the majority, with the most writes.
 pub(super) fn newest(records: &[(NodeKey, Progress)]) -> Option<&(NodeKey, Progress)> {
     records.iter().max_by_key(|(author, record)| {
         let is_continued = records.iter().any(|(node, other)| node != author && includes(other, author, record));
-        (!is_continued, record.clock.values().fold(0, |sum: u64, writes| sum.saturating_add(*writes)))
+        (!is_continued, record.has_lease, record.clock.values().fold(0, |sum: u64, writes| sum.saturating_add(*writes)))
     })
 }
 

@@ -169,3 +169,20 @@ fn the_largest_record_fits_the_roster() {
     let len = minicbor::to_vec(&all).unwrap().len();
     assert!(len < RECORD_LEN_MAX, "{len}");
 }
+
+#[test]
+fn the_majoritys_record_is_continued_and_takes_only_delivered_starts_from_the_other() {
+    let (minority, majority) = (NodeKey([1; 32]), NodeKey([2; 32]));
+    let about = About { kind: Kind::Node, code: "node-down".into(), names: vec!["n2".into()] };
+    let open = |incident, is_delivered| {
+        (incident, Open { incident, about: about.clone(), since: Wall(0), relapses: 0, witness: None, is_delivered })
+    };
+    let cut =
+        Progress { clock: [(minority, 9)].into(), open: [open(2, true), open(4, false)].into(), ..Progress::default() };
+    let whole = Progress { clock: [(minority, 1), (majority, 1)].into(), has_lease: true, ..Progress::default() };
+    let records = [(minority, cut.clone()), (majority, whole.clone())];
+    assert_eq!(progress::newest(&records), Some(&records[1]));
+    let mut merged = whole;
+    assert!(progress::merge(&mut merged, &minority, cut.clone()) && !progress::merge(&mut merged, &minority, cut));
+    assert_eq!(merged.open.keys().collect::<Vec<_>>(), [&2]);
+}

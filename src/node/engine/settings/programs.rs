@@ -4,7 +4,7 @@
 //! hash. Root is refused here by name. The keeper refuses it again by ID, which also covers other names for root,
 //! rollbacks and queued jobs.
 
-use narun_core::confinement::{Group, Landlock, Reach};
+use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_spec::ServiceSpec;
@@ -18,6 +18,14 @@ const NAMED_MAX: usize = 10;
 
 /// What the default sandbox allows: enough for a dynamically linked program that resolves names and uses TLS.
 const DEFAULT_GROUPS: [Group; 5] = [Group::Shared, Group::Stdio, Group::Vminfo, Group::Dns, Group::Certs];
+
+/// What it may also read and execute, so that scripts and steps find the host's programs.
+const DEFAULT_PATHS: [&str; 2] = ["/usr", "/bin"];
+
+fn default_sandbox() -> Landlock {
+    let paths = DEFAULT_PATHS.map(|path| PathRule { path: path.to_owned(), modes: Modes::of_letters("rx") });
+    Landlock { groups: DEFAULT_GROUPS.into(), paths: paths.into(), ..Landlock::default() }
+}
 
 fn is_root(user: &str) -> bool {
     user == "root" || user.parse() == Ok(0_u32)
@@ -62,9 +70,7 @@ impl Engine {
         }
         // Only an admin may deploy `reach: host`, which makes it the way out of the default sandbox.
         if values.text(Setting::DefaultMode) == Some("landlock") && confinement.reach != Some(Reach::Host) {
-            confinement
-                .landlock
-                .get_or_insert_with(|| Landlock { groups: DEFAULT_GROUPS.into(), ..Landlock::default() });
+            confinement.landlock.get_or_insert_with(default_sandbox);
         }
     }
 
