@@ -82,7 +82,7 @@ pub trait Blobs {
     /// Removes a blob or its executable.
     fn sweep(&mut self, hash: BlobHash, what: Sweep);
     /// Stores as a blob the archive that an attempt left in its working directory. The file stays in place.
-    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf);
+    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf, path: &'static str);
     /// Stores as a release the directory that a build left in its working directory.
     fn store_build(&mut self, attempt: RunId, folder: PathBuf);
 }
@@ -115,10 +115,10 @@ impl Blobs for BlobShell {
         });
     }
 
-    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf) {
+    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf, path: &'static str) {
         self.spawn(move |Self { exchange, making, .. }| async move {
             let _turn = making.acquire().await;
-            let stored = match open_left(&work_dir, places::ARCHIVE) {
+            let stored = match open_left(&work_dir, path) {
                 Ok(archive) if archive.metadata().is_ok_and(|found| found.len() > BLOB_LEN_MAX) => {
                     Err(BlobError::TooLong(BLOB_LEN_MAX).to_string())
                 }
@@ -128,7 +128,8 @@ impl Blobs for BlobShell {
                 }
                 Err(error) => Err(error.to_string()),
             };
-            let stored = stored.map_err(|error| format!("cannot store its `artifacts`: {error}"));
+            let what = if path == places::ARCHIVE { "`artifacts`" } else { "plan" };
+            let stored = stored.map_err(|error| format!("cannot store its {what}: {error}"));
             exchange.report(BlobEvent::ArchiveStored(attempt, stored)).await;
         });
     }

@@ -12,9 +12,12 @@ mod cache;
 mod checkout;
 pub mod conflicts;
 mod deploy;
+mod job;
+mod plan;
 mod program;
 mod selection;
 pub mod setting;
+mod tools;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -27,15 +30,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use data_encoding::BASE64;
 use nix::sys::signal::Signal;
 
 pub use self::deploy::tell_cause;
 pub use self::program::END_AT_ONCE;
 use narun_core::plan::REPORT_FILE;
-use narun_core::secret_value::SecretValue;
 use narun_secrets::redact::Values;
-use narun_secrets::vault;
 use narun_spec::workflow::expression::filled;
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::ARCHIVE_LEN_MAX;
@@ -85,6 +85,12 @@ pub fn run_step(words: &[OsString]) -> u8 {
         eprintln!("error: cannot create the directory `{}`: {error}", folder.display());
         return FAILED;
     }
+    // A job with a `checkout` has its command line after the recipe.
+    if let [_, dashes, program @ ..] = words
+        && dashes == "--"
+    {
+        return job::run(&recipe, program, &root);
+    }
     let readers = readers.and_then(|readers| serde_json::from_str(&readers).ok()).unwrap_or_default();
     let token = deploy::take_token();
     let mut step = Step { recipe, context, readers, token, root, signals: Signals::take(), report: Report::default() };
@@ -114,7 +120,7 @@ struct Step {
     context: Context,
     /// The public keys of nodes that may run later steps.
     readers: Vec<String>,
-    /// The token of a `deploy` step.
+    /// The token of a step that deploys or uses a state.
     token: Option<String>,
     /// The step's root directory, which contains all of [`places`].
     root: PathBuf,
@@ -195,12 +201,18 @@ impl Step {
             let is_hit = cached.as_ref().is_some_and(|entry| entry.is_restored);
             variables.insert(cache::HIT_VARIABLE.to_owned(), is_hit.to_string());
         }
-        if self.recipe.does_something() {
+        self.open_large_plan()?;
+        if let Some(tool) = self.recipe.tool.clone() {
+            // An error must not hide that of the tool.
+            self.phase("execute", |step| step.run_tool(&tool, &variables, began)).inspect_err(|_| drop(self.pack()))?;
+        } else if self.recipe.does_something() {
             self.execute(&variables, began)?;
         }
         self.phase("outputs", |step| {
-            step.read_outputs()?;
-            step.report.plan = step.recipe.plan.clone().map(|plan| step.plan(&plan)).transpose()?;
+            if step.recipe.tool.is_none() {
+                step.read_outputs()?;
+                step.recipe.plan.clone().map_or(Ok(()), |plan| step.report_plan_files(&plan))?;
+            }
             step.pack()?;
             cached.iter().for_each(cache::Entry::save);
             Ok(())
@@ -339,33 +351,6 @@ impl Step {
 
     fn setting(&self) -> Setting<'_> {
         Setting { recipe: &self.recipe, context: &self.context, root: &self.root }
-    }
-
-    /// Encrypts the plan for whichever node runs the step that applies it.
-    fn plan(&self, PlanFile { file, text }: &PlanFile) -> Result<Plan, String> {
-        let read = |path: &str| fs::read(path).map_err(|error| format!("cannot read its plan `{path}`: {error}"));
-        let bytes = read(file)?;
-        if bytes.len() > PLAN_LEN_MAX {
-            return Err(format!("its plan `{file}` is {} bytes long, but the limit is {PLAN_LEN_MAX}", bytes.len()));
-        }
-        let mut text = match text.as_str() {
-            "" => String::new(),
-            path => String::from_utf8_lossy(&read(path)?).into_owned(),
-        };
-        if let Some(secrets) = self.secrets() {
-            text = secrets.redact_text(&text);
-        }
-        text = middle_left_out(text, PLAN_TEXT_LEN_MAX);
-        let hash = blake3::hash(&bytes).to_hex().to_string();
-        let name = format!("{PLAN_PREFIX}{}-{}", self.context.run, self.recipe.step);
-        if self.readers.is_empty() {
-            // In a local run, the file is already where the next step expects it.
-            return Ok(Plan { hash, text, sealed: String::new(), name });
-        }
-        let readers = self.readers.iter().map(String::as_str);
-        let sealed = vault::seal(&name, 1, &SecretValue::new(bytes), readers);
-        let sealed = sealed.map_err(|error| format!("cannot encrypt its plan: {error}"))?;
-        Ok(Plan { hash, text, sealed: BASE64.encode(&sealed), name })
     }
 
     fn read_outputs(&mut self) -> Result<(), String> {

@@ -97,6 +97,7 @@ fn word(question: &Question) -> String {
         Question::Status => "Status".to_owned(),
         Question::Failed => "Failed".to_owned(),
         Question::Jobs(_) => "Tasks".to_owned(),
+        Question::States(_) => "States".to_owned(),
         Question::Queues => "Queues".to_owned(),
         Question::Await { .. } => "Await".to_owned(),
         Question::Absent(_) => "Absent".to_owned(),

@@ -95,6 +95,11 @@ impl Shelf {
         self.tell(BlobEvent::Stored(hash, size));
     }
 
+    /// Like `put`, without an event.
+    pub(crate) fn put_silently(&self, hash: BlobHash, size: u64) {
+        self.lock().whole.insert(hash, size);
+    }
+
     /// Simulates an upload. The blob is complete and the event loop is notified before this returns, so a deploy can
     /// follow.
     pub(crate) async fn import(&self, hash: BlobHash, size: u64) {
@@ -245,7 +250,7 @@ impl Blobs for SimBlobs {
         self.shelf.tell(BlobEvent::BuildStored(attempt, Err("simulated programs write no files".to_owned())));
     }
 
-    fn store_archive(&mut self, attempt: RunId, _: PathBuf) {
+    fn store_archive(&mut self, attempt: RunId, _: PathBuf, _: &'static str) {
         // Simulated programs produce no archives.
         self.shelf.tell(BlobEvent::ArchiveStored(attempt, Err("there is none".to_owned())));
     }

@@ -88,6 +88,7 @@ impl Held {
             | Question::Jobs(_)
             | Question::Queues
             | Question::Survey(_)
+            | Question::States(_)
             | Question::WorkflowRuns(_)
             | Question::Absent(_)
             | Question::Happened { .. }

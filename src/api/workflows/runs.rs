@@ -427,6 +427,7 @@ fn step_of(view: &View, workflow_run: &WorkflowRun, number: u32, step: &Workflow
         approvals_required: step.rule.as_ref().map(|rule| rule.required),
         approved_by: step.approvals.iter().filter_map(|given| given.person.clone()).collect(),
         outputs: end.map(|end| end.report.outputs.clone()).unwrap_or_default(),
+        typed_outputs: end.map(|end| end.report.typed_outputs()).unwrap_or_default(),
         phases: end.map(|end| end.report.phases.iter().map(phase).collect()).unwrap_or_default(),
         artifacts_size: end.and_then(|end| end.report.archive).map(|archive| archive.size),
         covered_plans: covered_plans(workflow_run, number, step),

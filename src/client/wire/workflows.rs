@@ -274,6 +274,9 @@ pub struct WorkflowStep {
     /// The outputs that the step passes to later steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outputs: BTreeMap<String, String>,
+    /// The same outputs with their types. Present if a tool step has outputs that are not strings.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub typed_outputs: BTreeMap<String, serde_json::Value>,
     /// The step's phases, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub phases: Vec<WorkflowPhase>,

@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use narun_core::ids::WorkflowRunId;
 use narun_spec::workflow::graph::{Facts, Outcome};
-use narun_spec::workflow::recipe::{Archive, Context, MISSING_ARTIFACTS_MAX};
+use narun_spec::workflow::recipe::{Archive, Context, LARGE_PLAN_SOURCE, MISSING_ARTIFACTS_MAX};
 use narun_spec::workflow::title;
 
 use super::Machine;
@@ -42,8 +42,10 @@ impl Machine {
             let from = workflow_run.steps.get(*from as usize)?;
             Some((title(&from.name, &from.link.matrix), from.end.as_ref()?.report.archive?))
         };
-        let archives = step.takes.iter().filter_map(archive_of).collect();
         let planned = step.applies.and_then(|plan| workflow_run.steps.get(plan as usize));
+        let large_plan = planned.and_then(|step| step.end.as_ref()?.report.large_plan);
+        let large_plan = large_plan.map(|plan| (LARGE_PLAN_SOURCE.to_owned(), plan));
+        let archives = step.takes.iter().filter_map(archive_of).chain(large_plan).collect();
         let plan = planned.and_then(|step| step.end.as_ref()?.report.plan.as_ref());
         let plan = plan.map(|plan| (plan.name.clone(), plan.sealed.clone()));
         let missing = |from: &u32| {

@@ -334,7 +334,7 @@ impl Machine {
         }
         self.evict_for_archives();
         let has_space = self.index.workflow_runs.archives.len() < ARCHIVES_MAX;
-        let end = if has_space || end.report.archive.is_none() { end } else { without_archive(end) };
+        let end = if has_space || end.report.archives().next().is_none() { end } else { without_archive(end) };
         let cause = self.workflow_run(&of.workflow_run).and_then(|run| run.fail_fast_cause(of.step, end.outcome));
         self.end_step(entry, &of.workflow_run, of.step, StepEnd { error: cause.or(end.error), ..end });
         if self.state.is_upgraded {
@@ -376,7 +376,9 @@ impl Machine {
         let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
         index.leave(workflow_run);
         workflow_run.archives_until = None;
-        workflow_run.steps.iter_mut().filter_map(|step| step.end.as_mut()).for_each(|end| end.report.archive = None);
+        for end in workflow_run.steps.iter_mut().filter_map(|step| step.end.as_mut()) {
+            (end.report.archive, end.report.large_plan) = (None, None);
+        }
         index.enter(workflow_run);
         index.keep_archives(self.state.applied, &before, &[]);
     }
@@ -458,7 +460,7 @@ impl Machine {
         let before = Sums::of_step(step);
         step.end = Some(StepEnd { index: entry.index, ..bounded(end, sums.outputs) });
         let after = Sums::of_step(step);
-        let archive: Vec<Archive> = step.end.iter().filter_map(|end| end.report.archive).collect();
+        let archive: Vec<Archive> = step.end.iter().flat_map(|end| end.report.archives()).collect();
         workflow_run.changed = entry.index;
         index.enter(workflow_run);
         let (all, outputs) = (sums.all - before.all + after.all, sums.outputs + after.outputs);
@@ -600,7 +602,7 @@ fn workflow_run_pin(workflow_run: &WorkflowRun, number: u32) -> Option<(RunId, P
 /// Turns the end of a step into a failure because there is no space for its archive.
 fn without_archive(end: StepEnd) -> StepEnd {
     let error = Some(format!("too many archives: the limit is {ARCHIVES_MAX} across all runs"));
-    StepEnd { outcome: Outcome::Failed, error, report: Report { archive: None, ..end.report }, ..end }
+    StepEnd { outcome: Outcome::Failed, error, report: Report { archive: None, large_plan: None, ..end.report }, ..end }
 }
 
 /// The result of a step whose job has finished.

@@ -258,9 +258,9 @@ impl Runner {
         self.jobs.reported(attempt, report);
     }
 
-    /// Whether an attempt's program has produced an archive that is not stored yet.
-    pub fn leaves_archive(&self, attempt: &RunId) -> bool {
-        self.jobs.leaves_archive(attempt)
+    /// The path of an archive or a large plan that an attempt's program has produced, and that is not stored yet.
+    pub fn unstored(&self, attempt: &RunId) -> Option<&'static str> {
+        self.jobs.unstored(attempt)
     }
 
     /// Records the result of storing the archive of an attempt's program.

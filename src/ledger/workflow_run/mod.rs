@@ -390,7 +390,7 @@ impl WorkflowRun {
 
     /// The archives that the steps have produced.
     pub fn archives(&self) -> impl Iterator<Item = Archive> {
-        self.steps.iter().filter_map(|step| step.end.as_ref()?.report.archive)
+        self.steps.iter().filter_map(|step| step.end.as_ref()).flat_map(|end| end.report.archives())
     }
 
     /// The plans that an approval covers, with the names of their steps: the earlier plans that are applied after the

@@ -97,6 +97,14 @@ const OF_STEPS: &[Field] = &[
         Unlike,
         "a service or an app to deploy, with the rights of the workflow's deployer",
     ),
+    field("terraform", Shape::Map(TERRAFORM), Unlike, "a module to plan and apply with OpenTofu or Terraform"),
+    field("helm", Shape::Map(HELM), Unlike, "a Helm release to install, upgrade, roll back or uninstall"),
+    field(
+        "kubernetes",
+        Shape::Map(KUBERNETES),
+        Unlike,
+        "manifests to apply or delete, a Job to run, or secrets to sync",
+    ),
     field("approve", Text(&words::TEXT), Empty, "an approval prompt: the run continues once a user approves"),
     field("approvers", Own(NAMES_SCHEMA), Unlike, "the token holders and local users who may answer; default: all"),
     field("approvalsRequired", Whole(1, APPROVERS_MAX as u64), Number(1), "how many different users must approve"),
@@ -130,7 +138,12 @@ const OF_STEPS: &[Field] = &[
         Unlike,
         "files and folders to restore from an earlier run with the same key files",
     ),
-    field("plan", Own(r#"{"type": ["string", "object"]}"#), Unlike, "a file to save for a later step, encrypted"),
+    field(
+        "plan",
+        Own(r#"{"type": ["string", "object", "boolean"]}"#),
+        Unlike,
+        "a file to save for a later step, encrypted; `true` makes a tool step only plan",
+    ),
     field(
         "apply",
         Text(&words::TEXT),
@@ -143,16 +156,6 @@ const OF_STEPS: &[Field] = &[
     field("cleanup", Text(&words::TEXT), Empty, "a script to run when the step ends, regardless of the outcome"),
 ];
 
-/// The fields of `checkout`.
-pub(super) const CHECKOUT: &[Field] = &[
-    field("repository", Text(&words::PATH), Refused, "the repository's URL"),
-    field("ref", Text(&words::TEXT), Empty, "a branch, tag or commit; default: the default branch"),
-    field("path", Text(&words::PATH), Unlike, "the folder to check out into; default: the working directory"),
-    field("depth", Whole(0, 1 << 31), Number(1), "how many commits are fetched; 0: all"),
-    field("submodules", Flag, Otherwise(false), "whether to fetch submodules"),
-    field("lfs", Flag, Unlike, "whether to fetch Git LFS files; default: no, with a warning"),
-];
-
 /// The fields of `deploy`.
 pub(super) const DEPLOY: &[Field] = &[
     field("config", Text(&words::TEXT), Empty, "the specification of one service"),
@@ -160,6 +163,64 @@ pub(super) const DEPLOY: &[Field] = &[
     field("app", Text(&words::TEXT), Empty, "the file of an app"),
     field("tag", Text(&words::TEXT), Empty, "the version label"),
 ];
+
+/// The fields of `terraform`.
+pub(super) const TERRAFORM: &[Field] = &[
+    field("action", Shape::Choice(&["apply", "destroy"]), Absent::Word(&["apply"]), "what the plan does"),
+    field("state", Text(&words::PATH), Unlike, "the name of the state in the cluster; default: the module's backend"),
+    field("dir", Text(&words::TEXT), Empty, "the directory of the root module"),
+    field("vars", Own(VALUES_SCHEMA), Empty, "the values of input variables"),
+    field("var-files", PATHS, Empty, "files with variables, relative to `dir`"),
+    field("targets", PATHS, Empty, "the resources to limit the plan to"),
+    field("program", Text(&words::TEXT), Empty, "the program; default: `tofu`, or else `terraform`"),
+];
+
+/// The fields of `helm`.
+pub(super) const HELM: &[Field] = &[
+    field(
+        "action",
+        Shape::Choice(&["upgrade", "install", "uninstall", "rollback"]),
+        Absent::Word(&["upgrade", "install"]),
+        "what to do; `upgrade` also installs",
+    ),
+    field("release", Text(&words::PATH), Refused, "the name of the release"),
+    field("chart", Text(&words::TEXT), Empty, "a directory, an archive, a URL, or a name in `repository`"),
+    field("repository", Text(&words::TEXT), Empty, "the URL of a chart repository"),
+    field("version", Text(&words::TEXT), Empty, "the version of the chart; default: the latest"),
+    field("values", Own(VALUES_SCHEMA), Empty, "values, which override those of `values-files`"),
+    field("values-files", PATHS, Empty, "files with values"),
+    field("secret-values", Own(VALUES_SCHEMA), Empty, "a map from the paths of values to secret names"),
+    field("revision", Text(&words::TEXT), Empty, "the revision to roll back to; default: the previous one"),
+    KUBECONFIG,
+    CONTEXT,
+    NAMESPACE,
+    WAIT,
+    field("program", Text(&words::TEXT), Empty, "the program; default: `helm`"),
+];
+
+/// The fields of `kubernetes`.
+pub(super) const KUBERNETES: &[Field] = &[
+    field("action", Shape::Choice(&["apply", "delete", "job", "sync-secrets"]), Absent::Word(&["apply"]), "what to do"),
+    field("manifests", Own(r#"{"type": ["string", "object", "array"]}"#), Unlike, "files, directories or objects"),
+    field("kustomize", Text(&words::TEXT), Empty, "a directory with a kustomization"),
+    field("secrets", Own(VALUES_SCHEMA), Empty, "for each Secret, a map from its keys to secret names"),
+    field("base64", Flag, Otherwise(false), "whether to decode the values of those secrets from base64"),
+    field("force-conflicts", Flag, Otherwise(false), "whether to take over fields that another manager has set"),
+    KUBECONFIG,
+    CONTEXT,
+    NAMESPACE,
+    WAIT,
+    field("program", Text(&words::TEXT), Empty, "the program; default: `kubectl`"),
+];
+
+const KUBECONFIG: Field = field("kubeconfig", Text(&words::TEXT), Empty, "the secret with the kubeconfig file");
+const CONTEXT: Field = field("context", Text(&words::TEXT), Empty, "a context of the kubeconfig file");
+const NAMESPACE: Field = field("namespace", Text(&words::TEXT), Empty, "the namespace; default: that of the context");
+const WAIT: Field =
+    field("wait", Flag, Otherwise(true), "whether to wait until workloads are ready or objects are gone");
+
+/// One path or address, or up to 64: more than a command line usually has.
+const PATHS: Shape = Shape::TextOrList(&Text(&words::PATH), 64);
 
 /// The fields of `plan`.
 pub(super) const PLAN: &[Field] = &[
@@ -182,6 +243,7 @@ pub(super) const GIVEN_SCHEMA: &str =
 const DEPLOY_SCHEMA: &str = r#"{"type": "object", "properties": {"config": {"type": "string"}, "path": {"type": ["string", "array"], "items": {"type": "string"}}, "app": {"type": "string"}, "tag": {"type": ["string", "number"]}}, "additionalProperties": false}"#;
 const CACHE_SCHEMA: &str = r#"{"type": "object", "properties": {"paths": {"type": ["string", "array"], "items": {"type": "string"}}, "key-files": {"type": ["string", "array"], "items": {"type": "string"}}, "key": {"type": ["string", "number"]}}, "required": ["paths"], "additionalProperties": false}"#;
 const CONCURRENCY_SCHEMA: &str = r#"{"type": ["string", "object"], "properties": {"group": {"type": "string"}, "cancel-in-progress": {"type": ["boolean", "string"]}}, "required": ["group"], "additionalProperties": false}"#;
+const VALUES_SCHEMA: &str = r#"{"type": "object"}"#;
 const ENV_SCHEMA: &str = r#"{"type": ["object", "array"]}"#;
 const WORKSPACE_SCHEMA: &str = r#"{"type": ["boolean", "string"]}"#;
 pub(super) const NAMES_SCHEMA: &str = r#"{"type": ["string", "array"], "items": {"type": "string"}}"#;

@@ -9,6 +9,8 @@ mod inputs;
 mod links;
 mod matrix;
 mod titles;
+mod tool_plans;
+mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -35,6 +37,9 @@ pub const STEPS_MAX: usize = 1_000;
 
 /// How long after its own timeout a step that has not stopped is killed, in seconds.
 const OVERTIME_SECONDS: u64 = 300;
+
+/// The default `stopGraceSeconds` of a tool step. OpenTofu finishes its open requests to providers and saves its state.
+const TOOL_GRACE_SECONDS: u64 = 300;
 
 const FUNCTIONS: &str = "`contains`, `startsWith` and `endsWith`";
 
@@ -87,6 +92,7 @@ impl Workflow {
             reader.uses_new(FUNCTIONS);
         }
         let steps = reader.steps(name.as_ref(), tree::field(&top, "steps"));
+        reader.restore_places();
         Mistakes::check(reader.mistakes)?;
         let description = tree::field(&top, "description").and_then(Node::text).unwrap_or_default().to_owned();
         Ok(Self {
@@ -145,6 +151,8 @@ struct Reader {
     has_short_variables: bool,
     ci_feature: Option<&'static str>,
     piping_steps: Vec<String>,
+    /// The index in the file of each step, once tool steps are split.
+    origins: Vec<usize>,
 }
 
 impl Reader {
@@ -218,6 +226,7 @@ impl Reader {
             };
             let mut given = given.clone();
             in_our_spelling(&table, &mut given);
+            tools::respell(&mut given);
             given.iter_mut().filter(|(name, _)| name == "nodes").for_each(|(_, nodes)| with_names(nodes));
             if let Some(hint) = foreign(&given) {
                 self.wrong(joined(&at(place), hint.0), hint.1);
@@ -234,14 +243,20 @@ impl Reader {
             // The remaining checks would report the same errors again.
             return Vec::new();
         }
-        let titles = self.name_steps(&mut steps);
+        let mut titles = self.name_steps(&mut steps);
+        if self.mistakes.is_empty() {
+            self.split_tool_steps(&mut steps, &mut titles);
+        }
         if !self.mistakes.is_empty() {
             return Vec::new();
         }
         let names: Vec<String> = steps.iter().map(|step| text(step, "name").to_owned()).collect();
         for (place, name) in names.iter().enumerate() {
             if let Some(other) = names[..place].iter().position(|other| other == name) {
-                self.wrong(joined(&at(place), "name"), format!("`{name}` is also the name of `{}`", at(other)));
+                self.wrong(
+                    joined(&at(place), "name"),
+                    format!("`{name}` is also the name of `{}`", at(self.origins[other])),
+                );
             }
         }
         let mut drafts = Vec::new();
@@ -354,7 +369,14 @@ impl Reader {
             given => self.workspace(given, &joined(&path, "workspace")),
         };
         let deploys = tree::field(&step, "deploy").is_some();
+        let tool = self.tool(&mut step, &path, &mut draft);
         match asked {
+            _ if let Some(name) = tools::tool_field(&step) => {
+                if asked.contains(&true) || deploys || !image.is_empty() {
+                    self.wrong(&path, format!("combines `{name}` with another action: use a separate step for each"));
+                    return None;
+                }
+            }
             _ if deploys && (asked.contains(&true) || !image.is_empty()) => {
                 self.wrong(&path, "combines `deploy` with another action: use a separate step for each");
                 return None;
@@ -387,7 +409,8 @@ impl Reader {
             [false, false, false] => {
                 self.wrong(
                     &path,
-                    "does nothing: expected one of `run`, `command`, `image`, `deploy`, `approve` or `uses`",
+                    "does nothing: expected one of `run`, `command`, `image`, `deploy`, `terraform`, `helm`, \
+                     `kubernetes`, `approve` or `uses`",
                 );
                 return None;
             }
@@ -428,7 +451,7 @@ impl Reader {
         };
         let timeout = text(&step, "timeout");
         let timeout = narun_core::time::duration(timeout).map_or(0, |limit| limit.as_millis().div_ceil(1_000) as u64);
-        let grace = number("stopGraceSeconds").unwrap_or(10);
+        let grace = number("stopGraceSeconds").unwrap_or(if tool.is_some() { TOOL_GRACE_SECONDS } else { 10 });
         let stop_signal =
             signal_number(text(&step, "stopSignal")).filter(|signal| *signal != Supervision::default().stop_signal);
         let plan = self.plan(tree::field(&step, "plan"), &joined(&path, "plan"));
@@ -457,6 +480,7 @@ impl Reader {
             artifacts,
             image,
             deploy,
+            tool,
             shell: shell.unwrap_or_default(),
             cache,
         };

@@ -11,6 +11,7 @@ pub mod graph;
 pub mod outline;
 pub mod outputs;
 pub mod recipe;
+pub mod tools;
 pub mod triggers;
 
 mod fields;
@@ -22,6 +23,8 @@ mod warnings;
 mod ci_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tool_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 

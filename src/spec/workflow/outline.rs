@@ -28,8 +28,12 @@ pub struct Outline {
     pub nodes: BTreeSet<NodeName>,
     /// The distinct privileges of the steps' programs.
     pub privileges: BTreeSet<Privileges>,
-    /// Whether a step has `deploy`.
+    /// Whether a step acts for the workflow's deployer: it has `deploy`, or uses a state in the cluster.
     pub deploys: bool,
+    /// Whether a step has `terraform`, `helm` or `kubernetes`.
+    pub has_tools: bool,
+    /// The [patterns](super::recipe::Recipe::state_pattern) of the states that steps use.
+    pub states: BTreeSet<String>,
     /// Whether a step sets `NARUN_API` or `NARUN_TOKEN`.
     pub selects_node: bool,
 }
@@ -62,7 +66,9 @@ impl Outline {
                     for secret in spec.secrets() {
                         outline.secrets.entry(secret.clone()).or_default().insert(spec.name.clone());
                     }
-                    outline.deploys |= recipe.deploy.is_some();
+                    outline.deploys |= recipe.authority().is_some();
+                    outline.has_tools |= recipe.tool.is_some();
+                    outline.states.extend(recipe.state_pattern());
                     outline.selects_node |= spec.selects_node();
                     outline.privileges.insert(spec.privileges());
                     outline.nodes.extend(spec.placement.only_node().cloned());

@@ -82,7 +82,7 @@ fn of_lines(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(outputs)
 }
 
-fn check_name(name: &str) -> Result<(), &'static str> {
+pub fn check_name(name: &str) -> Result<(), &'static str> {
     let is_good = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.len() <= 64
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));

@@ -1,6 +1,6 @@
 //! The instructions for the program that runs a step, and its report. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,7 @@ use super::STEP_COMMAND;
 use super::deployment::Deployment;
 use super::expression::Scope;
 use super::graph::Outcome;
+use super::tools::Tool;
 
 /// Maximum size of one step's outputs in bytes, including their names. Larger data belongs in a file.
 pub const OUTPUTS_LEN_MAX: usize = 16 << 10;
@@ -78,6 +79,9 @@ pub struct Recipe {
     /// What the step deploys, instead of running a program.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deploy: Option<Deployment>,
+    /// The tool that the step plans or applies with, instead of running a program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tool: Option<Tool>,
     /// The interpreter of scripts without a `#!` line.
     #[serde(skip_serializing_if = "Shell::is_default")]
     pub shell: Shell,
@@ -137,10 +141,19 @@ pub struct PlanFile {
     pub file: String,
     /// A file with a human-readable form of the plan, or empty.
     pub text: String,
+    /// Whether every node can apply a plan beyond [`PLAN_LEN_MAX`]. Set by the step's node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_large: bool,
 }
 
-/// Maximum size of a plan in bytes. The ledger stores it until its workflow run is pruned.
+/// Maximum size of a plan that the ledger stores, in bytes. A larger plan is stored as a blob.
 pub const PLAN_LEN_MAX: usize = 96 << 10;
+
+/// Maximum size of any plan in bytes. A step holds three copies of it in memory to encrypt it.
+pub const LARGE_PLAN_LEN_MAX: usize = 256 << 20;
+
+/// Stands for a large plan where the archives of a step are listed with the steps that produced them.
+pub const LARGE_PLAN_SOURCE: &str = "";
 
 /// How many bytes of a plan's text are kept, so that the text fits in a report with the plan and the outputs.
 pub const PLAN_TEXT_LEN_MAX: usize = 48 << 10;
@@ -156,7 +169,7 @@ pub struct Plan {
     /// The human-readable form.
     #[n(1)]
     pub text: String,
-    /// The plan in base64, encrypted like a secret.
+    /// The plan in base64, encrypted like a secret. For a large plan, the key of its blob instead.
     #[n(2)]
     pub sealed: String,
     /// The name under which the plan was encrypted. It starts with [`PLAN_PREFIX`].
@@ -181,6 +194,13 @@ pub mod places {
     pub const CACHE: &str = ".narun-cache";
     /// The archive that the step produces.
     pub const ARCHIVE: &str = ".narun-step/archive";
+    /// The large plan that the step produces, encrypted.
+    pub const LARGE_PLAN: &str = ".narun-step/plan";
+    /// The large plan that the step applies, encrypted.
+    pub const GIVEN_PLAN: &str = ".narun-large-plan";
+    pub const GIVEN_PLAN_KEY: &str = ".narun-large-plan-key";
+    /// The start of the path of a tool's plan. The name of the step that made it follows.
+    pub const TOOL_PLAN: &str = ".narun-plan-";
 
     /// Resolves a path that the step names. Relative paths are under the scripts' working directory.
     pub fn placed(path: &str) -> String {
@@ -224,7 +244,8 @@ impl Recipe {
 
     /// Whether the step runs anything. A step may only check out files into its workspace.
     pub fn does_something(&self) -> bool {
-        !self.run.is_empty() || !self.command.is_empty() || !self.image.is_empty() || self.deploy.is_some()
+        let has_program = !self.run.is_empty() || !self.command.is_empty() || !self.image.is_empty();
+        has_program || self.deploy.is_some() || self.tool.is_some()
     }
 
     /// Whether the step has settings that nodes before 0.13 would ignore.
@@ -241,6 +262,7 @@ impl Recipe {
         }
         let program = self.command.first().filter(|program| self.image.is_empty() && !program.contains("${{"));
         programs.extend(program.cloned());
+        programs.extend(self.tool.iter().flat_map(Tool::programs).map(str::to_owned));
         programs.extend(self.checkout.iter().flat_map(Checkout::programs).map(str::to_owned));
         programs
     }
@@ -399,6 +421,21 @@ pub struct Report {
     #[serde(skip)]
     #[n(8)]
     pub built: Option<Vec<narun_core::release::Blob>>,
+    /// Whether the step produced a [`places::LARGE_PLAN`], which its node must store.
+    #[cbor(n(9), default, skip_if = "is_default")]
+    pub has_large_plan: bool,
+    /// That plan, once it is stored. Set by the node, not by the program.
+    #[serde(skip)]
+    #[n(10)]
+    pub large_plan: Option<Archive>,
+    /// The outputs that are not strings, and whose values are therefore JSON.
+    #[cbor(n(11), default, skip_if = "is_default")]
+    pub json_outputs: BTreeSet<String>,
+}
+
+/// A report without the newer fields keeps its earlier bytes in the ledger.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// One phase of a step's execution.
@@ -424,6 +461,26 @@ const PHASES_MAX: usize = 16;
 const TEXT_LEN_MAX: usize = 256;
 
 impl Report {
+    /// The step's blobs.
+    pub fn archives(&self) -> impl Iterator<Item = Archive> + use<> {
+        self.archive.into_iter().chain(self.large_plan)
+    }
+
+    /// The path of the next file that the step's node must store.
+    pub fn unstored(&self) -> Option<&'static str> {
+        let archive = (self.has_archive && self.archive.is_none()).then_some(places::ARCHIVE);
+        archive.or((self.has_large_plan && self.large_plan.is_none()).then_some(places::LARGE_PLAN))
+    }
+
+    /// The outputs as JSON, if any of them is not a string.
+    pub fn typed_outputs(&self) -> BTreeMap<String, serde_json::Value> {
+        let typed = |(name, text): (&String, &String)| {
+            let value = self.json_outputs.get(name).and_then(|_| serde_json::from_str(text).ok());
+            (name.clone(), value.unwrap_or_else(|| text.as_str().into()))
+        };
+        self.outputs.iter().filter(|_| !self.json_outputs.is_empty()).map(typed).collect()
+    }
+
     /// How the work of a step ended, given its exit code. None if it was interrupted or killed.
     ///
     /// A cancellation that comes later, as during `cleanup`, does not change this.
@@ -450,6 +507,9 @@ impl Report {
             archive: _,
             commits: _,
             built: _,
+            has_large_plan: _,
+            large_plan: _,
+            json_outputs: _,
         } = self;
         let mut warnings = Vec::new();
         let output = |given: (String, String)| {
@@ -494,6 +554,7 @@ impl Report {
                     && plan.name.starts_with(PLAN_PREFIX)
                     && plan.sealed.len() <= 2 * PLAN_LEN_MAX
             });
+        report.json_outputs.retain(|name| report.outputs.contains_key(name));
         if let Some(error) = &mut report.error {
             error.truncate(error.floor_char_boundary(TEXT_LEN_MAX));
         }

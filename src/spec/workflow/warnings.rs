@@ -38,6 +38,22 @@ impl Workflow {
                     step.name
                 )
             }));
+            // The step that applies a tool's plan has the same fields.
+            let tool = recipe.filter(|recipe| recipe.given.is_none()).and_then(|recipe| recipe.tool.as_ref());
+            warnings.extend(self.free_input_in(tool.iter().flat_map(|tool| tool.selectors())).map(|input| {
+                format!(
+                    "the input `{input}` selects what step `{}` works on, so anyone who may start a run can choose it; \
+                     limit the input with `options`",
+                    step.name
+                )
+            }));
+            if recipe.is_some_and(|recipe| applies_with_terraform(&recipe.run)) {
+                warnings.push(format!(
+                    "step `{}` runs OpenTofu or Terraform in a script, so its state is lost unless the module has a \
+                     remote backend; a `terraform` step with `state` keeps the state in the cluster",
+                    step.name
+                ));
+            }
             warnings.extend(unreachable_failure(step));
             let variable = recipe.and_then(|recipe| github_variable(&recipe.run));
             warnings.extend(
@@ -110,6 +126,14 @@ fn unreachable_failure(step: &Step) -> Option<String> {
     let is_failure = ["failed", "timed-out", "cancelled", "lost"].contains(&value.as_str());
     (is_state && is_failure && !step.link.is_always)
         .then(|| format!("step `{}` never runs, because no step starts after a failure; add `always: true`", step.name))
+}
+
+fn applies_with_terraform(script: &str) -> bool {
+    let is_tool = |word: &str| matches!(word.rsplit('/').next(), Some("tofu" | "terraform"));
+    script.split(['\n', ';', '&', '|']).any(|command| {
+        let mut words = command.split_whitespace().filter(|word| !word.starts_with('-'));
+        words.next().is_some_and(is_tool) && words.next() == Some("apply")
+    })
 }
 
 /// A variable of GitHub Actions that a script reads, with its replacement.

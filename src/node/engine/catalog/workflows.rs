@@ -87,6 +87,9 @@ impl Engine {
             }
         }
         let outline = parsed.as_ref().map(Outline::of).unwrap_or_default();
+        if outline.has_tools {
+            self.all_know("`terraform`, `helm` and `kubernetes` steps", Feature::ToolSteps)?;
+        }
         if outline.deploys {
             self.all_know("`deploy` steps", Feature::DeploySteps)?;
         }

@@ -1,7 +1,7 @@
 //! The additional inputs of workflow steps, and the files that they leave. Pure.
 //!
-//! A step that leaves an archive has a working directory that outlives it. Its exit is reported to the ledger once the
-//! archive is stored as a blob.
+//! A step that leaves an archive or a large plan has a working directory that outlives it. Its exit is reported to the
+//! ledger once the archive is stored as a blob.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
+use narun_blobs::event::BlobEvent;
 use narun_core::ids::{
     BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, WorkflowRunId,
     attempt_digits, attempt_service, workflow_run_digits, workflow_run_service,
@@ -19,12 +20,13 @@ use narun_core::time::Wall;
 use narun_crdt::shared_file::{Content, Pinned};
 use narun_spec::workflow::STEP_VARIABLES;
 use narun_spec::workflow::expression::filled;
-use narun_spec::workflow::recipe::{Archive, Context, Names, Recipe, places};
+use narun_spec::workflow::recipe::{Archive, Context, LARGE_PLAN_SOURCE, Names, Recipe, places};
 use narun_spec::{EnvVar, Mount, ServiceSpec, Source};
 
 use super::attempts::owner_of_dir;
 use crate::Engine;
 use crate::access::deploy_steps::StepToken;
+use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Data;
 use crate::out::Out;
@@ -144,10 +146,21 @@ impl Engine {
         let Told { workflow_run, context, plan, archives, workspace, secret } = told;
         let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
         let spec = Arc::make_mut(&mut rev.spec);
-        let recipe = Recipe::of_args(&spec.args).ok_or("this version of narun cannot read the step's definition")?;
+        let mut recipe =
+            Recipe::of_args(&spec.args).ok_or("this version of narun cannot read the step's definition")?;
+        if recipe.state().is_some() {
+            let (context, matrix) = (serde_json::from_str(&context).unwrap_or_default(), recipe.matrix.clone());
+            recipe.resolve_state(&Names { context: &context, matrix: &matrix })?;
+            spec.args = recipe.to_args();
+        }
+        if let Some(plan) = recipe.plan.as_mut().filter(|_| self.all_support(Feature::ToolSteps)) {
+            plan.may_be_large = true;
+            spec.args = recipe.to_args();
+        }
         if secret.is_some() {
             self.check_step(&recipe)?;
         }
+        let has_large_plan = archives.iter().any(|(step, _)| step == LARGE_PLAN_SOURCE);
         let (repository, cache) = kept_folders(spec, &recipe, &context);
         let [known, readers_of_plan] = STEP_VARIABLES;
         let mut tell = |name: &str, value| spec.env.push(EnvVar { name: name.to_owned(), value, secret: None });
@@ -159,20 +172,26 @@ impl Engine {
         }
         for (number, (step, Archive { hash, size, .. })) in archives.into_iter().enumerate() {
             // Users see this name if the archive cannot be fetched.
-            let name = FileName::new(&format!("artifacts of {}", step.replace('/', "-")));
-            let name = name.map_err(|error| error.to_string())?;
-            let path = format!("{}/{number:04}", places::ARCHIVES);
+            let (name, path) = match step.as_str() {
+                LARGE_PLAN_SOURCE => ("plan to apply".to_owned(), places::GIVEN_PLAN.to_owned()),
+                step => {
+                    (format!("artifacts of {}", step.replace('/', "-")), format!("{}/{number:04}", places::ARCHIVES))
+                }
+            };
+            let name = FileName::new(&name).map_err(|error| error.to_string())?;
             spec.mounts.push(Mount { path, source: Source::File(name.clone()), mode: None, owner: None });
             let content = Content { hash, size, is_folder: false, is_executable: false, at: Wall(0) };
             rev.files.push(Pinned { name, content });
         }
-        let place = match (workspace.is_empty(), recipe.artifacts.is_empty()) {
+        let leaves_nothing = recipe.artifacts.is_empty() && !recipe.plan.as_ref().is_some_and(|plan| plan.may_be_large);
+        let place = match (workspace.is_empty(), leaves_nothing) {
             (false, _) => Some(place_of_workspace(workflow_run, &workspace)),
             (true, false) => Some(InstanceId { service: attempt_service(attempt), index: 0 }),
             (true, true) => None,
         };
         let plan = match recipe.given {
             Some(path) => {
+                let path = if has_large_plan { places::GIVEN_PLAN_KEY.to_owned() } else { path };
                 let (name, sealed) = plan.ok_or("the plan to apply is missing")?;
                 let name = SecretName::new(&name).map_err(|error| error.to_string())?;
                 let sealed = BASE64.decode(sealed.as_bytes());
@@ -186,23 +205,27 @@ impl Engine {
     /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
     pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
         let Some(work_dir) = self.runs.attempts.work_dir(&attempt) else { return false };
-        if !self.runs.runner.leaves_archive(&attempt) {
-            return false;
-        }
+        let Some(path) = self.runs.runner.unstored(&attempt) else { return false };
         if self.runs.storing.insert(attempt, *ended).is_none() {
-            out.act(Effect::StoreArchive(attempt, work_dir.to_owned()));
+            out.act(Effect::StoreArchive(attempt, work_dir.to_owned(), path));
         }
         true
     }
 
     /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
-    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>) {
+    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>, out: &mut Out) {
+        if let Ok((hash, size)) = stored {
+            self.apply_blob(BlobEvent::Uploaded(hash, size));
+        }
         let Some(ended) = self.runs.storing.remove(&attempt) else { return };
         let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
         let author = self.me;
         let stored = stored.map(|(hash, size)| Archive { hash, size, author });
         self.runs.runner.archive_stored(&attempt, stored);
-        self.runs.runner.ended(attempt, &Ended { code, ..ended });
+        let ended = Ended { code, ..ended };
+        if !self.store_archive(attempt, &ended, out) {
+            self.runs.runner.ended(attempt, &ended);
+        }
     }
 
     /// Removes an attempt's private working directory, once the ledger has recorded its exit.

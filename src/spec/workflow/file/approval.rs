@@ -9,7 +9,7 @@ use crate::workflow::fields::APPROVERS_MAX;
 use crate::workflow::{Approval, ApprovalRule, expression};
 
 /// The fields that only an approval step has.
-const OWN: [&str; 3] = ["approvers", "approvalsRequired", "selfApproval"];
+pub(super) const OWN: [&str; 3] = ["approvers", "approvalsRequired", "selfApproval"];
 
 /// The other fields that an approval step accepts.
 const COMMON: [&str; 6] = ["name", "description", "approve", "needs", "if", "always"];

@@ -1,0 +1,156 @@
+//! Runs Helm 3 or 4. Shell.
+//!
+//! A plan compares the manifests of the release's revision with the new ones. It holds the number of that revision and
+//! the version of the chart, not the manifests, because charts may generate other values each time.
+
+use serde_json::{Value, json};
+
+use narun_spec::workflow::tools::{Helm, HelmAction};
+
+use super::objects::{self, Changes};
+use super::{Outputs, Planned, Planner, STALE, Session, content_of, option, planned, secret};
+use crate::{Failure, say};
+
+impl Planner for Helm {
+    fn plan(&self, session: &mut Session<'_>) -> Result<Planned, Failure> {
+        let (name, release) = (&self.release, listed(self, session)?);
+        let revision = revision_of(&release);
+        let before = if revision > 0 { installed(self, revision, session)? } else { Vec::new() };
+        let (after, target, heading) = match self.action {
+            HelmAction::Upgrade => {
+                let (after, version) = rendered(self, revision, session)?;
+                let verb = if revision > 0 { "Upgrade" } else { "Install" };
+                (after, version.clone(), format!("{verb} the release {name} with {} {version}", self.chart))
+            }
+            HelmAction::Uninstall => (Vec::new(), String::new(), format!("Uninstall the release {name}")),
+            HelmAction::Rollback => {
+                let target =
+                    if self.revision.is_empty() { Ok(revision.saturating_sub(1)) } else { self.revision.parse() };
+                let Some(target) = target.ok().filter(|target| (1..=revision).contains(target)) else {
+                    return Err(format!("the release `{name}` has no such revision to roll back to").into());
+                };
+                let heading = format!("Roll the release {name} back from revision {revision} to {target}");
+                (installed(self, target, session)?, target.to_string(), heading)
+            }
+        };
+        let changes = Changes::between(&before, &after);
+        let is_changed = match self.action {
+            HelmAction::Upgrade => {
+                let has_version = release["chart"].as_str().is_some_and(|chart| chart.ends_with(&format!("-{target}")));
+                !changes.is_empty() || release["status"] != "deployed" || !has_version
+            }
+            HelmAction::Uninstall => revision > 0,
+            HelmAction::Rollback => true,
+        };
+        let content = json!({"revision": revision, "target": target, "changed": is_changed});
+        planned(content, &changes, &format!("{}\n", heading.replace(char::is_control, " ").trim_end()), is_changed)
+    }
+
+    fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
+        let plan = content_of(plan)?;
+        if plan["revision"] != revision_of(&listed(self, session)?) {
+            return Err(STALE.to_owned().into());
+        }
+        let target = plan["target"].as_str().unwrap_or_default();
+        let mut words = match self.action {
+            HelmAction::Upgrade => upgrade(self, "upgrade", target, session)?,
+            HelmAction::Uninstall => ["uninstall", "--", &self.release].map(str::to_owned).into(),
+            HelmAction::Rollback => ["rollback", "--", &self.release, target].map(str::to_owned).into(),
+        };
+        words.splice(1..1, [session.timeout()].into_iter().chain(self.cluster.waits.then(|| "--wait".to_owned())));
+        if plan["changed"] == true {
+            session.run(&words)?;
+        } else {
+            say("nothing to do");
+        }
+        let release = listed(self, session)?;
+        outputs.insert("revision".to_owned(), revision_of(&release).into());
+        outputs.insert("status".to_owned(), release.get("status").cloned().unwrap_or_else(|| "uninstalled".into()));
+        for (output, key) in [("namespace", "namespace"), ("chart", "chart"), ("app-version", "app_version")] {
+            outputs.extend(release.get(key).map(|value| (output.to_owned(), value.clone())));
+        }
+        Ok(())
+    }
+}
+
+/// The release's row in `helm list`, or `null`. Other commands report a missing release only as text.
+fn listed(step: &Helm, session: &mut Session<'_>) -> Result<Value, Failure> {
+    let filter = format!("--filter=^{}$", step.release);
+    let rows =
+        session.read_json(&["list", "--deployed", "--failed", "--pending", "--uninstalling", &filter, "-o=json"])?;
+    Ok(rows.as_array().into_iter().flatten().find(|row| row["name"] == *step.release).cloned().unwrap_or_default())
+}
+
+/// 0 if the release does not exist.
+fn revision_of(release: &Value) -> u64 {
+    release["revision"].as_str().and_then(|revision| revision.parse().ok()).unwrap_or_default()
+}
+
+/// The objects of a revision, including its hooks.
+fn installed(step: &Helm, revision: u64, session: &mut Session<'_>) -> Result<Vec<Value>, Failure> {
+    let revision = format!("--revision={revision}");
+    let manifest = session.read(&["get", "manifest", &revision, "--", &step.release])?;
+    let hooks = session.read(&["get", "hooks", &revision, "--", &step.release])?;
+    objects_in(&[manifest.as_str(), hooks.as_str()])
+}
+
+/// The objects of the new revision, and the version of the chart.
+fn rendered(step: &Helm, revision: u64, session: &mut Session<'_>) -> Result<(Vec<Value>, String), Failure> {
+    let mut words = upgrade(step, "upgrade", &step.version, session)?;
+    words.splice(1..1, ["--dry-run=server", "-o=json"].map(str::to_owned));
+    let release = match session.read_json(&words) {
+        Err(failure) if revision == 0 && !failure.is_interruption() => {
+            return with_new_definitions(step, failure, session);
+        }
+        release => release?,
+    };
+    let hooks = release["hooks"].as_array().into_iter().flatten();
+    let files: Vec<&str> = [&release].into_iter().chain(hooks).filter_map(|it| it["manifest"].as_str()).collect();
+    Ok((objects_in(&files)?, release["chart"]["metadata"]["version"].as_str().unwrap_or_default().to_owned()))
+}
+
+/// Renders a chart that has CRDs without the API server, which cannot check objects of kinds that it does not know yet.
+fn with_new_definitions(
+    step: &Helm,
+    failure: Failure,
+    session: &mut Session<'_>,
+) -> Result<(Vec<Value>, String), Failure> {
+    let mut show = |what: &str| {
+        let options = option("--repo", &step.repository).into_iter().chain(option("--version", &step.version));
+        let words = ["show", what].map(str::to_owned).into_iter().chain(options);
+        session.read(&words.chain(["--".to_owned(), step.chart.clone()]).collect::<Vec<_>>())
+    };
+    let definitions = match show("crds") {
+        Ok(definitions) if !definitions.trim().is_empty() => definitions,
+        Err(interruption) if interruption.is_interruption() => return Err(interruption),
+        _ => return Err(failure),
+    };
+    let chart = show("chart")?;
+    let version = chart.lines().find_map(|line| line.strip_prefix("version: ")).unwrap_or_default().trim_matches('"');
+    say("the chart has CRDs, so the plan is made without the API server");
+    let words = upgrade(step, "template", version, session)?;
+    let manifest = session.read(&words)?;
+    Ok((objects_in(&[definitions.as_str(), manifest.as_str()])?, version.to_owned()))
+}
+
+/// The words of `helm upgrade` or `helm template`.
+fn upgrade(step: &Helm, command: &str, version: &str, session: &Session<'_>) -> Result<Vec<String>, String> {
+    let mut words: Vec<String> = [command, "--create-namespace", "--dependency-update"].map(str::to_owned).into();
+    // Without new values, Helm would keep those of the last revision.
+    words.extend(["--install", "--reset-values"].map(str::to_owned).into_iter().filter(|_| command == "upgrade"));
+    words.extend(option("--repo", &step.repository).into_iter().chain(option("--version", version)));
+    words.extend(step.values_files.iter().map(|file| format!("--values=./{file}")));
+    let values = session.write("values.json", Value::Object(step.values.clone()).to_string().as_bytes())?;
+    words.push(format!("--values={values}"));
+    for (path, variable) in &step.secret_values {
+        words.push(format!("--set-file={path}={}", session.write(variable, &secret(variable)?)?));
+    }
+    words.extend(["--", &step.release, &step.chart].map(str::to_owned));
+    Ok(words)
+}
+
+fn objects_in(files: &[&str]) -> Result<Vec<Value>, Failure> {
+    let found =
+        objects::manifests(&files.join("\n---\n")).map_err(|error| format!("in the chart's manifests, {error}"))?;
+    Ok(found.into_iter().map(|manifest| manifest.object).collect())
+}

@@ -1,0 +1,98 @@
+//! Connects OpenTofu and Terraform, which speak only TCP, to the node's socket for steps. Shell.
+//!
+//! The relay copies bytes and adds nothing. Every request carries the step's token, so other users of the host gain
+//! nothing by connecting to its port.
+
+use std::env;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use narun_core::plan::STEP_SOCKET_VARIABLE;
+
+/// Maximum open connections. The tool has one or two.
+const CONNECTIONS_MAX: usize = 32;
+
+/// How long a connection may be silent: longer than the node takes to store a state.
+const SILENT_MAX: Duration = Duration::from_secs(120);
+
+/// A listener on loopback, whose threads end with the process.
+pub(super) struct Relay {
+    address: SocketAddr,
+    socket: PathBuf,
+    /// The state's path in the API.
+    path: String,
+    token: String,
+}
+
+impl Relay {
+    pub(super) fn start(state: &str, token: String) -> Result<Self, String> {
+        let socket = PathBuf::from(env::var_os(STEP_SOCKET_VARIABLE).unwrap_or_default());
+        let failed = |error| format!("cannot listen on loopback for the state's backend: {error}");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
+        let (address, shared) = (listener.local_addr().map_err(failed)?, Arc::new(socket.clone()));
+        let accept = move || {
+            // The tool repeats a request whose connection is closed.
+            for client in listener.incoming().flatten().filter(|_| Arc::strong_count(&shared) <= CONNECTIONS_MAX) {
+                let socket = shared.clone();
+                let _ = thread::Builder::new().spawn(move || copy(&client, &connect(&socket)?));
+            }
+        };
+        thread::Builder::new().spawn(accept).map_err(failed)?;
+        Ok(Self { address, socket, path: format!("/v1/states/{state}"), token })
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("http://{}{}", self.address, self.path)
+    }
+
+    /// Sends a state that the tool could not save, and returns the HTTP status. The lock ID matches no lock, so the
+    /// state becomes current only if this step still holds the lock.
+    pub(super) fn rescue(&self, state: &[u8]) -> io::Result<u16> {
+        let (Self { path, token, .. }, len) = (self, state.len());
+        let mut node = connect(&self.socket)?;
+        write!(
+            node,
+            "POST {path}/content?ID=rescue HTTP/1.1\r\nhost: narun\r\nauthorization: Bearer {token}\r\n\
+             content-length: {len}\r\nconnection: close\r\n\r\n"
+        )?;
+        node.write_all(state)?;
+        let mut line = String::new();
+        BufReader::new(node).read_line(&mut line)?;
+        line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+}
+
+fn connect(socket: &Path) -> io::Result<UnixStream> {
+    let node = match (UnixStream::connect(socket), socket.parent(), socket.file_name()) {
+        // The path is too long for a socket address (unix(7)).
+        (Err(error), Some(folder), Some(name)) if error.kind() == io::ErrorKind::InvalidInput => {
+            let folder = File::options().read(true).custom_flags(libc::O_PATH).open(folder)?;
+            UnixStream::connect(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd())).join(name))?
+        }
+        (node, ..) => node?,
+    };
+    node.set_read_timeout(Some(SILENT_MAX)).map(|()| node)
+}
+
+/// Copies in both directions until either side closes the connection.
+fn copy(client: &TcpStream, node: &UnixStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    let close = || drop((client.shutdown(Shutdown::Both), node.shutdown(Shutdown::Both)));
+    thread::scope(|scope| {
+        thread::Builder::new().spawn_scoped(scope, || {
+            let _ = io::copy(&mut { client }, &mut { node });
+            close();
+        })?;
+        let copied = io::copy(&mut { node }, &mut { client });
+        close();
+        copied.map(drop)
+    })
+}

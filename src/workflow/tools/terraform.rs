@@ -1,0 +1,264 @@
+//! Runs OpenTofu or Terraform. Shell.
+//!
+//! With `state`, an override file selects the `http` backend, and variables point that backend at the [`Relay`].
+
+use std::env;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use serde_json::{Map, Value};
+
+use narun_spec::workflow::tools::Terraform;
+
+use super::relay::Relay;
+use super::{Outputs, Planned, Planner, Session};
+use crate::{Failure, plan, say, warn};
+
+/// Override files are read last, and their `backend` block replaces any other.
+const OVERRIDE_FILE: &str = "zz_narun_override.tf";
+
+/// Where the tool leaves a state that it could not save.
+const ERRORED_FILE: &str = "errored.tfstate";
+
+/// The options of `plan` and `apply`. A step waits for the lock, which another step's plan may hold for minutes.
+const OPTIONS: [&str; 3] = ["-input=false", "-no-color", "-lock-timeout=10m"];
+
+/// How often the tool repeats a request. With its backoff, that bridges about five minutes without a node or a quorum.
+const RETRIES_MAX: &str = "15";
+
+/// The interval of the attempts to store [`ERRORED_FILE`].
+const RESCUE_EVERY: Duration = Duration::from_secs(2);
+
+/// An initialized root module.
+pub(super) struct Module {
+    step: Terraform,
+    /// `None` unless the node stores the state.
+    relay: Option<Relay>,
+    override_file: Option<PathBuf>,
+}
+
+impl Drop for Module {
+    fn drop(&mut self) {
+        // A workspace, or the directory of a local run, outlives the step.
+        let _ = self.override_file.as_ref().map(fs::remove_file);
+    }
+}
+
+impl Module {
+    pub(super) fn init(step: Terraform, token: Option<String>, session: &mut Session<'_>) -> Result<Self, Failure> {
+        session.dir = Path::new(".").join(&step.dir);
+        let backend = declared_backend(&session.dir)?;
+        session.variables.insert("TF_IN_AUTOMATION".to_owned(), "1".to_owned());
+        let mut module = Self { step, relay: None, override_file: None };
+        match (&module.step.state, backend.as_deref()) {
+            (None, None | Some("local")) => {
+                return Err("the module has no remote backend, so its state would be lost: set `state` to keep it in \
+                            the cluster"
+                    .to_owned()
+                    .into());
+            }
+            (None, Some(_)) => {}
+            (Some(name), None | Some("local" | "http")) => {
+                match token {
+                    Some(token) => module.relay = Some(connect(name, token, session)?),
+                    None if env::var_os("TF_HTTP_ADDRESS").is_some() => {}
+                    None => {
+                        let text = format!(
+                            "only a workflow run has access to the state `{name}`; for a local run, set the variables \
+                             that `narun state --help` shows"
+                        );
+                        return Err(text.into());
+                    }
+                }
+                let path = session.dir.join(OVERRIDE_FILE);
+                crate::write(&path, "terraform {\n  backend \"http\" {}\n}\n")?;
+                module.override_file = Some(path);
+            }
+            (Some(_), Some(backend)) => {
+                let text = format!("the module keeps its state in the backend `{backend}`: remove that, or `state`");
+                return Err(text.into());
+            }
+        }
+        session.run(&["init", "-input=false", "-no-color", "-reconfigure"])?;
+        Ok(module)
+    }
+
+    /// Stores the state that the tool could not save, because the step's files are about to be removed.
+    fn rescue(&self, session: &mut Session<'_>) {
+        let path = session.dir.join(ERRORED_FILE);
+        let Ok(state) = fs::read(&path) else { return };
+        say(&format!("storing `{ERRORED_FILE}`"));
+        let Some(relay) = &self.relay else {
+            session.limit = None;
+            if session.run(&["state", "push", ERRORED_FILE]).is_err() {
+                warn(&format!(
+                    "`{ERRORED_FILE}` was not stored; list it in `artifacts` to keep it after such a failure"
+                ));
+            }
+            return;
+        };
+        loop {
+            match relay.rescue(&state) {
+                Ok(200) => break say("the state is saved"),
+                Ok(409 | 423) => break warn("the state is kept as an unsaved version; see `narun status`"),
+                Ok(status @ ..500) => return warn(&format!("the node has refused the state with status {status}")),
+                _ if session.signals.is_asked_to_end(Instant::now() + RESCUE_EVERY) => return,
+                _ => {}
+            }
+        }
+        // A later step in the same workspace must not store the file again.
+        let _ = fs::remove_file(path);
+    }
+}
+
+fn connect(name: &str, token: String, session: &mut Session<'_>) -> Result<Relay, String> {
+    let relay = Relay::start(name, token.clone())?;
+    let lock = format!("{}/lock", relay.url());
+    let variables = [
+        ("ADDRESS", format!("{}/content", relay.url())),
+        ("LOCK_ADDRESS", lock.clone()),
+        ("UNLOCK_ADDRESS", lock),
+        ("UPDATE_METHOD", "POST".to_owned()),
+        ("LOCK_METHOD", "POST".to_owned()),
+        ("UNLOCK_METHOD", "DELETE".to_owned()),
+        ("USERNAME", "step".to_owned()),
+        ("PASSWORD", token),
+        ("RETRY_MAX", RETRIES_MAX.to_owned()),
+    ];
+    session.variables.extend(variables.map(|(name, value)| (format!("TF_HTTP_{name}"), value)));
+    Ok(relay)
+}
+
+impl Planner for Module {
+    fn plan(&self, session: &mut Session<'_>) -> Result<Planned, Failure> {
+        let Terraform { is_destroy, vars, var_files, targets, .. } = &self.step;
+        let file = session.folder.join("tfplan").to_string_lossy().into_owned();
+        let mut words: Vec<String> =
+            ["plan", "-detailed-exitcode"].into_iter().chain(OPTIONS).map(str::to_owned).collect();
+        words.push(format!("-out={file}"));
+        words.extend(is_destroy.then(|| "-destroy".to_owned()));
+        words.extend(targets.iter().map(|target| format!("-target={target}")));
+        words.extend(var_files.iter().map(|file| format!("-var-file={file}")));
+        // `-var` parses a text as the variable's type, so a list that an earlier step has output stays a list.
+        let (texts, typed): (Map<_, _>, Map<_, _>) = vars.clone().into_iter().partition(|(_, value)| value.is_string());
+        if !typed.is_empty() {
+            let path = session.write("vars.tfvars.json", Value::Object(typed).to_string().as_bytes())?;
+            words.push(format!("-var-file={path}"));
+        }
+        words.extend(texts.iter().map(|(name, value)| format!("-var={name}={}", value.as_str().unwrap_or_default())));
+        /// The exit code of a plan with changes.
+        const CHANGED: u8 = 2;
+        let code = session.code_of(&words, Stdio::inherit())?;
+        session.check(&words, if code == CHANGED { 0 } else { code })?;
+        let text = session.read(&["show", "-no-color", &file])?.trim_start().to_owned();
+        let shown = session.read_json(&["show", "-json", &file])?;
+        let changes = shown["resource_changes"].as_array().into_iter().flatten();
+        let actions: Vec<&Value> = changes.filter_map(|it| it["change"]["actions"].as_array()).flatten().collect();
+        let counts = ["create", "update", "delete"].map(|action| actions.iter().filter(|it| ***it == action).count());
+        Ok(Planned { bytes: plan::read(Path::new(&file))?, text, counts, is_changed: code == CHANGED })
+    }
+
+    fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
+        let file = session.write("tfplan", plan)?;
+        let had_errored_file = session.dir.join(ERRORED_FILE).exists();
+        let applied = session.run(&[&["apply"][..], &OPTIONS[..], &[file.as_str()][..]].concat());
+        if applied.is_err() && !had_errored_file {
+            self.rescue(session);
+        }
+        applied?;
+        for (name, output) in session.read_json(&["output", "-json"])?.as_object().into_iter().flatten() {
+            match output["sensitive"] == true {
+                true => say(&format!("the output `{}` is sensitive, so it stays in the state", name.escape_debug())),
+                false => drop(outputs.insert(name.clone(), output["value"].clone())),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The type of the backend that a module's files declare.
+fn declared_backend(dir: &Path) -> Result<Option<String>, String> {
+    let entries = fs::read_dir(dir).map_err(|error| format!("cannot read the module `{}`: {error}", dir.display()))?;
+    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    paths.sort();
+    let (mut has_files, mut backend) = (false, None);
+    for path in paths.into_iter().filter(|path| !path.ends_with(OVERRIDE_FILE)) {
+        let name = path.to_string_lossy();
+        let parse = match name.strip_suffix(".json").map_or((&*name, false), |name| (name, true)) {
+            (name, _) if !name.ends_with(".tf") && !name.ends_with(".tofu") => continue,
+            (_, true) => backend_in_json,
+            (_, false) => backend_in_hcl,
+        };
+        has_files = true;
+        backend = backend.or_else(|| parse(fs::read_to_string(&path).ok()?.trim_start_matches('\u{feff}')));
+    }
+    // The plan for an empty directory would destroy everything in the state.
+    if has_files {
+        Ok(backend)
+    } else {
+        Err(format!("`{}` has no `.tf` files: check `dir` and `checkout`", dir.display()))
+    }
+}
+
+fn backend_in_json(text: &str) -> Option<String> {
+    let first = |block: &Value| block.as_array().map_or(Some(block), |blocks| blocks.first()).cloned();
+    let settings = first(&serde_json::from_str::<Value>(text).ok()?["terraform"])?;
+    let cloud = settings.get("cloud").map(|_| "cloud".to_owned());
+    cloud.or_else(|| first(&settings["backend"])?.as_object()?.keys().next().cloned())
+}
+
+/// Finds a `backend` or `cloud` block directly within a `terraform` block.
+fn backend_in_hcl(text: &str) -> Option<String> {
+    let uncommented = text.split("/*").enumerate().map(|(at, part)| match part.split_once("*/") {
+        Some((_, rest)) if at > 0 => rest,
+        _ => part,
+    });
+    let (mut depth, mut is_in_settings) = (0_usize, false);
+    for line in uncommented.collect::<String>().lines().map(str::trim) {
+        if line.starts_with('#') || line.starts_with("//") {
+            continue;
+        }
+        for part in line.split_inclusive(['{', '}']) {
+            let words: Vec<&str> =
+                part.split(|c: char| c.is_whitespace() || "\"{".contains(c)).filter(|it| !it.is_empty()).collect();
+            match (part.chars().last(), &words[..]) {
+                (Some('{'), ["terraform"]) => (depth, is_in_settings) = (1, true),
+                (Some('{'), ["backend", kind] | [kind @ "cloud"]) if is_in_settings && depth == 1 => {
+                    return Some((*kind).to_owned());
+                }
+                (Some('{'), _) => depth += 1,
+                (Some('}'), _) => {
+                    depth = depth.saturating_sub(1);
+                    is_in_settings &= depth > 0;
+                }
+                _ => {}
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_real_backend_block_counts() {
+        let cases = [
+            (
+                "terraform {\r\n  required_providers {\r\n a = { source = \"b\" }\r\n }\r\n  backend \"s3\" {\r\n}\r\n}",
+                Some("s3"),
+            ),
+            ("terraform {\n  cloud {}\n}", Some("cloud")),
+            ("terraform {\n  # backend \"s3\" {}\n  /*\n  backend \"gcs\" {}\n  */\n}", None),
+            ("terraform {}\nresource \"a\" \"b\" {\n  backend \"pool\" {}\n  cloud {}\n}", None),
+        ];
+        for (text, backend) in cases {
+            assert_eq!(backend_in_hcl(text).as_deref(), backend, "{text}");
+        }
+        assert_eq!(backend_in_json(r#"{"terraform": [{"backend": {"pg": {}}}]}"#).as_deref(), Some("pg"));
+        assert_eq!(backend_in_json(r#"{"resource": {}}"#), None);
+    }
+}
