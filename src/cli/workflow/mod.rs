@@ -1,7 +1,8 @@
 //! `narun workflow`. Wiring; `text` formats workflow runs, and `run_local` runs a file without a cluster.
 
 pub(crate) mod download;
-pub(crate) mod run_local;
+pub(crate) mod faults;
+mod run_local;
 pub(crate) mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,7 +97,8 @@ pub(crate) struct Deploy {
 /// Run a workflow
 ///
 /// Prints the run ID. With --wait, shows the progress of the steps and exits with 0 if the run succeeds, otherwise 1;
-/// Ctrl-C detaches and the run continues. With --dry-run, nothing runs: every step succeeds unless --fail names it.
+/// Ctrl-C detaches and the run continues. With --dry-run, nothing runs: every step succeeds, except for
+/// --fail and --fault-rate.
 /// JSON key: run_id; with --wait or --dry-run, the keys of `narun workflow info`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\

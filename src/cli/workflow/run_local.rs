@@ -26,6 +26,7 @@ use narun_spec::workflow::{self, STEP_COMMAND, STEP_VARIABLES, Step, Work, fail_
 use narun_spec::{RunMode, ServiceSpec};
 use narun_workflow::conflicts::{self, Baseline, Listing};
 
+use super::faults::{self, Faults};
 use super::text::drawing;
 use super::{of_file, pair};
 use crate::console::confirm::ask;
@@ -37,12 +38,13 @@ use crate::console::output::{Output, note};
 ///
 /// No cluster is needed. Steps run as your user, without a sandbox or limits. `checkout` is skipped, and the current
 /// directory is used instead. Secrets are read from your environment variables. Exits with 0 if the run succeeds,
-/// otherwise 1. With --dry-run, nothing runs: every step succeeds unless --fail names it.
+/// otherwise 1. With --dry-run, nothing runs: every step succeeds, except for --fail and --fault-rate.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun workflow run-local release.yaml --input version=1.2
-  narun workflow run-local release.yaml --dry-run --fail test --step-output build.version=7")]
+  narun workflow run-local release.yaml --dry-run --fail test --step-output build.version=7
+  narun workflow run-local release.yaml --dry-run --fault-rate 10%")]
 pub(crate) struct Local {
     /// Workflow file, in YAML or JSON; `-` is standard input
     #[arg(value_name = "FILE")]
@@ -63,6 +65,12 @@ pub(crate) struct DryRunOptions {
     /// Step to simulate as failed in a dry run; can be repeated
     #[arg(long, value_name = "STEP", requires = "dry_run")]
     fail: Vec<String>,
+    /// Chance that an attempt of a step fails in a dry run, such as `10%` or `0.1`
+    #[arg(long, value_name = "RATE", requires = "dry_run", value_parser = faults::rate)]
+    fault_rate: Option<f64>,
+    /// Number that selects the attempts which fail, to repeat a dry run [default: random]
+    #[arg(long, value_name = "NUMBER", requires = "fault_rate")]
+    seed: Option<u64>,
     /// Simulated step output for a dry run; can be repeated
     #[arg(long = "step-output", value_name = "STEP.NAME=VALUE", requires = "dry_run", value_parser = pair)]
     outputs: Vec<(String, String)>,
@@ -144,6 +152,7 @@ impl DryRunOptions {
         let inputs = parsed.inputs_of(given);
         let inputs = inputs.map_err(|mistakes| Failure::usage(mistakes.to_string()))?;
         self.check_names(parsed)?;
+        let faults = self.fault_rate.map(|rate| Faults::new(rate, self.seed));
         let begun = Utc::now();
         let links: Vec<&Link> = parsed.steps.iter().map(|step| &step.link).collect();
         let mut done = vec![Done::default(); parsed.steps.len()];
@@ -192,7 +201,7 @@ impl DryRunOptions {
                         done[number as usize].outcome = Some(Outcome::Cancelled);
                         done[number as usize].report.error = Some(error);
                     }
-                    _ if self.dry_run => done[number as usize] = self.faked(step),
+                    _ if self.dry_run => done[number as usize] = self.faked(step, number, faults.as_ref()),
                     _ if is_cancelled && !step.link.is_always => {
                         done[number as usize].outcome = Some(Outcome::Cancelled);
                     }
@@ -285,12 +294,13 @@ impl DryRunOptions {
     }
 
     /// The simulated result of a step in a dry run.
-    fn faked(&self, step: &Step) -> Done {
+    fn faked(&self, step: &Step, number: u32, faults: Option<&Faults>) -> Done {
         let outputs = self.outputs.iter().filter_map(|(name, value)| {
             let (of, name) = name.split_once('.')?;
             (of == step.name).then(|| (name.to_owned(), value.clone()))
         });
-        let has_failed = self.fail.contains(&step.name);
+        let error = faults.and_then(|faults| faults.failure_of(step, number));
+        let has_failed = self.fail.contains(&step.name) || error.is_some();
         let outcome = match (&step.work, has_failed) {
             (_, false) => Outcome::Succeeded,
             (Work::Approval(_), true) => Outcome::Rejected,
@@ -298,7 +308,7 @@ impl DryRunOptions {
         };
         Done {
             outcome: Some(outcome),
-            report: Report { outputs: outputs.collect(), ..Report::default() },
+            report: Report { outputs: outputs.collect(), error, ..Report::default() },
             ..Done::default()
         }
     }
@@ -336,6 +346,7 @@ fn shown(
         approvals_required: None,
         approved_by: Vec::new(),
         outputs: done.report.outputs.clone(),
+        typed_outputs: done.report.typed_outputs(),
         phases: done
             .report
             .phases
