@@ -16,6 +16,9 @@ pub const OWN_DIR: &str = "/.narun";
 /// The working directory of an instance, as a program in an image sees it.
 pub const WORK_DIR: &str = "/.narun/work";
 
+/// The directory with the socket for steps, if the instance is a step that has a token.
+pub const STEPS_DIR: &str = "/.narun/steps";
+
 /// The default capabilities of root in an image. They are Docker's, without two that need further restrictions to be
 /// safe: `MKNOD` gives access to the host's disks, and `NET_RAW` lets an instance forge packets.
 pub const CAPABILITIES: [&str; 12] = [

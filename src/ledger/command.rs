@@ -6,6 +6,7 @@ use narun_crdt::document::RevisionId;
 
 use crate::job::{JobGrant, JobReport, NewJob, QueueSettings, QueueUpdate};
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
+use crate::states::{StateChange, StateConflict, StateRow};
 use crate::time::{LedgerTime, Slot};
 use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, ResealedPlan, WorkflowRunMoves, WorkflowRunStep};
 
@@ -281,9 +282,30 @@ pub enum Command {
     /// By the same node: withdraws a departure.
     #[n(29)]
     Stay(#[n(0)] Departure),
+    /// By any node: issues or presents a generation of an instance's volumes.
+    #[n(80)]
+    Generation(#[n(0)] crate::generation::GenerationCommand),
     /// By any node: records the outcome of a request that sets a commit status.
     #[n(30)]
     NoteStatus(#[n(0)] Box<crate::workflow_run::commit::StatusNote>),
+    /// By any node: locks, unlocks, writes or deletes a state of OpenTofu or Terraform.
+    #[n(60)]
+    ChangeState {
+        #[n(0)]
+        name: ServiceName,
+        #[n(1)]
+        change: Box<StateChange>,
+    },
+    /// By the node that has the volumes: claims a slot of their backup schedule.
+    #[n(70)]
+    ClaimBackup {
+        #[n(0)]
+        volumes: Vec<narun_core::ids::VolumeId>,
+        #[n(1)]
+        slot: Slot,
+        #[n(2)]
+        node: NodeKey,
+    },
 }
 
 impl Command {
@@ -294,6 +316,9 @@ impl Command {
             | Self::SubmitWorkflowRun { .. }
             | Self::ResealPlan(_)
             | Self::NoteStatus(_)
+            | Self::ChangeState { .. }
+            | Self::ClaimBackup { .. }
+            | Self::Generation(_)
             | Self::Depart(_)
             | Self::Stay(_) => true,
             Self::Grant { lease: LeaseKey::Cron(key), .. } => key.is_workflow,
@@ -416,6 +441,12 @@ pub enum Reply {
     /// The members that have departed recently or are about to, including the one that the command names.
     #[n(6)]
     Departing(#[n(0)] Vec<NodeKey>),
+    /// The generation of volumes that was issued or confirmed.
+    #[n(80)]
+    Generation(#[n(0)] u64),
+    /// The state after a [`Command::ChangeState`], and why the change was not made, if it was not.
+    #[n(60)]
+    State(#[n(0)] Box<StateRow>, #[n(1)] Option<StateConflict>),
 }
 
 /// Why the state machine rejects a command.
@@ -469,4 +500,7 @@ pub enum CommandError {
     #[error("the concurrency group already has {} unfinished runs", crate::machine::GROUP_RUNS_MAX)]
     #[n(13)]
     GroupFull,
+    #[error("the volumes have a later generation")]
+    #[n(80)]
+    Outdated,
 }

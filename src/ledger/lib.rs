@@ -12,7 +12,7 @@
 //! Voters of different versions must compute the same state. The rules of 0.12.1 therefore apply until the entry
 //! [`command::Command::Upgrade`], which the leader proposes once every member runs 0.13.0 or later.
 //!
-//! - `command`, `run`, `job`, `workflow_run`, `question`, `survey`, `time`: the shared types.
+//! - `command`, `run`, `job`, `workflow_run`, `states`, `question`, `survey`, `time`: the shared types.
 //! - `machine`: the replicated state machine.
 //! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
 //! - `leader`: the leader's work outside the log: sessions, leases and time.
@@ -26,6 +26,7 @@ pub mod bugs;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod command;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod generation;
 pub mod job;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod leader;
@@ -38,6 +39,8 @@ pub mod raft;
 pub mod run;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod runner;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod states;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod survey;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]

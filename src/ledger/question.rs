@@ -3,12 +3,15 @@
 //! Any voter accepts a request. A voter that is not the leader forwards the request to the leader, once, or responds
 //! that it knows no leader.
 
+use std::collections::BTreeMap;
+
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
 use crate::job::{ClassSample, Job, JobBlob, JobPage, JobQuery, Offer, QueueCounts, Watched};
 use crate::run::{Gap, Run, Trigger};
+use crate::states::StateRow;
 use crate::survey::{Survey, SurveyScope};
 use crate::time::Slot;
 use crate::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
@@ -76,6 +79,9 @@ pub enum Question {
     /// What has gone wrong, and what depends on a node. The leader responds. 0.12.1 does not know this request.
     #[n(11)]
     Survey(#[n(0)] SurveyScope),
+    /// One state of OpenTofu or Terraform, or all. The leader responds.
+    #[n(60)]
+    States(#[n(0)] Option<ServiceName>),
 }
 
 /// The first eight bytes of a job's ID, as a number.
@@ -148,6 +154,9 @@ pub enum Answer {
     /// See [`Question::Survey`].
     #[n(16)]
     Survey(#[n(0)] Box<Survey>),
+    /// See [`Question::States`].
+    #[n(60)]
+    States(#[n(0)] BTreeMap<ServiceName, StateRow>),
 }
 
 /// A page of events, in log order.

@@ -95,9 +95,19 @@ impl Vault {
         identity.map(Self::of).ok_or_else(|| VaultError::Damaged(path.to_owned()))
     }
 
-    /// A new key in memory, for tests.
+    /// A new key in memory.
     pub fn generate() -> Self {
         Self::of(x25519::Identity::generate())
+    }
+
+    /// The private key, for one that encrypts large content and is itself stored as a secret.
+    pub fn to_key(&self) -> SecretValue {
+        SecretValue::new(self.identity.to_string().expose_secret().as_bytes().to_vec())
+    }
+
+    /// The reverse of [`Vault::to_key`].
+    pub fn of_key(key: &SecretValue) -> Option<Self> {
+        str::from_utf8(key.expose()).ok()?.parse::<x25519::Identity>().ok().map(Self::of)
     }
 
     /// The public key.

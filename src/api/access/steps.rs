@@ -1,4 +1,4 @@
-//! Authenticates the `deploy` steps of workflows, which have a socket of their own. Wiring.
+//! Authenticates the `deploy` and `terraform` steps of workflows, which have a socket of their own. Wiring.
 
 use std::sync::Arc;
 
@@ -10,14 +10,17 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 
+use super::credentials::basic_password;
 use super::{Access, Gate, Held};
 use crate::server::routes::Rule;
 use crate::services::unexpected;
 
 impl Gate {
     pub(super) async fn authenticate_step(&self, headers: &HeaderMap, rule: &Rule) -> Result<Access, Refusal> {
-        let header = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        let answer = self.state.node.request(Request::IdentifyStep(BlobHash::of(header.unwrap_or_default()))).await?;
+        let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let secret = header.strip_prefix("Bearer ").map(str::to_owned).or_else(|| basic_password(header));
+        let request = Request::IdentifyStep(BlobHash::of(secret.unwrap_or_default().as_bytes()));
+        let answer = self.state.node.request(request).await?;
         let Response::StepIdentified { id, who, token } = answer else { return Err(unexpected(&answer)) };
         // Routes without an action could turn the step's token into a session that outlives it.
         let is_unknown = *rule == Rule::UNKNOWN;

@@ -11,16 +11,18 @@
 //! - Of the unfinished runs in a concurrency group, only the first has started steps.
 //!
 //! `sessions`, `leases`, `slots`, `attempts`, `jobs`, `workflow_runs`, `workflow_slots`, `workflow_groups`, `plans`,
-//! `commit_status` and `departures` apply the commands. `history` and `job_limits` limit what is kept, `state` is the
-//! content of a snapshot, and the indexes are derived from it. The `answers` modules, `survey`, `watch` and the event
-//! buffer serve queries.
+//! `commit_status`, `states` and `departures` apply the commands. `history` and `job_limits` limit what is kept,
+//! `state` is the content of a snapshot, and the indexes are derived from it. The `answers` modules, `survey`, `watch`
+//! and the event buffer serve queries.
 
 mod answers;
 mod attempts;
+mod backups;
 mod commit_status;
 mod departures;
 mod disk_rollback;
 mod events;
+mod generations;
 mod history;
 mod index;
 mod job_answers;
@@ -33,6 +35,7 @@ mod sessions;
 mod slots;
 mod snapshot;
 mod state;
+mod states;
 mod survey;
 mod watch;
 mod workflow_answers;
@@ -49,6 +52,7 @@ use std::sync::Arc;
 pub use self::leases::FORGET_AFTER;
 pub use self::sessions::ORPHAN_GRACE;
 pub use self::snapshot::{Frozen, SnapshotError};
+pub use self::states::STATES_MAX;
 pub use self::workflow_groups::GROUP_RUNS_MAX;
 
 use narun_core::ids::NodeKey;
@@ -149,6 +153,9 @@ impl Machine {
             Command::SubmitWorkflowRun { run, steps } => self.submit_workflow_run(entry, run, steps),
             Command::ResealPlan(plan) => self.reseal_plan(entry, plan),
             Command::NoteStatus(note) => self.note_status(entry, note),
+            Command::ClaimBackup { volumes, slot, node } => self.claim_backup(entry, volumes, *slot, *node),
+            Command::ChangeState { name, change } => self.change_state(entry, name, change),
+            Command::Generation(command) => self.generation(entry, command),
             Command::Depart(departure) => self.depart(entry, *departure),
             Command::Stay(departure) => Ok(self.stay(departure)),
         }

@@ -50,6 +50,14 @@ pub(super) struct State {
     /// Recent departures, each with its time.
     #[cbor(n(10), skip_if = "crate::is_default")]
     pub(super) departures: BTreeMap<Departure, LedgerTime>,
+    /// The generations of the volumes that were ever restored or moved.
+    #[cbor(n(80), skip_if = "crate::is_default")]
+    pub(super) generations: BTreeMap<narun_core::ids::InstanceId, super::generations::Generations>,
+    /// The states of OpenTofu and Terraform.
+    #[cbor(n(60), skip_if = "crate::is_default")]
+    pub(super) states: BTreeMap<ServiceName, crate::states::StateRow>,
+    #[cbor(n(70), skip_if = "crate::is_default")]
+    pub(super) backups: BTreeMap<narun_core::ids::VolumeId, super::backups::BackupClaim>,
 }
 
 /// The workflow runs, including finished runs that are still kept.

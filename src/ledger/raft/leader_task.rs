@@ -192,6 +192,9 @@ impl LeaderTask {
                     let time = leadership.leader.stamp((self.clock)().mono, machine);
                     SubmissionResult::Answered(Answer::Survey(Box::new(machine.survey(scope, time))))
                 }
+                Question::States(name) => {
+                    SubmissionResult::Answered(Answer::States(self.machines.applied().machine.states(name.as_ref())))
+                }
                 Question::Absent(jobs) => {
                     SubmissionResult::Answered(Answer::Absent(self.machines.applied().machine.absent(&jobs)))
                 }

@@ -486,6 +486,7 @@ impl Shared {
             | Question::Queues
             | Question::WorkflowRuns(_)
             | Question::Survey(_)
+            | Question::States(_)
             | Question::Absent(_) => {}
         }
         self.submit(asker, question, deadline).await

@@ -1,7 +1,7 @@
 //! Container images, their networks and Compose files, with real registries and tools.
 
 mod compose;
-mod fixture;
+pub(crate) mod fixture;
 mod mock_registry;
 mod networks;
 mod pulls;

@@ -21,7 +21,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd;
 
 use narun_core::plan::LaunchPlan;
-use narun_core::root::{GivenRoot, MountSource, OWN_DIR, WORK_DIR};
+use narun_core::root::{GivenRoot, MountSource, OWN_DIR, STEPS_DIR, WORK_DIR};
 use narun_folders::beneath::resolve::{IfMissing, Links, Resolved, resolve};
 use narun_folders::beneath::{Entry, Folder};
 use narun_sys::cause::why;
@@ -167,6 +167,9 @@ fn own_mounts(start: &Start<'_>, overlay: &Overlay<'_>) -> Result<Vec<Planned>, 
     let mut own = vec![Planned::of(WORK_DIR, &work_dir, false)?];
     if let Some(release) = &plan.release {
         own.push(Planned::read_only(release.folder_in_root(), &release.folder)?);
+    }
+    if plan.may_deploy {
+        own.push(Planned::read_only(STEPS_DIR, &narun_core::layout::Layout::new(start.data_dir).steps())?);
     }
     if runner::is_used(plan) {
         for (path, source) in runner::files(overlay.scratch).map_err(no_source(&plan.binary))? {

@@ -1,10 +1,14 @@
-//! The rights of a workflow's `deploy` steps. Pure.
+//! The rights of a workflow's `deploy` steps, and of `terraform` steps that use a state in the cluster. Pure.
 //!
 //! A `deploy` step acts for the deployer of the workflow that defines it. When a run starts, that [`Authority`] becomes
 //! part of the step's job, so a later deploy of the workflow gives an open run no other rights. The node that runs an
 //! attempt creates a token for it. Only that node knows the token, and only until the attempt exits.
+//!
+//! The token for a state reaches only that state. It outlasts the revocation of the deployer's token, because a step
+//! that has changed resources must be able to record that.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use data_encoding::{BASE64, HEXLOWER};
 
@@ -13,8 +17,10 @@ use narun_core::ids::{BlobHash, RunId, ServiceName};
 use narun_core::layout::Layout;
 use narun_core::plan::{LaunchPlan, STEP_SOCKET_VARIABLE, STEP_TOKEN_VARIABLE};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::root::STEPS_DIR;
 use narun_crdt::access::{Action, Grant, Right, Token};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
+use narun_ledger::states::StepAttempt;
 use narun_spec::workflow::recipe::Recipe;
 use narun_spec::workflow::{Step, Work};
 
@@ -37,6 +43,8 @@ const ACTIONS: [Action; 9] = [
     Action::SecretWrite,
 ];
 
+const STATE_ACTIONS: [Action; 2] = [Action::StateRead, Action::StateWrite];
+
 /// The start of a step token's ID. The ID of its attempt follows.
 const ID_PREFIX: &str = "step-";
 
@@ -56,7 +64,7 @@ struct Authority {
 
 impl Authority {
     fn of(recipe: &Recipe) -> Option<Self> {
-        minicbor::decode(&BASE64.decode(recipe.deploy.as_ref()?.authority.as_bytes()).ok()?).ok()
+        minicbor::decode(&BASE64.decode(recipe.authority()?.as_bytes()).ok()?).ok()
     }
 
     /// The deployer's grant, limited to [`ACTIONS`]. `None` if the deployer may not deploy services.
@@ -74,6 +82,8 @@ pub(crate) struct StepToken {
     hash: BlobHash,
     workflow: String,
     authority: Authority,
+    /// The state that the step uses, with the step's job. `None` for a `deploy` step.
+    state: Option<(ServiceName, RunId)>,
 }
 
 impl StepToken {
@@ -84,13 +94,18 @@ impl StepToken {
         Some(Self {
             hash: BlobHash::of(secret.as_bytes()),
             authority: Authority::of(&recipe)?,
+            state: recipe.state().and_then(|name| Some((ServiceName::new(name).ok()?, plan.known_run()))),
             workflow: recipe.workflow,
         })
     }
 
     /// Gives a step a token with this secret, and access to the socket that accepts it.
     pub(crate) fn add_to(plan: &mut LaunchPlan, secret: &[u8; 32], layout: &Layout) {
-        let socket = layout.step_socket().to_string_lossy().into_owned();
+        let mut socket = layout.step_socket();
+        if plan.root.is_some() {
+            socket = Path::new(STEPS_DIR).join(socket.file_name().unwrap_or_default());
+        }
+        let socket = socket.to_string_lossy().into_owned();
         plan.may_deploy = true;
         plan.env.push((STEP_SOCKET_VARIABLE.to_owned(), socket.clone()));
         plan.env.push((STEP_TOKEN_VARIABLE.to_owned(), HEXLOWER.encode(secret)));
@@ -112,13 +127,14 @@ impl Engine {
             cache.owner = BlobHash::of(format!("{:?}", grant.ok_or(text)).as_bytes()).to_string();
             spec.args = recipe.to_args();
         }
-        let Some(deployment) = &mut recipe.deploy else { return Ok(()) };
+        let verb = if recipe.deploy.is_some() { "deploy" } else { "use its state" };
+        let Some(recorded) = recipe.authority_mut() else { return Ok(()) };
         let Some(WorkflowFile { by, deployer, .. }) = known.map(|known| (*known.file).clone()) else {
-            let text = format!("step `{}` cannot deploy, because `{top}` has since been changed or deleted", step.name);
+            let text = format!("step `{}` cannot {verb}, because `{top}` has since been changed or deleted", step.name);
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("start a new run with `narun workflow run`"));
         };
         let authority = minicbor::to_vec(Authority { by, deployer }).expect("encoding into memory cannot fail");
-        deployment.authority = BASE64.encode(&authority);
+        *recorded = BASE64.encode(&authority);
         spec.args = recipe.to_args();
         Ok(())
     }
@@ -126,24 +142,51 @@ impl Engine {
     /// Checks that an attempt of a `deploy` step may start.
     pub(crate) fn check_step(&self, recipe: &Recipe) -> Result<(), String> {
         let authority = Authority::of(recipe).ok_or("this step was not given the rights of its workflow's deployer")?;
-        self.grant_of_step(&authority).map(drop).map_err(|refusal| format!("{}; {REDEPLOY_HINT}", refusal.message))
+        let checked = match recipe.state() {
+            Some(state) => self.check_state_step(&authority, state),
+            None => self.grant_of_step(&authority).map(drop),
+        };
+        checked.map_err(|refusal| format!("{}; {REDEPLOY_HINT}", refusal.message))
+    }
+
+    fn check_state_step(&self, authority: &Authority, state: &str) -> Result<(), Refusal> {
+        self.check_unrevoked(authority)?;
+        let needed =
+            STATE_ACTIONS.map(Affected::Action).into_iter().chain([Affected::Name(Object::new("state", state))]);
+        authority.deployer.as_ref().map_or(Ok(()), |deployer| super::authorize(&deployer.grant, needed))
+    }
+
+    fn grant_of_token(&self, token: &StepToken) -> Result<Grant, Refusal> {
+        let Some((state, _)) = &token.state else { return self.grant_of_step(&token.authority) };
+        let allow = STATE_ACTIONS.into_iter().map(|action| action.word().to_owned()).collect();
+        Ok(Grant { scope: [state.to_string()].into(), allow, ..Grant::of(Right::Operate) })
+    }
+
+    /// The running step that has the token with this ID, and its state, if it uses one.
+    pub(crate) fn state_step(&self, id: &str) -> Option<(StepAttempt, &ServiceName)> {
+        let attempt: RunId = id.strip_prefix(ID_PREFIX)?.parse().ok()?;
+        let (state, job) = self.runs.step_tokens().find(|(known, _)| *known == attempt)?.1.state.as_ref()?;
+        Some((StepAttempt { job: *job, attempt }, state))
     }
 
     fn grant_of_step(&self, authority: &Authority) -> Result<Grant, Refusal> {
-        let refusal = |text: String| Refusal::new(RefusalCode::NotAllowed, text).hint(REDEPLOY_HINT);
-        if let Some(deployer) = authority.deployer.as_ref().filter(|deployer| self.is_revoked(deployer)) {
-            return Err(refusal(format!(
-                "the token `{}`, which deployed this workflow, was revoked",
-                deployer.token_id
-            )));
+        self.check_unrevoked(authority)?;
+        authority.grant().ok_or_else(|| refused("the token that deployed this workflow may not deploy services".into()))
+    }
+
+    fn check_unrevoked(&self, authority: &Authority) -> Result<(), Refusal> {
+        match authority.deployer.as_ref().filter(|deployer| self.is_revoked(deployer)) {
+            Some(Deployer { token_id, .. }) => {
+                Err(refused(format!("the token `{token_id}`, which deployed this workflow, was revoked")))
+            }
+            None => Ok(()),
         }
-        authority.grant().ok_or_else(|| refusal("the token that deployed this workflow may not deploy services".into()))
     }
 
     /// Finds the running step whose token has this hash.
     pub(crate) fn identify_step(&self, hash: BlobHash) -> Answer {
         let (attempt, step) = self.runs.step_tokens().find(|(_, token)| token.hash == hash).ok_or_else(ended)?;
-        let Grant { right, run_as, scope, allow } = self.grant_of_step(&step.authority)?;
+        let Grant { right, run_as, scope, allow } = self.grant_of_token(step)?;
         let (holder, now, author) = (format!("workflow {}", step.workflow), self.now.wall, self.me);
         let token = step.authority.deployer.as_ref().map(|deployer| format!(", token {}", deployer.token_id));
         let who = format!("{holder} (deployed by {}{})", step.authority.by, token.unwrap_or_default());
@@ -156,7 +199,7 @@ impl Engine {
     pub(super) fn step_grant(&self, id: &str) -> Option<Result<Grant, Refusal>> {
         let attempt: RunId = id.strip_prefix(ID_PREFIX)?.parse().ok()?;
         let step = self.runs.step_tokens().find(|(known, _)| *known == attempt).ok_or_else(ended);
-        Some(step.and_then(|(_, step)| self.grant_of_step(&step.authority)))
+        Some(step.and_then(|(_, step)| self.grant_of_token(step)))
     }
 
     /// An expired token is not revoked: it is [kept](Self::deploying_tokens).
@@ -191,12 +234,18 @@ impl Engine {
     pub(crate) fn suspended_deploys(&self) -> impl Iterator<Item = Problem> {
         self.deploying_workflows().filter_map(|(name, deployer)| {
             let token = &deployer.filter(|deployer| self.is_revoked(deployer))?.token_id;
+            let has_states = self.workflows.get(name)?.outline.as_ref().is_some_and(|it| !it.states.is_empty());
+            let kinds = if has_states { "`deploy` and `terraform`" } else { "`deploy`" };
             let message =
-                format!("its `deploy` steps are suspended: the token `{token}`, which deployed it, was revoked");
+                format!("its {kinds} steps are suspended: the token `{token}`, which deployed it, was revoked");
             let hint = REDEPLOY_HINT.to_owned();
             Some(Problem { subject: name.to_string(), code: ProblemCode::DeploySuspended, message, hint })
         })
     }
+}
+
+fn refused(text: String) -> Refusal {
+    Refusal::new(RefusalCode::NotAllowed, text).hint(REDEPLOY_HINT)
 }
 
 fn ended() -> Refusal {

@@ -1,0 +1,94 @@
+//! Locks states, and orders their versions. Pure.
+//!
+//! The lock of a step is not released by a command. It lapses when the step's attempt ends, however that happens.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::ServiceName;
+
+use super::{Entry, Machine};
+use crate::command::{CommandError, Reply};
+use crate::runner::attempt_of;
+use crate::states::{StateChange, StateConflict, StateLock, StateRow};
+
+/// Maximum number of states, and of deleted states whose last number is remembered. One response lists them all.
+pub const STATES_MAX: usize = 1_000;
+
+impl Machine {
+    pub(super) fn change_state(
+        &mut self,
+        entry: Entry,
+        name: &ServiceName,
+        change: &StateChange,
+    ) -> Result<Reply, CommandError> {
+        let mut row = self.state.states.get(name).cloned().unwrap_or_default();
+        let was_in_use = self.is_in_use(&row);
+        let conflict = self.changed_state(&mut row, change).err();
+        if conflict.is_none() {
+            let in_use = || self.state.states.values().filter(|row| self.is_in_use(row)).count();
+            if !was_in_use && self.is_in_use(&row) && in_use() >= STATES_MAX {
+                return Err(CommandError::Full);
+            }
+            row.changed = entry.index;
+            match row.number == 0 && row.lock.is_none() {
+                true => self.state.states.remove(name),
+                false => self.state.states.insert(name.clone(), row.clone()),
+            };
+            self.forget_unused_state();
+        }
+        Ok(Reply::State(Box::new(self.reported(&row)), conflict))
+    }
+
+    fn changed_state(&self, row: &mut StateRow, change: &StateChange) -> Result<(), StateConflict> {
+        let holder = row.lock.as_ref().filter(|lock| self.is_held(lock)).map(|lock| lock.id.clone());
+        let is_held_by_other = |id: &String| holder.as_ref().is_some_and(|holder| holder != id);
+        match change {
+            StateChange::Lock(StateLock { id, .. }) | StateChange::Unlock(Some(id)) if is_held_by_other(id) => {
+                return Err(StateConflict::Locked);
+            }
+            StateChange::Lock(lock) => row.lock = Some(lock.clone()),
+            StateChange::Unlock(id) => drop(row.lock.take_if(|lock| id.as_ref().is_none_or(|id| lock.id == *id))),
+            StateChange::Write { number, version, .. }
+                if *number == row.number && version.as_deref() == row.version.as_ref() => {}
+            StateChange::Write { number, version, lock, step } => {
+                row.check_writer(holder.is_some(), lock.as_deref(), *step)?;
+                if *number <= row.number {
+                    return Err(StateConflict::Overtaken);
+                }
+                // The step of a lapsed lock must not overwrite this version.
+                row.lock.take_if(|lapsed| holder.is_none() && lapsed.step != *step);
+                (row.number, row.version) = (*number, version.as_deref().cloned());
+            }
+        }
+        Ok(())
+    }
+
+    fn is_held(&self, lock: &StateLock) -> bool {
+        lock.step.is_none_or(|step| {
+            let run = self.job(&step.job).map(|job| &job.run).filter(|run| run.end.is_none() && run.node.is_some());
+            run.is_some_and(|run| attempt_of(run.id, run.fence) == step.attempt)
+        })
+    }
+
+    fn is_in_use(&self, row: &StateRow) -> bool {
+        row.version.is_some() || row.lock.as_ref().is_some_and(|lock| self.is_held(lock))
+    }
+
+    fn forget_unused_state(&mut self) {
+        if self.state.states.len() > 2 * STATES_MAX {
+            let unused = self.state.states.iter().filter(|(_, row)| !self.is_in_use(row));
+            let oldest = unused.min_by_key(|(_, row)| row.changed).map(|(name, _)| name.clone());
+            oldest.and_then(|name| self.state.states.remove(&name));
+        }
+    }
+
+    fn reported(&self, row: &StateRow) -> StateRow {
+        StateRow { lock: row.lock.clone().filter(|lock| self.is_held(lock)), ..row.clone() }
+    }
+
+    /// The state with this name, or all states.
+    pub fn states(&self, name: Option<&ServiceName>) -> BTreeMap<ServiceName, StateRow> {
+        let wanted = self.state.states.iter().filter(|(known, _)| name.is_none_or(|name| name == *known));
+        wanted.map(|(name, row)| (name.clone(), self.reported(row))).collect()
+    }
+}

@@ -1,0 +1,195 @@
+//! The versions of each state in the catalog, and the blobs that they retain. Pure.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::{Content, RevisionId};
+use narun_crdt::state::{Record, Standing, Version};
+use narun_ledger::states::{StateRow, StepAttempt};
+
+use crate::Engine;
+use crate::blobs::demand::Use;
+use crate::out::Out;
+use crate::view::{Problem, ProblemCode};
+
+/// What a state's document says. All lists are newest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    /// The committed versions.
+    pub(super) versions: Vec<Version>,
+    pub(super) unsaved: Vec<Version>,
+    /// The versions that may still become current.
+    staged: Vec<Version>,
+    /// The number of the newest committed version, even if the state has been deleted since.
+    pub(super) number: u64,
+}
+
+fn records(document: &Content) -> impl Iterator<Item = (RevisionId, Record)> {
+    let kept = document.revisions.iter().filter(|(id, _)| !document.released.contains(id));
+    kept.filter_map(|(id, body)| Some((*id, Record::decode(body)?)))
+}
+
+impl History {
+    fn of(document: &Content) -> Self {
+        let mut by_blob: BTreeMap<BlobHash, Record> = BTreeMap::new();
+        for (_, record) in records(document) {
+            let known = by_blob.entry(record.version.content.blob).or_insert_with(|| record.clone());
+            known.standing = known.standing.max(record.standing);
+        }
+        let with = |standing| {
+            let found = by_blob.values().filter(|record| record.standing == standing);
+            let mut versions: Vec<Version> = found.map(|record| record.version.clone()).collect();
+            versions.sort_by_key(|version| Reverse((version.number, version.at)));
+            versions
+        };
+        let (versions, mut staged) = (with(Standing::Committed), with(Standing::Staged));
+        let all = document.revisions.values().filter_map(|body| Record::decode(body));
+        let committed = all.filter(|record| record.standing == Standing::Committed);
+        let number = committed.map(|record| record.version.number).max().unwrap_or(0);
+        staged.retain(|version| version.number > number);
+        match document.deleted_at {
+            Some(_) => Self { number, ..Self::default() },
+            None => Self { versions, unsaved: with(Standing::Unsaved), staged, number },
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Version> {
+        self.versions.iter().chain(&self.unsaved).chain(&self.staged)
+    }
+
+    /// The versions that are current, or may become current.
+    fn live(&self) -> impl Iterator<Item = &Version> {
+        self.versions.first().into_iter().chain(&self.unsaved).chain(&self.staged)
+    }
+}
+
+impl Engine {
+    /// Handles a change of a state's document.
+    pub(crate) fn state_changed(&mut self, name: &ServiceName) {
+        let key = DocKey::state(name);
+        let history = self.catalog.get(&key).map(|entry| History::of(entry.content()));
+        let uses = history.iter().flat_map(History::all).map(|Version { content, author, .. }| Use {
+            hash: content.blob,
+            size: content.blob_size,
+            author: *author,
+            to_run: false,
+            parts: Vec::new(),
+        });
+        self.keep_images(&key, uses.collect());
+        for version in self.states.of.remove(name).iter().flat_map(History::live) {
+            self.states.everywhere.remove(&version.content.blob);
+        }
+        self.states.everywhere.extend(history.iter().flat_map(History::live).map(|version| version.content.blob));
+        self.states.of.extend(history.map(|history| (name.clone(), history)));
+    }
+
+    /// Reads the documents after a restart.
+    pub(crate) fn restore_states(&mut self) {
+        for name in self.catalog.iter().filter_map(|(key, _)| key.as_state()).collect::<Vec<_>>() {
+            self.state_changed(&name);
+        }
+    }
+
+    /// Whether this node keeps a blob of a state, whichever nodes hold its replicas.
+    pub(crate) fn keeps_state_blob(&self, hash: &BlobHash) -> bool {
+        self.states.everywhere.contains(hash) && self.carries_states()
+    }
+
+    pub(super) fn carries_states(&self) -> bool {
+        self.cluster.members().get(&self.me).is_some_and(|member| member.role.carries_work())
+    }
+
+    /// The blobs of all states, each with its size.
+    pub(crate) fn state_blobs(&self) -> impl Iterator<Item = (&ServiceName, BlobHash, u64)> {
+        let all = self.states.of.iter().flat_map(|(name, history)| history.all().map(move |one| (name, &one.content)));
+        all.map(|(name, content)| (name, content.blob, content.blob_size))
+    }
+
+    /// Records in the catalog what the ledger has decided, unless the catalog knows that or something later.
+    pub(super) fn learn_of_state(&mut self, name: &ServiceName, row: &StateRow, out: &mut Out) {
+        let history = self.states.of.get(name);
+        if row.number <= history.map_or(0, |history| history.number) {
+            return;
+        }
+        let key = DocKey::state(name);
+        match &row.version {
+            Some(version) => self.record_version(name, version.clone(), Standing::Committed, out),
+            // Any other versions are from after the deletion.
+            None if history.is_none_or(|history| history.versions.is_empty()) => {}
+            None => {
+                // A deleted document keeps its revisions, which the next write would otherwise bring back.
+                let deleted = self.revisions_of_state(&key, |record| record.version.number <= row.number);
+                let delta = self.catalog.release(&key, self.actor(), &Vec::from_iter(deleted));
+                self.document_changed(&key, out);
+                self.spread_document(delta, out);
+                if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+                    self.document_changed(&key, out);
+                    self.spread_document(delta, out);
+                }
+            }
+        }
+    }
+
+    pub(super) fn record_version(&mut self, name: &ServiceName, version: Version, standing: Standing, out: &mut Out) {
+        let key = DocKey::state(name);
+        let history = self.states.of.get(name);
+        let needed =
+            history.into_iter().flat_map(|history| history.versions.first().into_iter().chain(&history.unsaved));
+        let needed: BTreeSet<BlobHash> = needed.map(|version| version.content.blob).collect();
+        let in_use = self.revisions_of_state(&key, |record| {
+            record.standing != Standing::Staged && needed.contains(&record.version.content.blob)
+        });
+        let record = Record { version, standing };
+        let (_, delta) = self.catalog.put_revision_beside(&key, self.actor(), &in_use, |_| record.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+
+    /// Discards the unsaved versions that `is_settled` selects.
+    pub(super) fn discard_unsaved(&mut self, name: &ServiceName, is_settled: impl Fn(&Version) -> bool, out: &mut Out) {
+        let key = DocKey::state(name);
+        let unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
+        let blobs: BTreeSet<BlobHash> = unsaved.filter(|one| is_settled(one)).map(|one| one.content.blob).collect();
+        let revisions = self.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
+        if !revisions.is_empty() {
+            let delta = self.catalog.release(&key, self.actor(), &Vec::from_iter(revisions));
+            self.document_changed(&key, out);
+            self.spread_document(delta, out);
+        }
+    }
+
+    fn revisions_of_state(&self, key: &DocKey, is_wanted: impl Fn(&Record) -> bool) -> BTreeSet<RevisionId> {
+        let all = self.catalog.get(key).into_iter().flat_map(|entry| records(entry.content()));
+        all.filter(|(_, record)| is_wanted(record)).map(|(id, _)| id).collect()
+    }
+
+    /// Refuses to let a tool work with a state that lacks the changes of another step. It would create them again.
+    pub(super) fn check_saved(&self, name: &ServiceName, step: Option<StepAttempt>) -> Result<(), Refusal> {
+        let mut unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
+        match unsaved.find(|version| version.job != step.map(|step| step.job)) {
+            Some(version) => {
+                let text = format!("the state `{name}` is out of date: {}", unsaved_message(version));
+                Err(Refusal::new(RefusalCode::Conflict, text).hint(unsaved_hint(name)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn unsaved_states(&self) -> impl Iterator<Item = Problem> {
+        self.states.of.iter().filter_map(|(name, history)| {
+            let (message, hint) = (unsaved_message(history.unsaved.first()?), unsaved_hint(name));
+            Some(Problem { subject: name.to_string(), code: ProblemCode::StateUnsaved, message, hint })
+        })
+    }
+}
+
+fn unsaved_message(version: &Version) -> String {
+    format!("{} could not save its changes at {}", version.by, version.at)
+}
+
+fn unsaved_hint(name: &ServiceName) -> String {
+    format!("compare `narun state pull {name}` with `--unsaved`, and store the right one with `narun state push`")
+}

@@ -1,0 +1,60 @@
+//! The keys that encrypt states. Pure.
+//!
+//! A key is an internal secret that every member can read. The first write creates it. Keys have random names and are
+//! never replaced, so two first writes at once create two keys, and both stay readable.
+
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+
+use narun_core::ids::SecretName;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::task::Sealed;
+use narun_crdt::state::KEY_AREA;
+
+use super::StateResponse;
+use crate::Engine;
+use crate::data::secrets::Readability;
+use crate::input::{NewSecret, SealedSecret};
+use crate::out::Out;
+
+impl Engine {
+    pub(super) fn state_key(&self, name: &SecretName) -> Result<Sealed, Refusal> {
+        self.check_carries_states()?;
+        match self.readability(name) {
+            Readability::Readable(sealed) => Ok(sealed),
+            Readability::Coming | Readability::Missing => {
+                Err(Refusal::new(RefusalCode::Unavailable, "this node cannot decrypt the states yet")
+                    .hint("it gets the key from a member that was in the cluster before it; try again"))
+            }
+        }
+    }
+
+    pub(super) fn key_for_writing(&mut self) -> Result<StateResponse, Refusal> {
+        self.check_carries_states()?;
+        let names: BTreeSet<&SecretName> = self.secrets.internal(KEY_AREA).map(|(name, _)| name).collect();
+        if let Some(sealed) = names.into_iter().find_map(|name| self.state_key(name).ok()) {
+            return Ok(StateResponse::Key(sealed));
+        }
+        let name = SecretName::internal(KEY_AREA, &format!("{:016x}", self.rng.random::<u64>()));
+        let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
+        let (version, readers) = self.next_sealing(&new)?;
+        Ok(StateResponse::NewKey { name, version, readers })
+    }
+
+    pub(super) fn put_state_key(&mut self, id: u64, sealed: SealedSecret, out: &mut Out) -> Result<(), Refusal> {
+        let key = DocKey::secret(&sealed.new.name);
+        self.put_secret(sealed, out)?;
+        self.respond_when_stored(id, key, StateResponse::Done, out);
+        Ok(())
+    }
+
+    fn check_carries_states(&self) -> Result<(), Refusal> {
+        match self.carries_states() {
+            true => Ok(()),
+            false => Err(Refusal::new(RefusalCode::NotAllowed, "an operator-only member cannot decrypt states")
+                .hint("connect to a node that runs workloads, with `--api`")),
+        }
+    }
+}

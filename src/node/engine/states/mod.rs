@@ -1,0 +1,376 @@
+//! The states of OpenTofu and Terraform. Pure: the API encrypts and decrypts their content.
+//!
+//! The ledger holds each state's lock and orders its versions. The catalog lists the versions on every node
+//! (`history`), and refers to their blobs. `writes` has the steps by which a version becomes current, and `keys` the
+//! encryption keys.
+//!
+//! Invariant: the current version is the newest that the ledger or the catalog knows to be committed. Either can
+//! therefore be lost or restored without losing an acknowledged write.
+
+mod history;
+mod keys;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_core::ids::{BlobHash, NodeKey, SecretName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Mono;
+use narun_crdt::certificate::task::Sealed;
+use narun_crdt::secret::Reader;
+use narun_crdt::state::{StateContent, Version};
+use narun_ledger::command::{Command, CommandError, Reply};
+use narun_ledger::machine::STATES_MAX;
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
+
+use crate::Engine;
+use crate::compat::Feature;
+use crate::effect::Response;
+use crate::input::SealedSecret;
+use crate::ledger_calls::Call;
+use crate::out::Out;
+use history::History;
+use writes::Copying;
+
+/// Maximum requests in progress. Each client has one at a time.
+const OPEN_MAX: usize = 1_000;
+
+/// How often a command with an unknown outcome is sent. Repeating it is safe.
+const TRIES_MAX: u32 = 3;
+
+/// How often, and at which interval, a command is sent while the ledger still follows the rules of 0.12.1. A new or
+/// recovered ledger does that for its first moments.
+const TRIES_BEFORE_UPGRADE_MAX: u32 = 40;
+const TRY_BEFORE_UPGRADE_EVERY: Duration = Duration::from_millis(250);
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum StateRequest {
+    /// Describes one state, or all.
+    List(Option<ServiceName>),
+    Read(ServiceName, Which),
+    /// Asks for the key with which to encrypt a new version of this state.
+    Key(ServiceName),
+    /// Stores the key that [`StateResponse::NewKey`] asked for.
+    PutKey(ServiceName, SealedSecret),
+    Write(ServiceName, Write),
+    Lock {
+        name: ServiceName,
+        id: String,
+        operation: String,
+        by: String,
+    },
+    /// Releases the lock with this ID, or else any lock.
+    Unlock(ServiceName, Option<String>),
+}
+
+/// A version of a state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Which {
+    Current,
+    Number(u64),
+    /// The newest version that a step could not save.
+    Unsaved,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Write {
+    /// A blob on this node. `None` deletes the state.
+    pub content: Option<StateContent>,
+    /// The ID of the lock that the writer holds.
+    pub lock: Option<String>,
+    /// Whether to accept another lineage or an older serial, or to delete a state that has resources.
+    pub force: bool,
+    pub by: String,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum StateResponse {
+    /// `has_locks` is false if the ledger did not respond.
+    Listed {
+        states: Vec<StateView>,
+        has_locks: bool,
+    },
+    Found {
+        version: Box<Version>,
+        key: Sealed,
+        holders: Vec<NodeKey>,
+    },
+    Key(Sealed),
+    /// There is no key yet. It must have this name and version, and be encrypted for these nodes.
+    NewKey {
+        name: SecretName,
+        version: u32,
+        readers: Vec<(Reader, String)>,
+    },
+    /// `number` is that of the last write or deletion.
+    Written {
+        number: u64,
+        changed: bool,
+    },
+    /// Another client holds this lock, so nothing was done.
+    Locked(StateLock),
+    Done,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct StateView {
+    pub name: ServiceName,
+    /// Newest first. The first is current.
+    pub versions: Vec<Version>,
+    /// Newest first.
+    pub unsaved: Vec<Version>,
+    pub lock: Option<StateLock>,
+    /// How many members have the current version.
+    pub copies: usize,
+}
+
+impl StateRequest {
+    pub fn is_reading(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Read(..) | Self::Key(_))
+    }
+
+    /// The state that the request is about.
+    pub(crate) fn name(&self) -> Option<&ServiceName> {
+        match self {
+            Self::List(name) => name.as_ref(),
+            Self::Read(name, _)
+            | Self::Key(name)
+            | Self::PutKey(name, _)
+            | Self::Write(name, _)
+            | Self::Lock { name, .. }
+            | Self::Unlock(name, _) => Some(name),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct States {
+    of: BTreeMap<ServiceName, History>,
+    /// The blobs of which every node keeps a copy, so that the backup of any node has all states.
+    everywhere: BTreeSet<BlobHash>,
+    /// The requests that wait for the ledger, by their IDs.
+    asking: BTreeMap<u64, Asking>,
+    /// The changes that are sent again later.
+    postponed: BTreeMap<u64, (Mono, Asking)>,
+    /// The writes that wait for copies.
+    copying: BTreeMap<u64, Copying>,
+}
+
+#[derive(Debug)]
+enum Asking {
+    List(Option<ServiceName>),
+    Read(ServiceName),
+    /// A write that needs the current version and the lock.
+    Write(ServiceName, Write, Option<StepAttempt>),
+    /// A change that was sent `tries` times.
+    Change {
+        name: ServiceName,
+        change: StateChange,
+        tries: u32,
+    },
+}
+
+impl States {
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        let postponed = self.postponed.values().map(|(until, _)| *until);
+        self.copying.values().map(|copying| copying.until).chain(postponed).min()
+    }
+}
+
+fn unavailable() -> Refusal {
+    Refusal::new(RefusalCode::Unavailable, "a majority of the ledger's voters does not respond")
+        .hint("`narun status` shows the voters and which of them are down")
+}
+
+fn no_such_state(name: &ServiceName) -> Refusal {
+    Refusal::new(RefusalCode::NotFound, format!("there is no state `{name}`")).hint("see `narun state list`")
+}
+
+impl Engine {
+    /// `token` is the ID of the caller's token, unless the caller has all rights.
+    pub(crate) fn state_request(&mut self, id: u64, request: StateRequest, token: Option<&str>, out: &mut Out) {
+        let step = token.and_then(|token| self.state_step(token)).map(|(attempt, _)| attempt);
+        if let Some(answer) = self.begin_state_request(id, request, step, out).transpose() {
+            out.answer(id, answer.map(|response| Response::States(Box::new(response))));
+        }
+    }
+
+    /// `None` if the response follows later.
+    fn begin_state_request(
+        &mut self,
+        id: u64,
+        request: StateRequest,
+        step: Option<StepAttempt>,
+        out: &mut Out,
+    ) -> Result<Option<StateResponse>, Refusal> {
+        match (self.all_know("Terraform states", Feature::States), &request) {
+            (Err(_), StateRequest::List(name)) => return self.list_states(name.as_ref(), None).map(Some),
+            (known, _) => known?,
+        }
+        if self.states.asking.len() + self.states.postponed.len() + self.states.copying.len() >= OPEN_MAX {
+            let text = format!("this node is already serving {OPEN_MAX} requests for states");
+            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again"));
+        }
+        let asking = match request {
+            StateRequest::List(name) => Asking::List(name),
+            StateRequest::Read(name, Which::Current) => Asking::Read(name),
+            StateRequest::Read(name, which) => return self.find_version(&name, which).map(Some),
+            StateRequest::Key(_) => return self.key_for_writing().map(Some),
+            StateRequest::PutKey(_, sealed) => return self.put_state_key(id, sealed, out).map(|()| None),
+            StateRequest::Write(name, write) => Asking::Write(name, write, step),
+            StateRequest::Lock { name, id, operation, by } => {
+                self.check_saved(&name, step)?;
+                let lock = StateLock { id, operation, by, at: self.now.wall, step };
+                Asking::Change { name, change: StateChange::Lock(lock), tries: 1 }
+            }
+            StateRequest::Unlock(name, lock) => Asking::Change { name, change: StateChange::Unlock(lock), tries: 1 },
+        };
+        self.ask_about_state(id, asking, out);
+        Ok(None)
+    }
+
+    pub(crate) fn settle_states(&mut self, out: &mut Out) {
+        let now = self.now.mono;
+        let due: Vec<_> = self.states.postponed.extract_if(.., |_, (until, _)| *until <= now).collect();
+        for (id, (_, asking)) in due {
+            self.ask_about_state(id, asking, out);
+        }
+        self.commit_copied_states(out);
+    }
+
+    fn ask_about_state(&mut self, id: u64, asking: Asking, out: &mut Out) {
+        let question = match &asking {
+            Asking::List(name) => Question::States(name.clone()),
+            Asking::Read(name) | Asking::Write(name, ..) => Question::States(Some(name.clone())),
+            Asking::Change { name, change, .. } => {
+                Question::Propose(Command::ChangeState { name: name.clone(), change: Box::new(change.clone()) })
+            }
+        };
+        self.states.asking.insert(id, asking);
+        self.call(Call::State(id), question, out);
+    }
+
+    pub(crate) fn state_answered(&mut self, id: u64, answer: Answer, out: &mut Out) {
+        let Some(asking) = self.states.asking.remove(&id) else { return };
+        let rows = if let Answer::States(rows) = &answer { Some(rows) } else { None };
+        rows.into_iter().flatten().for_each(|(name, row)| self.learn_of_state(name, row, out));
+        let response = match asking {
+            Asking::List(name) => self.list_states(name.as_ref(), rows).map(Some),
+            Asking::Read(name) if rows.is_some() => self.find_version(&name, Which::Current).map(Some),
+            Asking::Read(name) => Err(unavailable().hint(format!(
+                "`narun state show {name}` lists the versions that this node knows, and `--version` pulls one"
+            ))),
+            Asking::Write(name, write, step) => {
+                let row = rows.map(|rows| rows.get(&name).cloned().unwrap_or_default());
+                self.begin_write(id, name, (write, step), row.as_ref(), out)
+            }
+            Asking::Change { name, change, tries } if answer == Answer::Unknown && tries < TRIES_MAX => {
+                return self.ask_about_state(id, Asking::Change { name, change, tries: tries + 1 }, out);
+            }
+            Asking::Change { name, change, tries }
+                if answer == Answer::NotAllowed && tries < TRIES_BEFORE_UPGRADE_MAX =>
+            {
+                let again = Asking::Change { name, change, tries: tries + 1 };
+                self.states.postponed.insert(id, (self.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
+                return;
+            }
+            Asking::Change { name, change, .. } => self.state_changed_in_ledger(id, &name, change, answer, out),
+        };
+        if let Some(response) = response.transpose() {
+            out.reply(id, response.map(|response| Response::States(Box::new(response))));
+        }
+    }
+
+    fn state_changed_in_ledger(
+        &mut self,
+        id: u64,
+        name: &ServiceName,
+        change: StateChange,
+        answer: Answer,
+        out: &mut Out,
+    ) -> Result<Option<StateResponse>, Refusal> {
+        let outcome = match answer {
+            Answer::Applied { reply: Reply::State(row, conflict), .. } => {
+                self.learn_of_state(name, &row, out);
+                conflict.map_or(Ok(StateResponse::Done), |conflict| in_conflict(name, conflict, *row))
+            }
+            Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
+                Err(Refusal::new(RefusalCode::Invalid, format!("too many states: the limit is {STATES_MAX}"))
+                    .hint("`narun state delete` deletes a state that is not needed"))
+            }
+            _ => Err(unavailable()),
+        };
+        let StateChange::Write { number, version, lock, step } = change else { return outcome.map(Some) };
+        match (outcome, version) {
+            (Ok(StateResponse::Done), _) => {
+                self.finish_write(id, name, (number, true), (lock.is_some(), step), out);
+                Ok(None)
+            }
+            (outcome, Some(version)) => self.fail_write(name, *version, outcome, out).map(Some),
+            (outcome, None) => outcome.map(Some),
+        }
+    }
+
+    /// `rows` is `None` if the ledger did not respond.
+    fn list_states(
+        &self,
+        name: Option<&ServiceName>,
+        rows: Option<&BTreeMap<ServiceName, StateRow>>,
+    ) -> Result<StateResponse, Refusal> {
+        let names: BTreeSet<_> = self.states.of.keys().chain(rows.into_iter().flat_map(BTreeMap::keys)).collect();
+        let view = |name: &ServiceName| {
+            let History { versions, unsaved, .. } = self.states.of.get(name).cloned().unwrap_or_default();
+            let lock = rows.and_then(|rows| rows.get(name)?.lock.clone());
+            let copies = versions.first().map_or(0, |version| self.holders_of_version(version).len());
+            let exists = !versions.is_empty() || !unsaved.is_empty() || lock.is_some();
+            exists.then(|| StateView { name: name.clone(), versions, unsaved, lock, copies })
+        };
+        let wanted = names.into_iter().filter(|known| name.is_none_or(|name| name == *known));
+        let states: Vec<StateView> = wanted.filter_map(view).collect();
+        match name.filter(|_| states.is_empty()) {
+            Some(name) => Err(no_such_state(name)),
+            None => Ok(StateResponse::Listed { states, has_locks: rows.is_some() }),
+        }
+    }
+
+    fn find_version(&self, name: &ServiceName, which: Which) -> Result<StateResponse, Refusal> {
+        let history = self.states.of.get(name).ok_or_else(|| no_such_state(name))?;
+        let missing = |what: &str| {
+            Refusal::new(RefusalCode::NotFound, format!("the state `{name}` has no {what}"))
+                .hint(format!("`narun state show {name}` lists its versions"))
+        };
+        let version = match which {
+            Which::Current => history.versions.first().ok_or_else(|| no_such_state(name))?,
+            Which::Number(number) => {
+                let found = history.versions.iter().find(|version| version.number == number);
+                found.ok_or_else(|| missing(&format!("version {number}")))?
+            }
+            Which::Unsaved => history.unsaved.first().ok_or_else(|| missing("unsaved version"))?,
+        };
+        let mut holders = self.holders_of_version(version);
+        holders.insert(version.author);
+        holders.retain(|node| *node != self.me && self.is_up(node));
+        let key = self.state_key(&version.content.key)?;
+        Ok(StateResponse::Found { version: Box::new(version.clone()), key, holders: holders.into_iter().collect() })
+    }
+
+    /// The members that have a version's blob.
+    fn holders_of_version(&self, version: &Version) -> BTreeSet<NodeKey> {
+        let blob = &version.content.blob;
+        let holders = self.known.holders(blob).copied().chain(self.copies.holds(blob).then_some(self.me));
+        holders.filter(|node| self.cluster.is_member(node)).collect()
+    }
+}
+
+fn in_conflict(name: &ServiceName, conflict: StateConflict, row: StateRow) -> Result<StateResponse, Refusal> {
+    let text = match (conflict, row.lock) {
+        (StateConflict::Locked, Some(lock)) => return Ok(StateResponse::Locked(lock)),
+        (StateConflict::Locked | StateConflict::LockLost, _) => {
+            format!("this client no longer holds the lock of the state `{name}`")
+        }
+        (StateConflict::Overtaken, _) => format!("another client has changed the state `{name}` in the meantime"),
+    };
+    Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("`narun state show {name}` shows its versions")))
+}

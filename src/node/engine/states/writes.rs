@@ -1,0 +1,187 @@
+//! How a version of a state becomes current. Pure.
+//!
+//! ```text
+//! check the lock ─▶ stage in the catalog ─▶ wait for copies ─▶ commit in the ledger ─▶ record in the catalog
+//! ```
+//!
+//! No version is current before other nodes have its blob, so a node may be lost at any point. If the write of a step
+//! fails, its version is kept as *unsaved*, because the step's own files are removed with it.
+
+use std::time::Duration;
+
+use narun_core::ids::ServiceName;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Mono;
+use narun_crdt::catalog::{DocKey, DocState};
+use narun_crdt::state::{Standing, StateContent, Version};
+use narun_ledger::states::{StateChange, StateRow, StepAttempt};
+
+use super::{Asking, StateResponse, Write, in_conflict, no_such_state, unavailable};
+use crate::Engine;
+use crate::effect::Response;
+use crate::out::Out;
+
+/// How many nodes have a version before its write is acknowledged. Two of them may fail at once.
+const COPIES: usize = 3;
+
+/// How long a write waits for its copies: a large state on a slow link.
+const COPIED_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a write waits for other nodes to store a document. That takes one round trip.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(15);
+
+/// A write that waits for other nodes to fetch its blob.
+#[derive(Debug)]
+pub(super) struct Copying {
+    name: ServiceName,
+    version: Version,
+    lock: Option<String>,
+    step: Option<StepAttempt>,
+    pub(super) until: Mono,
+}
+
+/// Checks that `new` continues `current`. The tools check this too, but not if they have read an outdated version.
+fn check_successor(name: &ServiceName, current: &StateContent, new: Option<&StateContent>) -> Result<(), Refusal> {
+    let (text, verb) = match new {
+        None if current.resources == Some(0) => return Ok(()),
+        None => (format!("the state `{name}` may still describe resources, which would be left unmanaged"), "delete"),
+        Some(new) if new.lineage != current.lineage => {
+            (format!("the state `{name}` has the lineage `{}`, not `{}`", current.lineage, new.lineage), "push")
+        }
+        Some(new) if new.serial <= current.serial => {
+            (format!("the state `{name}` has the serial {}, so {} is not newer", current.serial, new.serial), "push")
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("`narun state {verb} --force` overrides this check")))
+}
+
+impl Engine {
+    /// `row` is `None` if the ledger did not respond. Returns `None` if the response follows later.
+    pub(super) fn begin_write(
+        &mut self,
+        id: u64,
+        name: ServiceName,
+        (write, step): (Write, Option<StepAttempt>),
+        row: Option<&StateRow>,
+        out: &mut Out,
+    ) -> Result<Option<StateResponse>, Refusal> {
+        let history = self.states.of.get(&name).cloned().unwrap_or_default();
+        let last = row.map_or(0, |row| row.number).max(history.number);
+        let current = history.versions.first().map(|version| &version.content);
+        let Write { content, lock, force, by } = write;
+        if row.is_some() && current.zip(content.as_ref()).is_some_and(|(current, new)| current.digest == new.digest) {
+            self.finish_write(id, &name, (last, false), (lock.is_some(), step), out);
+            return Ok(None);
+        }
+        let objection = match row {
+            None => Some(Err(unavailable())),
+            // Only the ledger can tell whether a lock that it does not report has merely lapsed.
+            Some(row)
+                if row.lock.is_some()
+                    && let Err(conflict) = row.check_writer(true, lock.as_deref(), step) =>
+            {
+                Some(in_conflict(&name, conflict, row.clone()))
+            }
+            Some(_) if content.is_none() && history.versions.is_empty() && history.unsaved.is_empty() => {
+                Some(Err(no_such_state(&name)))
+            }
+            Some(_) if force => None,
+            Some(_) => {
+                let saved = if content.is_none() { self.check_saved(&name, step) } else { Ok(()) };
+                let follows = current.map_or(Ok(()), |current| check_successor(&name, current, content.as_ref()));
+                saved.and(follows).err().map(Err)
+            }
+        };
+        let (number, author, at, job) = (last + 1, self.me, self.now.wall, step.map(|step| step.job));
+        match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
+            (Some(version), Some(objection)) => return self.fail_write(&name, version, objection, out).map(Some),
+            (None, Some(objection)) => return objection.map(Some),
+            (Some(version), None) => {
+                self.record_version(&name, version.clone(), Standing::Staged, out);
+                let until = self.now.mono + COPIED_WITHIN;
+                self.states.copying.insert(id, Copying { name, version, lock, step, until });
+            }
+            (None, None) => {
+                let change = StateChange::Write { number, version: None, lock, step };
+                self.ask_about_state(id, Asking::Change { name, change, tries: 1 }, out);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Commits the versions that have their copies, and fails those that have waited too long.
+    pub(super) fn commit_copied_states(&mut self, out: &mut Out) {
+        for id in self.states.copying.keys().copied().collect::<Vec<_>>() {
+            let (copying, wanted) = (&self.states.copying[&id], self.copies_wanted());
+            let have = self.holders_of_version(&copying.version).iter().filter(|node| self.is_up(node)).count();
+            let is_copied = have >= wanted || bug!(StateNotCopied);
+            if !is_copied && self.now.mono < copying.until {
+                continue;
+            }
+            let Some(Copying { name, version, lock, step, .. }) = self.states.copying.remove(&id) else { continue };
+            if is_copied {
+                let change =
+                    StateChange::Write { number: version.number, version: Some(Box::new(version)), lock, step };
+                self.ask_about_state(id, Asking::Change { name, change, tries: 1 }, out);
+            } else {
+                let text = format!("only {have} of {wanted} nodes have stored the state `{name}` in time");
+                let refusal = Refusal::new(RefusalCode::TimedOut, text).hint("`narun status` shows their problems");
+                let failed = self.fail_write(&name, version, Err(refusal), out);
+                out.reply(id, failed.map(|response| Response::States(Box::new(response))));
+            }
+        }
+    }
+
+    /// [`COPIES`], or fewer if fewer members can store a copy now.
+    fn copies_wanted(&self) -> usize {
+        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
+        let has_space = |node| self.known.facts(node).is_some_and(|facts| !facts.is_disk_full);
+        members.filter(|member| self.is_up(&member.key) && has_space(&member.key)).count().clamp(1, COPIES)
+    }
+
+    /// Responds to a write whose content is current. A push, which has no lock, settles all unsaved versions.
+    pub(super) fn finish_write(
+        &mut self,
+        id: u64,
+        name: &ServiceName,
+        (number, changed): (u64, bool),
+        (has_lock, step): (bool, Option<StepAttempt>),
+        out: &mut Out,
+    ) {
+        let is_settled = |unsaved: &Version| step.map_or(!has_lock, |step| unsaved.job == Some(step.job));
+        self.discard_unsaved(name, is_settled, out);
+        self.respond_when_stored(id, DocKey::state(name), StateResponse::Written { number, changed }, out);
+    }
+
+    /// Keeps the version if a step wrote it, and returns `objection`.
+    pub(super) fn fail_write(
+        &mut self,
+        name: &ServiceName,
+        version: Version,
+        objection: Result<StateResponse, Refusal>,
+        out: &mut Out,
+    ) -> Result<StateResponse, Refusal> {
+        let mut unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
+        let is_repeated =
+            unsaved.any(|known| known.job == version.job && known.content.digest == version.content.digest);
+        if version.job.is_some() && !is_repeated {
+            let (job, blob) = (version.job, version.content.blob);
+            self.record_version(name, version, Standing::Unsaved, out);
+            self.discard_unsaved(name, |earlier| earlier.job == job && earlier.content.blob != blob, out);
+        }
+        objection
+    }
+
+    /// Responds once enough nodes have stored a document as it is now.
+    pub(super) fn respond_when_stored(&mut self, id: u64, key: DocKey, response: StateResponse, out: &mut Out) {
+        let (wanted, response) = (self.copies_wanted(), Response::States(Box::new(response)));
+        let epoch = self.catalog.get(&key).map(|entry| entry.epoch()).filter(|_| wanted > 1);
+        let Some((epoch, whole)) = epoch.zip(self.catalog.since(&DocState::nothing(key.clone()))) else {
+            return out.reply(id, Ok(response));
+        };
+        let news = self.spread_document_and(whole, true, out);
+        self.acks.wait(self.now.mono, id, news, wanted as u32, self.now.mono + ACKNOWLEDGED_WITHIN, response);
+        self.acks.watch(id, key, epoch);
+    }
+}
