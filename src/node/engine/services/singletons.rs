@@ -8,6 +8,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
@@ -18,7 +19,6 @@ use narun_ledger::run::Fence;
 use super::Service;
 use super::placement::Assignment;
 use crate::Engine;
-use crate::cluster::reports::Reports;
 use crate::effect::Effect;
 use crate::out::Out;
 
@@ -69,10 +69,17 @@ impl Engine {
     pub(crate) fn singleton_assignments(&self, service: &Service) -> Vec<Assignment> {
         let node = match self.lease_of(&service.name) {
             Some(_) => Some(self.me),
-            None => running_elsewhere(&self.known, &service.name, &self.me),
+            None => self.running_elsewhere(&service.name),
         };
         let name = node.and_then(|node| self.name_of(&node)).cloned();
         vec![Assignment { index: 0, name, node, withheld: None }]
+    }
+
+    /// The other node that reports running a singleton. The last report of a lost node yields to its successor's.
+    fn running_elsewhere(&self, name: &ServiceName) -> Option<NodeKey> {
+        let reports = self.known.reports(name).filter(|(node, _)| **node != self.me);
+        let running = reports.filter(|(_, report)| report.instances.iter().any(|one| one.pid.is_some()));
+        running.map(|(node, _)| *node).min_by_key(|node| Reverse(self.cluster.availability(self.now.mono, node)))
     }
 
     /// Marks the services whose lease was gained or lost.
@@ -113,9 +120,4 @@ impl Engine {
     pub(crate) fn singletons_deadline(&self) -> Option<Mono> {
         self.runs.runner().sure_until().filter(|until| !self.singletons.held.is_empty() && *until > self.now.mono)
     }
-}
-
-fn running_elsewhere(known: &Reports, name: &ServiceName, me: &NodeKey) -> Option<NodeKey> {
-    let reports = known.reports(name).filter(|(node, _)| *node != me);
-    reports.filter(|(_, report)| report.instances.iter().any(|one| one.pid.is_some())).map(|(node, _)| *node).next()
 }
