@@ -43,7 +43,8 @@ class Receiver(BaseHTTPRequestHandler):
 
 
 def narun(node: Node, *words: str, text: str = "") -> None:
-    subprocess.run([node.binary, "--data-dir", node.data, *words], input=text, text=True, capture_output=True, check=True)
+    command = [node.binary, "--data-dir", node.data, *words]
+    subprocess.run(command, input=text, text=True, capture_output=True, check=True)
 
 
 def latency(binary: str, folder: Path) -> None:
@@ -51,7 +52,10 @@ def latency(binary: str, folder: Path) -> None:
     server = HTTPServer(("127.0.0.1", 0), Receiver)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}/"
-    modes: dict[str, dict[str, object]] = {"crash": {"replicas": 1}, "failed run": {"runMode": "cron", "cronSchedule": "@every 2s"}}
+    modes: dict[str, dict[str, object]] = {
+        "crash": {"replicas": 1},
+        "failed run": {"runMode": "cron", "cronSchedule": "@every 2s"},
+    }
     with Cluster(binary, folder, 3, options=OPTIONS) as cluster:
         node = cluster.nodes[0]
         for mode, (what, fields) in enumerate(modes.items()):

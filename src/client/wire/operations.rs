@@ -1,4 +1,4 @@
-//! The JSON types for settings, notifications and the usage of hosts. Pure, plain data. A contract, like all wire types.
+//! The JSON types for settings, notifications and the usage of hosts. Pure, plain data. A contract.
 
 use std::collections::BTreeMap;
 
