@@ -23,7 +23,7 @@ const SHOWN_FOR = 3_600_000;
 /** @param {Transfer} transfer */
 const isOpen = ({ state }) => !["done", "failed", "cancelled"].includes(state);
 
-/** The options for a node, after the one that leaves the choice to narun. @param {string} otherwise @param {string} [but] */
+/** The options for a node, after the default. @param {string} otherwise @param {string} [but] */
 function nodeOptions(otherwise, but) {
   /** @type {{ name: string }[]} */
   const nodes = lookIf("cluster.read", "v1/nodes", { when: /^node-/, isExtra: true }).value ?? [];

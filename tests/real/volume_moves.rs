@@ -181,10 +181,6 @@ fn the_instance_of_a_lost_node_starts_from_a_snapshot_and_the_node_keeps_its_dat
     assert_eq!(services.map(|service| started(&cluster, 0, service, 1)), [2, 2]);
     let [id, _] = services.map(|service| snapshot(&cluster, service));
     services.into_iter().for_each(|service| fs::write(file(&cluster[2], service, "newer"), "").unwrap());
-    eventually("three voters", || {
-        let ledger: Value = serde_json::from_str(&cluster[0].run(&["ledger", "status", "-o", "json"]).stdout).ok()?;
-        (ledger["voters"].as_array()?.len() == 3).then_some(())
-    });
     cluster.named("n3").die();
 
     eventually("the status to name the snapshot and the command", || {

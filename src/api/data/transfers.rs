@@ -1,7 +1,7 @@
 //! Restores and moves of volumes. Wiring.
 
-use axum::Json;
 use axum::extract::Path;
+use axum::{Extension, Json};
 
 use narun_client::wire::transfers::{Transfer, TransferCancelled, TransferredVolume, VolumeMove, VolumeRestore};
 use narun_core::ids::{InstanceId, NodeName, VolumeName};
@@ -11,9 +11,12 @@ use narun_engine::input::Request;
 use narun_engine::transfers::{Places, SourceView, TransferRequest, TransferView};
 
 use crate::ApiState;
-use crate::access::State;
+use crate::access::{Detail, State, Subject};
 use crate::server::error::{ApiError, Body, invalid};
 use crate::services::{service_name, unexpected};
+
+/// A transfer with its audit entry.
+type Started = (Extension<Subject>, Extension<Detail>, Json<Transfer>);
 
 /// `GET /v1/volume-transfers`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Transfer>>, ApiError> {
@@ -27,7 +30,7 @@ pub(crate) async fn restore(
     State(state): State<ApiState>,
     Path(instance): Path<String>,
     Body(VolumeRestore { volume, snapshot, node, from, dry_run }): Body<VolumeRestore>,
-) -> Result<Json<Transfer>, ApiError> {
+) -> Result<Started, ApiError> {
     let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?;
     let snapshot = snapshot.as_deref().map(str::parse).transpose().map_err(invalid)?;
     start(&state, TransferRequest::Restore { places: places(&instance, from, node)?, volume, snapshot, dry_run }).await
@@ -38,7 +41,7 @@ pub(crate) async fn relocate(
     State(state): State<ApiState>,
     Path(instance): Path<String>,
     Body(VolumeMove { node, from, dry_run }): Body<VolumeMove>,
-) -> Result<Json<Transfer>, ApiError> {
+) -> Result<Started, ApiError> {
     start(&state, TransferRequest::Move { places: places(&instance, from, node)?, dry_run }).await
 }
 
@@ -71,9 +74,14 @@ pub(super) async fn request(state: &ApiState, request: TransferRequest) -> Resul
     }
 }
 
-async fn start(state: &ApiState, wanted: TransferRequest) -> Result<Json<Transfer>, ApiError> {
+async fn start(state: &ApiState, wanted: TransferRequest) -> Result<Started, ApiError> {
+    let is_dry_run = wanted.is_reading();
     let started = request(state, wanted).await?.pop().ok_or_else(|| unexpected(&Response::Transfers(Vec::new())))?;
-    Ok(Json(transfer(started)))
+    let started = transfer(started);
+    let snapshots =
+        started.volumes.iter().filter_map(|it| Some(format!(", {} from {}", it.volume, it.snapshot.as_ref()?)));
+    let detail = format!("to {}{}", started.to, snapshots.collect::<String>());
+    Ok((Extension(Subject((!is_dry_run).then(|| started.instance.clone()))), Extension(Detail(detail)), Json(started)))
 }
 
 fn transfer(view: TransferView) -> Transfer {

@@ -63,7 +63,8 @@ pub(crate) struct Transfers {}
 /// Cancel a restore, move or failover
 ///
 /// The instance continues with the volumes that it had. For a transfer that has failed, this dismisses the problem, and
-/// lets an instance without volumes start with empty ones. Succeeds if there is nothing to cancel. JSON keys: cancelled.
+/// lets an instance without volumes start with empty ones. Succeeds if there is nothing to cancel. JSON keys:
+/// cancelled.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun volume cancel db-0")]
 pub(crate) struct Cancel {

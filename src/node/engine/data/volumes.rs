@@ -204,8 +204,8 @@ impl Engine {
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
-            "`narun volume move {name}-0 --from {left} --node {to}` moves them; `narun volume delete {name} --node {left}` \
-             deletes them"
+            "`narun volume move {name}-0 --from {left} --node {to}` moves them; \
+             `narun volume delete {name} --node {left}` deletes them"
         )))
     }
 

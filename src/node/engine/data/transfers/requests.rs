@@ -52,7 +52,8 @@ pub struct Places {
 }
 
 impl TransferRequest {
-    pub(crate) fn is_reading(&self) -> bool {
+    /// Whether the request changes nothing.
+    pub fn is_reading(&self) -> bool {
         matches!(
             self,
             Self::List | Self::Authorize(_) | Self::Restore { dry_run: true, .. } | Self::Move { dry_run: true, .. }
@@ -124,7 +125,8 @@ impl Engine {
             }
             _ if is_singleton => {
                 let text = format!("`{}` is a singleton, and the ledger is unavailable", instance.service);
-                return Err(Refusal::new(RefusalCode::Unavailable, text).hint("see `narun ledger status`"));
+                return Err(Refusal::new(RefusalCode::Unavailable, text)
+                    .hint("`narun status` shows its voters; see also `narun ledger recover`"));
             }
             // The lost node may have been the only voter. The catalog then picks one winner.
             _ => planned.generation,

@@ -174,7 +174,8 @@ impl Engine {
                 format!("`narun volume restore {instance}{select}` starts it from that snapshot on another node")
             }
             None if is_unique(spec) => format!(
-                "it runs again when the node returns; `narun volume delete {instance} --node {shown}` lets another node run it with empty volumes"
+                "it runs again when the node returns; `narun volume delete {instance} --node {shown}` lets another \
+                 node run it with empty volumes"
             ),
             None => "it has no snapshot, and runs again when the node returns".to_owned(),
         };
