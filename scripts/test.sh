@@ -27,6 +27,7 @@ programs=(
     "haproxy haproxy"
     "htpasswd apache2-utils"
     "ip iproute2"
+    "minisign minisign"
     "nft nftables"
     "nginx nginx-light"
     "node nodejs"
@@ -38,6 +39,8 @@ programs=(
     "redis-server redis-server"
     "setpriv util-linux"
     "skopeo skopeo"
+    "sqlite3 sqlite3"
+    "strings binutils"
     "systemd-notify systemd"
     "tmux tmux"
     "top procps"
@@ -54,6 +57,8 @@ missing_packages() {
         command -v "$program" >/dev/null || tr ' ' '\n' <<<"$packages"
     done
     /usr/bin/python3 -c 'import yaml' 2>/dev/null || echo python3-yaml
+    /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || echo python3-aiosmtpd
+    compgen -G '/usr/lib/postgresql/*/bin/pgbench' >/dev/null || echo postgresql
 }
 
 install_packages() {
@@ -66,7 +71,7 @@ install_packages() {
         local package
         for package in "$@"; do
             case $package in
-            redis-server | caddy | prometheus | haproxy | unbound | docker-registry) systemctl disable --now "$package" >&2 ;;
+            redis-server | caddy | prometheus | haproxy | unbound | docker-registry | postgresql) systemctl disable --now "$package" >&2 ;;
             nginx-light) systemctl disable --now nginx >&2 ;;
             esac
         done
@@ -96,8 +101,22 @@ from_conda() {
 
 from_conda tofu opentofu
 from_conda gitea gitea
+from_conda grpcurl grpcurl
+from_conda minio minio-server
+from_conda rclone rclone
 from_conda etcd etcd
+from_conda kube-apiserver kubernetes-server
+from_conda kubectl kubernetes-client
+from_conda helm kubernetes-helm
 from_conda docker-compose docker-compose
+
+# Receivers of OTLP and of signed webhooks.
+export PYTHONPATH
+PYTHONPATH=$(realpath -m "${CARGO_TARGET_DIR:-target}/receivers")
+if [[ ! -d $PYTHONPATH/rotel ]]; then
+    python3 -m pip install -q --target "$PYTHONPATH" opentelemetry-proto==1.46.2 rotel==0.0.1a15 standardwebhooks==1.4.2 >&2 ||
+        echo "test: the tests of OTLP will be skipped" >&2
+fi
 
 # What drives the browser.
 if command -v npm >/dev/null && [[ ! -d tests/page/node_modules ]]; then
