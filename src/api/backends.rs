@@ -29,6 +29,7 @@ use narun_node::logs::gather::Gather;
 use narun_node::logs::{LogItem, LogQuery};
 use narun_node::stores::StoreReport;
 use narun_node::usage::gather::UsageGather;
+use narun_node::usage::host::HostUsage;
 use narun_node::usage::{ServiceRequests, ServiceUsage};
 
 /// The blob store, as used by the API.
@@ -83,16 +84,34 @@ pub trait LogBackend: Send + Sync {
     /// The matching items; dropping the stream ends the query. Once `over` is cancelled, a query that follows returns
     /// what is left and ends.
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal>;
+
+    /// The copies of logs on other nodes, if there can be any.
+    fn copies(&self) -> Option<&narun_node::logs::copies::Copies> {
+        None
+    }
 }
 
 impl LogBackend for Gather {
+    fn copies(&self) -> Option<&narun_node::logs::copies::Copies> {
+        Some(Gather::copies(self))
+    }
+
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         Gather::query(self, query, over)
     }
 }
 
+type Hosts = Vec<(narun_core::ids::NodeName, Result<HostUsage, String>)>;
+
 /// The resource usage of instances on all nodes.
 pub trait UsageBackend: Send + Sync {
+    /// The usage of one member's host or of all, or why it is unknown.
+    fn hosts(&self, _only: Option<narun_core::ids::NodeName>, _with_past: bool) -> BoxFuture<'_, Hosts> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+    fn own_host(&self) -> Option<HostUsage> {
+        None
+    }
     /// The usage of one service's instances, from all nodes that run any.
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage>;
     /// The usage of this node's instances.
@@ -110,6 +129,14 @@ pub trait UsageBackend: Send + Sync {
 }
 
 impl UsageBackend for UsageGather {
+    fn hosts(&self, only: Option<narun_core::ids::NodeName>, with_past: bool) -> BoxFuture<'_, Hosts> {
+        Box::pin(UsageGather::hosts(self, only, with_past))
+    }
+
+    fn own_host(&self) -> Option<HostUsage> {
+        Some(UsageGather::own_host(self))
+    }
+
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage> {
         Box::pin(UsageGather::query(self, service))
     }

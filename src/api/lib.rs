@@ -74,10 +74,13 @@ pub struct ApiState {
     /// Uploads that are waiting for their content.
     pub uploads: Arc<uploads::Uploads>,
     pub backup: Arc<dyn BackupBackend>,
+    pub snapshots: Arc<dyn data::snapshots::SnapshotBackend>,
     /// All nodes' logs.
     pub logs: Arc<dyn LogBackend>,
     /// The resource usage of instances on all nodes.
     pub usage: Arc<dyn UsageBackend>,
+    /// The files in the volumes of all nodes.
+    pub volumes: Arc<dyn narun_node::volume_copy::VolumeFiles>,
     pub ledger: Arc<dyn LedgerBackend>,
     pub network: Arc<dyn NetworkBackend>,
     /// The key with which this node decrypts secrets.
@@ -149,6 +152,7 @@ fn router(state: ApiState, ending: &Ending) -> Router {
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(gate, access::guard))
+        .layer(middleware::from_fn(jobs::legacy::errors_as_text))
         .layer(middleware::from_fn(server::complete::to_completion))
         .layer(Extension(ending.clone()))
 }

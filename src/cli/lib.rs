@@ -10,12 +10,14 @@
 pub(crate) mod access;
 mod app;
 pub(crate) mod cluster;
+mod compat;
 mod connection;
 pub(crate) mod console;
 mod convert;
 mod cron;
 pub(crate) mod data;
 mod deploy;
+mod dev;
 mod job;
 pub(crate) mod local;
 pub(crate) mod monitoring;
@@ -30,6 +32,7 @@ mod tests;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 
 use narun_core::traffic::PROXY_COMMAND;
 use narun_spec::workflow::STEP_COMMAND;
@@ -73,7 +76,7 @@ Examples:
 
 /// The whole command line.
 #[derive(Parser, Debug)]
-#[command(name = "narun", version, about = ABOUT, after_long_help = AFTER_LONG_HELP, propagate_version = true)]
+#[command(name = "narun", version = narun_core::version::own(), about = ABOUT, after_long_help = AFTER_LONG_HELP, propagate_version = true)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -88,8 +91,13 @@ enum Command {
     Join(start::Join),
     Stop(stop::Stop),
     Leave(remove::Leave),
+    Upgrade(cluster::upgrade::Upgrade),
+    Dev(dev::Dev),
     Backup(backup::Backup),
     Restore(backup::Restore),
+    /// Manage the S3 buckets that hold snapshots and backups
+    #[command(subcommand, alias = "backup-targets")]
+    BackupTarget(data::backup_target::BackupTarget),
     Export(export::Export),
     Import(import::Import),
     /// Manage tickets, which let new nodes join
@@ -101,6 +109,12 @@ enum Command {
     /// Manage the nodes of the cluster
     #[command(subcommand)]
     Node(node::Node),
+    /// Show and change the settings of the cluster and its nodes
+    #[command(subcommand, alias = "setting")]
+    Settings(cluster::settings::Settings),
+    /// Manage the targets of notifications
+    #[command(subcommand)]
+    Notify(monitoring::notify::Notify),
     Ui(ui::Ui),
     Status(status::Status),
     Why(why::Why),
@@ -146,6 +160,9 @@ enum Command {
     /// Manage shared files and directories for programs
     #[command(subcommand, alias = "file")]
     Files(files::Files),
+    /// Manage the states of OpenTofu and Terraform
+    #[command(subcommand, alias = "states", after_help = data::state::BACKEND_HELP)]
+    State(data::state::State),
     /// Manage secrets, such as passwords, keys and certificates
     #[command(subcommand, alias = "secrets")]
     Secret(secret::Secret),
@@ -161,6 +178,7 @@ enum Command {
     #[command(subcommand)]
     Spec(spec::Spec),
     Convert(convert::Convert),
+    Compat(compat::Compat),
     Completion(completion::Completion),
     Man(man::Man),
     /// Print shell completion candidates
@@ -184,7 +202,7 @@ pub fn main() -> ExitCode {
         return narun_proxy::main(&key.to_string_lossy(), socket.as_ref());
     }
     let mut output = Output::standard();
-    let done = match parse(words) {
+    let done = match parse(compat::by_program_name(words)) {
         Ok(cli) => {
             output.json = cli.connection.wants_json();
             cli.run(&mut output)
@@ -233,7 +251,7 @@ impl Cli {
             Command::Spec(spec) => return spec.run(output),
             Command::Convert(convert) => return convert.run(output),
             Command::Ledger(ledger) => return ledger.run(&self.connection, output),
-            Command::Restore(restore) => return restore.run(&self.connection, output),
+            Command::Restore(restore) if restore.is_local() => return restore.run_local(&self.connection, output),
             Command::Workflow(workflow) if workflow.is_local() => return workflow.run_local(output),
             _ => {}
         }
@@ -246,42 +264,58 @@ impl Cli {
 
     /// Runs a command that talks to a node.
     async fn ask(self, output: &mut Output) -> Result<(), Failure> {
-        let connection = &self.connection;
-        match self.command {
-            Command::Stop(stop) => stop.run(connection, output).await,
-            Command::Leave(leave) => leave.run(connection, output).await,
-            Command::Backup(backup) => backup.run(connection, output).await,
-            Command::Export(export) => export.run(connection, output).await,
-            Command::Import(import) => import.run(connection, output).await,
-            Command::Ticket(ticket) => ticket.run(connection, output).await,
-            Command::Token(token) => token.run(connection, output).await,
-            Command::Events(events) => events.run(connection, output).await,
-            Command::Audit(audit) => audit.run(connection, output).await,
-            Command::Node(node) => node.run(connection, output).await,
-            Command::Ui(ui) => ui.run(connection, output).await,
-            Command::Status(status) => status.run(connection, output).await,
-            Command::Why(why) => why.run(connection, output).await,
-            Command::Up(up) => up.run(connection, output).await,
-            Command::Down(down) => down.run(connection, output).await,
-            Command::App(app) => app.run(connection, output).await,
-            Command::Deploy(deploy) => deploy.run(connection, output).await,
-            Command::Service(service) => service.run(connection, output).await,
-            Command::Rebalance(rebalance) => rebalance.run(connection, output).await,
-            Command::Route(route) => route.run(connection, output).await,
-            Command::Certificate(certificate) => certificate.run(connection, output).await,
-            Command::Cron(cron) => cron.run(connection, output).await,
-            Command::Job(job) => job.run(connection, output).await,
-            Command::Queue(queue) => queue.run(connection, output).await,
-            Command::Workflow(workflow) => workflow.run(connection, output).await,
-            Command::ListImages(list) => image::Image::List(list).run(connection, output).await,
-            Command::Image(image) => image.run(connection, output).await,
-            Command::Registry(registry) => registry.run(connection, output).await,
-            Command::Files(files) => files.run(connection, output).await,
-            Command::Secret(secret) => secret.run(connection, output).await,
-            Command::Volume(volume) => volume.run(connection, output).await,
-            Command::Logs(logs) => logs.run(connection, output).await,
-            Command::Exec(exec) => exec.run(connection).await,
-            Command::Complete(complete) => complete.run(connection, output).await,
+        Self::future(self.command, &self.connection, output).await
+    }
+
+    /// Without optimization, an `async` function would keep the futures of all commands on its stack.
+    fn future<'a>(
+        command: Command,
+        connection: &'a Connection,
+        output: &'a mut Output,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        match command {
+            Command::Stop(stop) => Box::pin(stop.run(connection, output)),
+            Command::Upgrade(upgrade) => Box::pin(upgrade.run(connection, output)),
+            Command::Dev(dev) => Box::pin(dev.run(connection)),
+            Command::Leave(leave) => Box::pin(leave.run(connection, output)),
+            Command::Backup(backup) => Box::pin(backup.run(connection, output)),
+            Command::Restore(restore) => Box::pin(restore.run(connection, output)),
+            Command::BackupTarget(target) => Box::pin(target.run(connection, output)),
+            Command::Export(export) => Box::pin(export.run(connection, output)),
+            Command::Import(import) => Box::pin(import.run(connection, output)),
+            Command::Ticket(ticket) => Box::pin(ticket.run(connection, output)),
+            Command::Token(token) => Box::pin(token.run(connection, output)),
+            Command::Events(events) => Box::pin(events.run(connection, output)),
+            Command::Audit(audit) => Box::pin(audit.run(connection, output)),
+            Command::Node(node) => Box::pin(node.run(connection, output)),
+            Command::Ui(ui) => Box::pin(ui.run(connection, output)),
+            Command::Status(status) => Box::pin(status.run(connection, output)),
+            Command::Why(why) => Box::pin(why.run(connection, output)),
+            Command::Up(up) => Box::pin(up.run(connection, output)),
+            Command::Down(down) => Box::pin(down.run(connection, output)),
+            Command::App(app) => Box::pin(app.run(connection, output)),
+            Command::Deploy(deploy) => Box::pin(deploy.run(connection, output)),
+            Command::Service(service) => Box::pin(service.run(connection, output)),
+            Command::Rebalance(rebalance) => Box::pin(rebalance.run(connection, output)),
+            Command::Route(route) => Box::pin(route.run(connection, output)),
+            Command::Certificate(certificate) => Box::pin(certificate.run(connection, output)),
+            Command::Settings(settings) => Box::pin(settings.run(connection, output)),
+            Command::Notify(notify) => Box::pin(notify.run(connection, output)),
+            Command::State(state) => Box::pin(state.run(connection, output)),
+            Command::Cron(cron) => Box::pin(cron.run(connection, output)),
+            Command::Job(job) => Box::pin(job.run(connection, output)),
+            Command::Queue(queue) => Box::pin(queue.run(connection, output)),
+            Command::Workflow(workflow) => Box::pin(workflow.run(connection, output)),
+            Command::ListImages(list) => Box::pin(image::Image::List(list).run(connection, output)),
+            Command::Image(image) => Box::pin(image.run(connection, output)),
+            Command::Registry(registry) => Box::pin(registry.run(connection, output)),
+            Command::Files(files) => Box::pin(files.run(connection, output)),
+            Command::Secret(secret) => Box::pin(secret.run(connection, output)),
+            Command::Volume(volume) => Box::pin(volume.run(connection, output)),
+            Command::Logs(logs) => Box::pin(logs.run(connection, output)),
+            Command::Exec(exec) => Box::pin(exec.run(connection)),
+            Command::Compat(compat) => Box::pin(compat.run(connection, output)),
+            Command::Complete(complete) => Box::pin(complete.run(connection, output)),
             Command::Keeper(_)
             | Command::Start(_)
             | Command::Join(_)
@@ -289,7 +323,6 @@ impl Cli {
             | Command::Man(_)
             | Command::Convert(_)
             | Command::Ledger(_)
-            | Command::Restore(_)
             | Command::Spec(_) => unreachable!("handled in `run`"),
         }
     }

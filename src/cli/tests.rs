@@ -166,7 +166,6 @@ fn wrong_words_are_usage_errors() {
         "service scale web -1",
         "service scale web three",
         "deploy ./web",
-        "deploy --config a.yaml --name web ./web",
         "deploy --name web --tag v1 --acks 0 ./web",
         "logs --tail -1",
         "logs --tail 100001",

@@ -21,7 +21,9 @@ pub mod root;
 pub mod secret_value;
 pub mod terminal;
 pub mod time;
+pub mod trace;
 pub mod traffic;
+pub mod version;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -86,6 +86,29 @@ impl DocKey {
         self.0.strip_prefix("renewal/")
     }
 
+    /// The document of a snapshot. A node reuses the numbers of forgotten documents, which bounds their tombstones.
+    pub fn snapshot(node: &NodeKey, number: u32) -> Self {
+        Self(format!("snapshot/{node}-{number}"))
+    }
+
+    pub fn is_snapshot(&self) -> bool {
+        self.0.starts_with("snapshot/")
+    }
+
+    /// The document whose revisions ask a node for snapshots.
+    pub fn snapshot_orders(node: &NodeKey) -> Self {
+        Self(format!("snapshot-order/{node}"))
+    }
+
+    /// The document of a state of OpenTofu or Terraform.
+    pub fn state(name: &ServiceName) -> Self {
+        Self(format!("state/{name}"))
+    }
+
+    pub fn as_state(&self) -> Option<ServiceName> {
+        ServiceName::new(self.0.strip_prefix("state/")?).ok()
+    }
+
     /// The document of a container image.
     pub fn image(hash: &BlobHash) -> Self {
         Self(format!("image/{hash}"))
@@ -94,6 +117,26 @@ impl DocKey {
     /// Whether this is the key of a container image.
     pub fn is_image(&self) -> bool {
         self.0.starts_with("image/")
+    }
+
+    /// The document of an instance's restores, moves and failovers.
+    pub fn transfer(instance: &narun_core::ids::InstanceId) -> Self {
+        Self(format!("transfer/{instance}"))
+    }
+
+    /// The instance, if this is the key of its transfers.
+    pub fn as_transfer(&self) -> Option<narun_core::ids::InstanceId> {
+        let (service, index) = self.0.strip_prefix("transfer/")?.rsplit_once('-')?;
+        Some(narun_core::ids::InstanceId { service: ServiceName::new(service).ok()?, index: index.parse().ok()? })
+    }
+
+    /// The document of the cluster's backups in a target.
+    pub fn backups(target: &ServiceName) -> Self {
+        Self(format!("backups/{target}"))
+    }
+
+    pub fn is_backups(&self) -> bool {
+        self.0.starts_with("backups/")
     }
 
     /// The document of an API token.
@@ -139,6 +182,20 @@ impl DocKey {
     /// The app's name, if this is the key of an app.
     pub fn as_app(&self) -> Option<ServiceName> {
         ServiceName::new(self.0.strip_prefix("app/")?).ok()
+    }
+
+    /// The document of the [upgrade](crate::upgrade::Upgrade).
+    pub fn upgrade() -> Self {
+        Self("setting/upgrade".into())
+    }
+
+    /// The document of the last [order](crate::upgrade::Order) to a node.
+    pub fn node_order(key: &NodeKey) -> Self {
+        Self(format!("node-order/{key}"))
+    }
+
+    pub fn is_upgrade_or_node_order(&self) -> bool {
+        *self == Self::upgrade() || self.0.starts_with("node-order/")
     }
 
     /// The key without its kind.

@@ -18,16 +18,22 @@ pub mod document;
 pub mod failure;
 pub mod named_image;
 pub mod node_settings;
+pub mod notification;
 mod past;
 pub mod places;
 pub mod revision;
 pub mod roster;
 pub mod secret;
 pub mod shared_file;
+pub mod snapshot;
+pub mod state;
+pub mod target;
 pub mod ticket;
 pub mod traffic;
+pub mod transfer;
 pub mod tree;
 pub mod trust;
+pub mod upgrade;
 pub mod workflow_file;
 
 #[cfg(any(test, feature = "testing"))]

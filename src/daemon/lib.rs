@@ -12,6 +12,7 @@
 
 mod adapters;
 mod address;
+pub mod binary;
 mod blob_backend;
 mod certificates;
 mod dns;
@@ -23,6 +24,7 @@ mod interfaces;
 mod ledger;
 mod marker_file;
 mod modes;
+mod notifier;
 mod open;
 mod options;
 mod prepare;
@@ -30,6 +32,7 @@ mod proxy_options;
 mod run;
 mod serve;
 pub mod service_manager;
+mod settings;
 mod signals;
 mod triggers;
 mod wind_down;
@@ -45,13 +48,15 @@ use narun_node::clock::SystemClock;
 use narun_node::config::{JoinOptions, StartOptions};
 use narun_node::shells::Clock;
 
+use binary::{Process, Successor};
 pub use error::RunError;
 pub use options::SLOTS_MIN;
 use prepare::Prepared;
 use run::{Beginning, run};
 
 /// Runs the node of a data directory until it is stopped. An empty directory creates a single-node cluster.
-pub async fn start(options: StartOptions) -> Result<(), RunError> {
+/// Returns the binary that is to take over the process, if there is one.
+pub async fn start(options: StartOptions, process: &Process) -> Result<Option<Successor>, RunError> {
     let is_fresh = !Layout::new(&options.data_dir).identity().exists();
     if is_fresh
         && !options.begins_cluster
@@ -74,11 +79,12 @@ pub async fn start(options: StartOptions) -> Result<(), RunError> {
             (founding, None, true)
         }
     };
-    run(prepared, founding, welcome, options, if fresh { Beginning::Founded } else { Beginning::Resumed }).await
+    let beginning = if fresh { Beginning::Founded } else { Beginning::Resumed };
+    run(prepared, founding, welcome, options, beginning, process).await
 }
 
 /// Joins a cluster with a ticket, then runs the node.
-pub async fn join(options: JoinOptions) -> Result<(), RunError> {
+pub async fn join(options: JoinOptions, process: &Process) -> Result<Option<Successor>, RunError> {
     let JoinOptions { start: options, ticket } = options;
     let mut prepared = Prepared::prepare(&options).await?;
     if prepared.gone()?.is_some() {
@@ -95,7 +101,7 @@ pub async fn join(options: JoinOptions) -> Result<(), RunError> {
     let reached = NetworkEvent::Reached { node: ticket.maker, addresses: worked };
     // This fails only if the queue is full, and the queue is still empty.
     let _ = prepared.inputs.0.try_send(Input::Network(reached));
-    run(prepared, founding, Some(welcome), options, Beginning::Joined).await
+    run(prepared, founding, Some(welcome), options, Beginning::Joined, process).await
 }
 
 fn now_wall() -> Wall {

@@ -108,6 +108,7 @@ pub(crate) fn engine_config(
         http: api.and_then(|bound| place.http_for_others(bound)),
         proxy: cx.kept.proxy.settings(proxy_key.0, place.listen_ip(), api),
         members_max: MEMBERS_MAX,
+        refuses_root: false,
     }
 }
 
@@ -206,6 +207,7 @@ pub(crate) struct Started {
 /// What the engine's loop and its shells own.
 pub(crate) struct Core {
     pub(crate) engine: Engine,
+    pub(crate) upgrades: crate::binary::UpgradeTasks,
     pub(crate) inputs: mpsc::Receiver<Input>,
     pub(crate) store: Store,
     pub(crate) blobs: BlobStore,
@@ -221,7 +223,7 @@ pub(crate) async fn start_engine(
     vault: &Arc<Vault>,
     log: OwnLog,
 ) -> Result<Started, RunError> {
-    let Core { engine, inputs, store, blobs, streams, proxy_seed } = core;
+    let Core { engine, upgrades, inputs, store, blobs, streams, proxy_seed } = core;
     let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
     let (show, view) = watch::channel(Arc::new(View::default()));
     let node = NodeHandle::new(commands, view);
@@ -242,12 +244,25 @@ pub(crate) async fn start_engine(
             streams,
         },
         disk: writer,
+        upgrades: Box::new(upgrades),
         processes: parts.keeper.clone(),
         certificates: Box::new(crate::certificates::CertificateTasks {
             vault: vault.clone(),
             inputs: cx.inputs.clone(),
         }),
+        notifier: Box::new(crate::notifier::NotifierTasks { vault: vault.clone(), inputs: cx.inputs.clone() }),
         proxies: ProxyLinks::new(proxy.clone(), vault.clone(), proxy_seed, cx.inputs.clone()),
+        snapshots: Box::new(narun_node::snapshots::SnapshotShell::new(
+            narun_node::snapshots::Reader { node: node.clone(), vault: vault.clone(), exchange: exchange.clone() },
+            parts.keeper.clone(),
+            cx.layout.clone(),
+            cx.inputs.clone(),
+        )),
+        staging: Box::new(narun_node::staging::StagingShell::new(
+            cx.layout.clone(),
+            narun_node::snapshots::Reader { node: node.clone(), vault: vault.clone(), exchange: exchange.clone() },
+            cx.inputs.clone(),
+        )),
         blobs: shell.clone(),
         files: HostFiles::new(cx.layout.clone(), cx.inputs.clone(), vault.clone()),
         ledger: Questions::new(parts.ledger.clone(), cx.inputs.clone()),

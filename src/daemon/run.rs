@@ -22,6 +22,7 @@ use narun_node::config::{Origin, Ready, StartOptions};
 use narun_node::handle::NodeHandle;
 use narun_secrets::vault::Vault;
 
+use crate::binary::{Process, Successor, UpgradeTasks};
 use crate::open::{self, Core, Listeners, Opened, Started};
 use crate::options::Options;
 use crate::prepare::Prepared;
@@ -61,7 +62,8 @@ pub(crate) async fn run(
     welcome: Option<Welcome>,
     options: StartOptions,
     beginning: Beginning,
-) -> Result<(), RunError> {
+    process: &Process,
+) -> Result<Option<Successor>, RunError> {
     let Prepared { layout, lock, identity, store, mut stored, transport, place, kept, inputs } = prepared;
     let name = welcome.as_ref().map_or_else(|| founding.name.clone(), |welcome| welcome.name.clone());
     if let Some(asked) = options.name.filter(|asked| *asked != name) {
@@ -83,12 +85,15 @@ pub(crate) async fn run(
     let identity = Arc::new(OwnIdentity { signatures: Arc::new(identity), founding });
     let config = open::engine_config(cx, &identity, welcome, &place, &vault, &listeners, &proxy_seed);
     let proxy_facts = config.proxy.facts;
-    let engine = open::restore_engine(&store, stored, config)?;
+    let mut engine = open::restore_engine(&store, stored, config)?;
+    engine.booted(&narun_core::version::Version::own(), process.boot());
     let _held = open::hold_key(cx, engine.is_alone()).await?;
     let api_socket = options.api_socket.unwrap_or_else(|| layout.api_socket());
     let Opened { mut parts, streams, blobs, backup, socket } =
         open::parts(cx, &store, ledger_store, founds, &vault, &api_socket).await?;
-    let core = Core { engine, inputs: inputs.1, store, blobs, streams, proxy_seed };
+    let (successors, successor_asked) = mpsc::channel(1);
+    let upgrades = UpgradeTasks { layout: layout.clone(), inputs: inputs.0.clone(), successors };
+    let core = Core { engine, upgrades, inputs: inputs.1, store, blobs, streams, proxy_seed };
     let Started { mut running, host, exchange, shell, proxy } =
         open::start_engine(cx, &parts, core, &vault, options.log).await?;
 
@@ -103,7 +108,7 @@ pub(crate) async fn run(
         Beginning::Resumed => Origin::Resumed,
     };
     let ready = Ready { name, listen: kept.listen.clone(), api_socket, http, proxy: proxy_facts, origin };
-    let signals = Signals::listen(stop_asked);
+    let mut signals = Signals::listen(stop_asked, successor_asked);
     (options.announce)(&ready);
     let [store_limit, upload_limit, repair_limit] =
         [kept.limits.store_max(), kept.limits.upload_rate(), kept.limits.repair_rate()];
@@ -111,11 +116,15 @@ pub(crate) async fn run(
     drop(inputs.0);
 
     marker_file::leave(layout.root());
-    let stop = wind_down::wait(&mut running, &mut parts, &transport, signals).await?;
+    let stop = wind_down::wait(&mut running, &mut parts, &transport, &mut signals).await?;
+    if !signals.has_successor() {
+        process.abandon_trial();
+    }
     stop.report(&ready.name, &layout);
     wind_down::wind_down(&stop, api, running, parts, &transport).await?;
+    let successor = signals.into_successor().map(|successor| process.prepare(successor));
     drop(lock);
-    stop.into_result(&layout)
+    stop.into_result(&layout).map(|()| successor)
 }
 
 async fn first_ticket(node: &NodeHandle) -> Result<Ticket, RunError> {

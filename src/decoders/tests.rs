@@ -85,7 +85,8 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let query = LogQuery { service: Some(ServiceName::new("web").unwrap()), tail: Some(9), ..LogQuery::default() };
     let position =
         wire::Position { instance: InstanceId { service: ServiceName::new("web").unwrap(), index: 1 }, seq: 4 };
-    let question = wire::Question { query, positions: vec![position], had_history: true, takes_pieces: true };
+    let question =
+        wire::Question { query, positions: vec![position], had_history: true, takes_pieces: true, copies: None };
     let mut segment = Vec::new();
     for (line, kind) in [(1, Kind::Chunk(Stream::Stdout)), (2, Kind::Chunk(Stream::Stderr)), (2, Kind::Break)] {
         let bytes: &[u8] = if kind == Kind::Break { b"" } else { b"hello\nwor" };
@@ -94,11 +95,16 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     // A request for a whole blob in iroh's format: request kind, hash, ranges.
     let blob = [&[0][..], &[9; 32], &[2, 0, 1, 0, 1, 0]].concat();
 
-    let usage_question = usage_wire::Question { service: ServiceName::new("web").unwrap(), is_for_routes: true };
+    let usage_question = usage_wire::Question {
+        service: ServiceName::new("web").unwrap(),
+        is_for_routes: true,
+        host: Some(usage_wire::HostQuestion { with_past: true }),
+    };
     let usage =
         Usage { memory: Some(1 << 30), pids: Some(3), cpu_pressure: Some(Pressure::default()), ..Usage::default() };
     let one = InstanceUsage { index: 1, run: RunId([7; 16]), usage: Some(usage), disk: None };
     let usage_answer = usage_wire::Answer {
+        host: Some(Default::default()),
         routes: vec![Default::default()],
         instances: vec![one],
         volumes: Vec::new(),

@@ -9,6 +9,7 @@ pub mod archive;
 pub mod carry;
 pub mod copy;
 pub mod durable;
+pub mod exchange;
 pub mod layers;
 pub mod managed_dir;
 pub mod quota;

@@ -117,6 +117,8 @@ pub enum Protocol {
     Logs,
     /// Resource usage of instances, from the node that runs them.
     Usage,
+    /// Files that users copy into and out of volumes.
+    Volumes,
     /// Terminals, and the live output of jobs.
     Sessions,
     /// Requests to the ledger, and messages between its voters.
@@ -136,6 +138,7 @@ impl Protocol {
             Self::Audit => "/narun/audit/1",
             Self::Logs => "/narun/logs/1",
             Self::Usage => "/narun/usage/1",
+            Self::Volumes => "/narun/volumes/1",
             Self::Sessions => "/narun/sessions/1",
             Self::Ledger => "/narun/ledger/1",
         }
@@ -143,7 +146,7 @@ impl Protocol {
 
     /// Whether this protocol carries bulk data that must not delay gossip and leases.
     fn is_large(self) -> bool {
-        matches!(self, Self::Blobs | Self::Pieces | Self::Logs | Self::Sessions)
+        matches!(self, Self::Blobs | Self::Pieces | Self::Volumes | Self::Logs | Self::Sessions)
     }
 }
 

@@ -17,6 +17,8 @@ pub mod runtime;
 
 pub mod handle;
 pub mod shells;
+pub mod snapshots;
+pub mod targets;
 
 pub mod alerts;
 pub mod audit;
@@ -32,15 +34,18 @@ pub mod host_watch;
 mod last_lines;
 pub mod ledger_shell;
 pub mod lock;
+pub mod log_level;
 pub mod logs;
 pub mod own_log;
 pub mod proxy_shell;
 pub mod recovery;
 pub mod recovery_guard;
 pub mod sessions;
+pub mod staging;
 pub mod store;
 pub mod stores;
 pub mod usage;
+pub mod volume_copy;
 mod volume_files;
 
 pub mod config;

@@ -114,6 +114,7 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
         http: None,
         proxy: Default::default(),
         members_max: usize::MAX,
+        refuses_root: false,
     };
     Some(Engine::restore(stored, config, 0, SystemClock.now()).ok()?.others())
 }

@@ -40,6 +40,13 @@ pub struct World<N, D, P, X, B, F, L, C> {
     pub proxies: X,
     /// Talks to CAs.
     pub certificates: Box<dyn Certificates + Send>,
+    pub snapshots: Box<dyn crate::shells::Snapshots + Send>,
+    /// Sends notifications.
+    pub notifier: Box<dyn crate::shells::Notifier + Send>,
+    /// Unpacks snapshots.
+    pub staging: Box<dyn crate::shells::Staging + Send>,
+    /// Replaces the node's binary.
+    pub upgrades: Box<dyn crate::shells::Upgrades + Send>,
     /// Holds blobs.
     pub blobs: B,
     /// Inspects and removes the host's other files.
@@ -202,15 +209,19 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
             Effect::CancelFetch(hash) => blobs.cancel_fetch(hash),
             Effect::Sweep(hash, what) => blobs.sweep(hash, what),
             Effect::StoreBuild(attempt, folder) => blobs.store_build(attempt, folder),
-            Effect::StoreArchive(attempt, work_dir) => blobs.store_archive(attempt, work_dir),
+            Effect::StoreArchive(attempt, work_dir, path) => blobs.store_archive(attempt, work_dir, path),
             Effect::LookFor(programs) => files.look_for(programs),
             Effect::ReadLastLines { log, run } => files.read_last_lines(log, run),
             Effect::ListData => files.list_data(),
             Effect::RemoveData(service, data) => files.remove_data(service, data),
+            Effect::Stage(task) => self.world.staging.start(task),
             Effect::ListVolumes => files.list_volumes(),
             Effect::ChangeVolumes(changes) => files.change_volumes(changes),
             Effect::Seal(sealing) => files.seal(*sealing),
             Effect::Certify { id, task } => self.world.certificates.start(id, *task),
+            Effect::Notify { id, delivery } => self.world.notifier.send(id, *delivery),
+            Effect::Snapshots(task) => self.world.snapshots.start(task),
+            Effect::Upgrade(task) => self.world.upgrades.start(*task),
             Effect::AskLedger { id, question } => ledger.ask(id, question),
             Effect::Wants(wants) => ledger.wants(wants),
             Effect::Candidates(members) => ledger.members(members),

@@ -45,6 +45,23 @@ pub trait Certificates {
     fn start(&mut self, id: u64, task: Task);
 }
 
+/// Unpacks snapshots for restores and moves.
+pub trait Staging {
+    /// Starts a task. Its outcome arrives as [`Input::Staged`](narun_engine::input::Input::Staged).
+    fn start(&mut self, task: narun_engine::transfers::StagingTask);
+}
+
+/// Writes snapshots of volumes. Results arrive as [`Input::Snapshots`](narun_engine::input::Input::Snapshots).
+pub trait Snapshots {
+    fn start(&mut self, task: narun_engine::snapshots::task::Task);
+}
+
+/// Handles the node's own binary, process and host.
+pub trait Upgrades {
+    /// Starts a task. Any outcome arrives as [`Input::Upgrade`](narun_engine::input::Input::Upgrade).
+    fn start(&mut self, task: narun_engine::upgrades::task::Task);
+}
+
 /// Makes changes durable, in the order given.
 pub trait Disk {
     /// Submits one batch, which is written atomically.
@@ -88,6 +105,12 @@ pub trait Agreement {
     fn members(&mut self, members: Arc<[Candidate]>);
     /// Reports that this node's disk was rolled back to an earlier state.
     fn rolled_back(&mut self);
+}
+
+/// Sends notifications.
+pub trait Notifier {
+    /// Starts an attempt. Exactly one [`Input::Notified`](narun_engine::input::Input::Notified) with this ID follows.
+    fn send(&mut self, id: u64, delivery: narun_crdt::notification::Delivery);
 }
 
 /// The source of time.

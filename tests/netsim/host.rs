@@ -23,6 +23,7 @@ use narun_node::runtime::{self, Channels, INPUTS_MAX};
 use narun_node::shells::DiskError;
 
 use crate::agreement::{LedgerSite, Process, SimAgreement};
+use crate::binaries::{Binaries, SimUpgrades};
 use crate::blobs::{Shelf, Shelves, SimBlobs};
 use crate::clock::SimClock;
 use crate::disk::{Platter, SimDisk};
@@ -52,6 +53,9 @@ pub(crate) struct Host {
     pub(crate) ledger_disk: Option<LedgerDisk>,
     pub(crate) keeper: Keeper,
     pub(crate) shelf: Shelf,
+    /// The targets of notifications, as this host reaches them.
+    pub(crate) receiver: crate::notifications::Receiver,
+    pub(crate) binaries: Binaries,
     /// Whether the node is started with ingress.
     pub(crate) has_ingress: bool,
     /// The node process, while it runs.
@@ -119,7 +123,9 @@ impl Host {
             ledger_disk: has_ledger.then(LedgerDisk::default),
             keeper,
             shelf,
+            binaries: Binaries::default(),
             has_ingress: false,
+            receiver: Default::default(),
             running: None,
             boots: 0,
             gone: None,
@@ -195,10 +201,13 @@ impl Host {
             http: None,
             proxy: self.proxy_settings(),
             members_max: usize::MAX,
+            refuses_root: false,
         };
         let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
-        let engine =
+        let mut engine =
             Engine::restore(&rows, config, seed, self.clock.read()).expect("a disk loses batches and damages none");
+        let (version, boot) = self.binaries.boot();
+        engine.booted(&version, boot);
 
         let life = NodeProcess::new();
         let (inputs, from_shells) = mpsc::channel(INPUTS_MAX);
@@ -233,7 +242,24 @@ impl Host {
             blobs: SimBlobs { shelf: self.shelf.clone(), life: life.clone() },
             files: SimFiles { outbox: Outbox::new(inputs.clone()), keeper: self.keeper.clone() },
             ledger: agreement,
+            upgrades: Box::new(SimUpgrades {
+                binaries: self.binaries.clone(),
+                life: life.clone(),
+                outbox: Outbox::new(inputs.clone()),
+            }),
             certificates: Box::new(crate::files::NoAuthority),
+            staging: Box::new(crate::staging::SimStaging {
+                outbox: Outbox::new(inputs.clone()),
+                stream: crate::random::stream(self.boots.into(), &format!("staging on {}", self.name)),
+            }),
+            notifier: Box::new(self.receiver.notifier(life.clone(), Outbox::new(inputs.clone()))),
+            snapshots: Box::new(crate::snapshots::SimSnapshots {
+                shelf: self.shelf.clone(),
+                life: life.clone(),
+                outbox: Outbox::new(inputs.clone()),
+                stream: random::stream(self.seed, &format!("snapshots {} {}", self.name, self.boots)),
+                open: BTreeMap::new(),
+            }),
             clock: self.clock.clone(),
         };
         let handle = NodeHandle::new(commands, shown);

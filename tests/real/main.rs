@@ -5,6 +5,7 @@ mod apps;
 mod backups;
 mod belonging;
 mod blobs;
+mod buckets;
 mod capture;
 mod cluster;
 mod compat;

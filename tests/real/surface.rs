@@ -137,7 +137,7 @@ fn json_has_the_documented_keys_and_tables_their_columns() {
         ),
         (
             &["node", "list"],
-            "addresses age capacity drain ingress_http ingress_https instances is_me joined_at key labels name platform role set_addresses since started_at status tunnel_port version",
+            "addresses age capacity drain ingress_http ingress_https instances is_me joined_at key labels name platform role set_addresses since started_at status tunnel_port usage version",
         ),
         (&["ticket", "list"], "expires id role uses_left"),
     ] {

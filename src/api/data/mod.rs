@@ -8,8 +8,13 @@ pub(crate) mod files;
 pub mod image_names;
 pub(crate) mod images;
 pub(crate) mod secrets;
+pub mod snapshots;
 pub(crate) mod stores;
+pub mod targets;
+pub(crate) mod terraform;
+pub(crate) mod transfers;
 pub(crate) mod uploads;
+pub(crate) mod volume_copy;
 pub(crate) mod volumes;
 
 use std::sync::Arc;

@@ -32,7 +32,8 @@ const KEPT_MAX: usize = 10_000;
 const ANSWER_LEN_MAX: usize = 16 << 10;
 
 /// Routes that deduplicate by other means: uploads by content hash, and jobs in the ledger.
-const OTHERWISE: [&str; 6] = ["upload", "begin-upload", "continue-upload", "submit-job", "pull-image", "load-images"];
+const OTHERWISE: [&str; 7] =
+    ["upload", "upload-volume-files", "begin-upload", "continue-upload", "submit-job", "pull-image", "load-images"];
 
 /// The caller, the request URI and the idempotency key.
 type Key = (String, String, String);

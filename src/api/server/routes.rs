@@ -13,10 +13,14 @@ use narun_crdt::access::Action::{self, *};
 
 use super::description;
 use crate::access::{HOOK, audit, exchange, identity, sign_in, tokens};
-use crate::cluster::{impact, ledger, nodes, status, tickets};
+use crate::cluster::{hosts, settings};
+use crate::cluster::{impact, ledger, nodes, status, tickets, upgrade};
+use crate::data::terraform;
 use crate::data::{blobs, certificates, export, files, images, secrets, stores, uploads, volumes};
+use crate::data::{transfers, volume_copy};
 use crate::explain::why;
 use crate::jobs::{legacy, sessions};
+use crate::monitoring::notifications;
 use crate::monitoring::{events, metrics, programs, targets};
 use crate::services::{builds, contents, endpoints, instances, logs, usage};
 use crate::{apps, cron, jobs, services, traffic, web_ui, workflows};
@@ -57,7 +61,7 @@ type Actions = &'static [Action];
 
 const ANY_TOKEN: Actions = &[];
 
-const UPLOADING: Actions = &[ServiceDeploy, JobRun, FileWrite];
+const UPLOADING: Actions = &[ServiceDeploy, JobRun, FileWrite, ClusterUpgrade];
 
 const PULLING: Actions = &[ServiceDeploy, JobRun, WorkflowDeploy];
 
@@ -128,6 +132,7 @@ pub(crate) fn routes() -> Vec<Route> {
         get(&[MetricsRead], "metrics", "/metrics", metrics::scrape),
         get(&[MetricsRead], "list-metrics-targets", "/v1/metrics/targets", targets::list),
         get(&[MetricsRead], "instance-metrics", "/v1/instances/{instance}/metrics", programs::metrics).on("instance"),
+        get(&[MetricsRead], "discovery", "/discovery", targets::discovery),
         get(ANY_TOKEN, "command-version", "/api/version", legacy::version),
         get(&[JobRead], "list-commands", "/api/jobs", legacy::list),
         post(&[JobRun], "run-command", "/api/jobs", legacy::run),
@@ -150,6 +155,38 @@ pub(crate) fn routes() -> Vec<Route> {
         ),
         post(&[NodeManage], "stop-node", "/v1/stop", status::stop).unnoted(),
         post(&[NodeManage], "back-up-node", "/v1/backup", status::backup),
+        get(&[ClusterRead, BackupManage], "list-backup-targets", "/v1/backup-targets", crate::data::targets::list),
+        post(&[BackupManage], "add-backup-target", "/v1/backup-targets", crate::data::targets::add),
+        delete(&[BackupManage], "delete-backup-target", "/v1/backup-targets/{name}", crate::data::targets::delete),
+        post(&[BackupManage], "schedule-backups", "/v1/backup-targets/{name}/schedule", crate::data::targets::schedule),
+        post(&[BackupManage], "check-backup-target", "/v1/backup-targets/{name}/check", crate::data::targets::check),
+        post(&[BackupManage], "prune-backup-target", "/v1/backup-targets/{name}/prune", crate::data::targets::prune),
+        post(&[BackupManage], "back-up-cluster", "/v1/backup-targets/{name}/backups", crate::data::targets::back_up),
+        get(
+            &[BackupManage],
+            "download-backup",
+            "/v1/backup-targets/{name}/backups/{id}/{file}",
+            crate::data::targets::download,
+        )
+        .noted(),
+        get(
+            &[BackupManage],
+            "list-stored-snapshots",
+            "/v1/backup-targets/{name}/snapshots",
+            crate::data::targets::contents,
+        ),
+        delete(
+            &[BackupManage],
+            "forget-snapshot",
+            "/v1/backup-targets/{name}/snapshots/{id}",
+            crate::data::targets::forget,
+        ),
+        post(
+            &[BackupManage],
+            "adopt-snapshot",
+            "/v1/backup-targets/{name}/snapshots/{id}/adopt",
+            crate::data::targets::adopt,
+        ),
         get(&[ClusterRead], "list-nodes", "/v1/nodes", nodes::list),
         get(&[ClusterRead, NodeControl, NodeManage], "show-node", "/v1/nodes/{name}", nodes::info),
         delete(&[NodeManage], "remove-node", "/v1/nodes/{name}", nodes::remove),
@@ -159,6 +196,22 @@ pub(crate) fn routes() -> Vec<Route> {
         post(&[NodeControl], "drain-node", "/v1/nodes/{name}/drain", nodes::drain),
         post(&[NodeControl], "uncordon-node", "/v1/nodes/{name}/uncordon", nodes::uncordon),
         get(&[ClusterRead, NodeControl], "wait-for-node", "/v1/nodes/{name}/wait", nodes::wait),
+        post(&[NodeManage], "restart-node", "/v1/nodes/{name}/restart", upgrade::restart),
+        post(&[NodeManage], "power-off-node", "/v1/nodes/{name}/poweroff", upgrade::power_off),
+        get(&[ClusterRead, NodeManage], "show-power-off", "/v1/nodes/{name}/poweroff", upgrade::power_off_status),
+        get(&[ClusterRead, ClusterUpgrade], "show-upgrade", "/v1/upgrade", upgrade::status),
+        post(&[ClusterUpgrade], "start-upgrade", "/v1/upgrade", upgrade::start),
+        delete(&[ClusterUpgrade], "cancel-upgrade", "/v1/upgrade", upgrade::cancel),
+        get(&[ClusterRead], "list-departed-nodes", "/v1/departed-nodes", hosts::list_departed),
+        get(&[ClusterRead], "list-hosts", "/v1/hosts", hosts::list),
+        get(&[ClusterRead, SettingsManage], "list-settings", "/v1/settings", settings::list),
+        get(&[ClusterRead, SettingsManage], "show-setting", "/v1/settings/{name}", settings::info),
+        post(&[SettingsManage], "set-setting", "/v1/settings/{name}", settings::set),
+        delete(&[SettingsManage], "unset-setting", "/v1/settings/{name}", settings::unset),
+        get(&[NotifyManage], "list-notification-targets", "/v1/notification-targets", notifications::list),
+        post(&[NotifyManage], "add-notification-target", "/v1/notification-targets", notifications::add),
+        delete(&[NotifyManage], "delete-notification-target", "/v1/notification-targets/{name}", notifications::delete),
+        post(&[NotifyManage], "test-notification-target", "/v1/notification-targets/{name}/test", notifications::test),
         get(&[ServiceRead], "list-apps", "/v1/apps", apps::list),
         post(&[ServiceDeploy], "deploy-app", "/v1/apps", apps::up),
         get(&[ServiceRead, ServiceDeploy, ServiceDelete], "show-app", "/v1/apps/{name}", apps::info).on("app"),
@@ -280,7 +333,12 @@ pub(crate) fn routes() -> Vec<Route> {
         post(UPLOADING, "continue-upload", "/v1/uploads/{hash}", uploads::content).unnoted(),
         get(&[ServiceRead], "list-blobs", "/v1/blobs", stores::blobs),
         post(UPLOADING, "upload", "/v1/blobs", blobs::upload).unnoted(),
-        get(&[ServiceRead, ServiceDeploy, JobRun, FileWrite], "show-blob", "/v1/blobs/{hash}", blobs::info),
+        get(
+            &[ServiceRead, ServiceDeploy, JobRun, FileWrite, ClusterUpgrade],
+            "show-blob",
+            "/v1/blobs/{hash}",
+            blobs::info,
+        ),
         get(&[ImageDownload], "download-blob", "/v1/blobs/{hash}/content", blobs::content).noted(),
         get(&[FileList, FileDelete, FileDownload], "list-files", "/v1/files", files::list),
         post(&[FileWrite], "add-file", "/v1/files", files::add),
@@ -291,9 +349,45 @@ pub(crate) fn routes() -> Vec<Route> {
         post(&[SecretExport], "export-secrets", "/v1/secrets/export", export::secrets),
         delete(&[SecretDelete], "delete-secret", "/v1/secrets/{name}", secrets::delete).on("secret"),
         post(&[SecretWrite], "rotate-secret", "/v1/secrets/{name}/rotate", secrets::rotate).on("secret"),
-        get(&[ServiceRead, VolumeDelete], "list-volumes", "/v1/volumes", volumes::list),
+        get(&[ServiceRead, VolumeSnapshot, VolumeDelete], "list-volumes", "/v1/volumes", volumes::list),
+        get(
+            &[ServiceRead, VolumeSnapshot, VolumeDelete],
+            "list-snapshots",
+            "/v1/snapshots",
+            crate::data::snapshots::list,
+        ),
+        get(
+            &[ServiceRead, VolumeSnapshot],
+            "list-snapshot-attempts",
+            "/v1/snapshot-attempts",
+            crate::data::snapshots::attempts,
+        ),
+        post(&[VolumeSnapshot], "take-snapshot", "/v1/volumes/{service}/snapshots", crate::data::snapshots::take)
+            .on("service"),
+        post(&[VolumeSnapshot], "check-snapshot", "/v1/snapshots/{id}/check", crate::data::snapshots::check).unnoted(),
+        delete(&[VolumeDelete], "delete-snapshot", "/v1/snapshots/{id}", crate::data::snapshots::delete),
+        get(&[ServiceRead, VolumeWrite], "list-volume-transfers", "/v1/volume-transfers", transfers::list),
+        post(&[VolumeWrite], "restore-volumes", "/v1/instances/{instance}/restore", transfers::restore).on("instance"),
+        post(&[VolumeWrite], "move-volumes", "/v1/instances/{instance}/move", transfers::relocate).on("instance"),
+        delete(&[VolumeWrite], "cancel-transfer", "/v1/instances/{instance}/transfer", transfers::cancel)
+            .on("instance"),
+        post(&[VolumeWrite], "upload-volume-files", "/v1/instances/{instance}/files", volume_copy::upload)
+            .on("instance"),
+        get(&[VolumeDownload], "download-volume-files", "/v1/instances/{instance}/files", volume_copy::download)
+            .on("instance")
+            .noted(),
+        get(&[VolumeDownload], "list-snapshot-files", "/v1/snapshots/{id}/files", volume_copy::snapshot_files),
+        get(&[VolumeDownload], "download-snapshot", "/v1/snapshots/{id}/content", volume_copy::snapshot_content)
+            .noted(),
         delete(&[VolumeDelete], "delete-volume", "/v1/volumes/{service}", volumes::delete).on("service"),
         post(&[VolumeDelete], "undelete-volume", "/v1/volumes/{service}/undelete", volumes::undelete).on("service"),
+        get(&[StateList], "list-states", "/v1/states", terraform::list),
+        get(&[StateList, StateWrite], "show-state", "/v1/states/{name}", terraform::info).on("state"),
+        delete(&[StateWrite], "delete-state", "/v1/states/{name}", terraform::delete).on("state"),
+        get(&[StateRead], "pull-state", "/v1/states/{name}/content", terraform::pull).on("state").noted(),
+        post(&[StateWrite], "push-state", "/v1/states/{name}/content", terraform::push).on("state"),
+        post(&[StateWrite], "lock-state", "/v1/states/{name}/lock", terraform::lock).on("state"),
+        delete(&[StateWrite], "unlock-state", "/v1/states/{name}/lock", terraform::unlock).on("state"),
         get(&[TicketManage], "list-tickets", "/v1/tickets", tickets::list),
         post(&[TicketManage], "create-ticket", "/v1/tickets", tickets::create),
         delete(&[TicketManage], "revoke-ticket", "/v1/tickets/{id}", tickets::revoke),

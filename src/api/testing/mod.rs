@@ -181,8 +181,10 @@ impl Api {
             node: node.clone(),
             blobs: Arc::new(Store::default()),
             backup: Arc::new(Copied),
+            snapshots: Arc::new(crate::data::snapshots::NoSnapshots),
             logs: Arc::new(Lines { queries: queries.clone() }),
             usage: Arc::new(Used),
+            volumes: Arc::new(NoVolumeFiles),
             ledger,
             network: Arc::new(Counted),
             vault: narun_secrets::vault::Vault::generate().into(),
@@ -452,6 +454,11 @@ pub fn view() -> View {
         routes: Arc::default(),
         certificates: Arc::default(),
         former: Arc::default(),
+        backup_targets: Arc::default(),
+        departed: Arc::default(),
+        notifications: Arc::default(),
+        settings: Arc::default(),
+        snapshots: Arc::default(),
         is_ledger_upgraded: true,
         are_members_upgraded: true,
         files: Arc::default(),
@@ -536,4 +543,27 @@ pub async fn followed(api: &Api, run: &str) -> Vec<LogEvent> {
     let asked = wire::Logs { run: Some(run.into()), follow: true, ..Default::default() };
     let events = api.client.logs(&asked).await.unwrap().map(Result::unwrap).collect();
     tokio::time::timeout(Duration::from_secs(20), events).await.expect("following a run does not end")
+}
+
+/// Volumes without any files.
+struct NoVolumeFiles;
+
+impl narun_node::volume_copy::VolumeFiles for NoVolumeFiles {
+    fn read(
+        &self,
+        _: NodeKey,
+        _: narun_node::volume_copy::VolumePath,
+    ) -> BoxFuture<'_, std::io::Result<narun_node::volume_copy::Pieces>> {
+        Box::pin(async { Err(std::io::ErrorKind::NotFound.into()) })
+    }
+
+    fn write(
+        &self,
+        _: NodeKey,
+        _: narun_node::volume_copy::VolumePath,
+        _: bool,
+        _: narun_node::volume_copy::Pieces,
+    ) -> BoxFuture<'_, std::io::Result<u64>> {
+        Box::pin(async { Ok(0) })
+    }
 }

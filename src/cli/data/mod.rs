@@ -1,7 +1,10 @@
 //! Commands for stored data: files, secrets, volumes, images, backups and exports.
 
 pub(crate) mod backup;
+pub(crate) mod backup_target;
+mod bucket;
 pub(crate) mod certificate;
+mod cluster_backup;
 pub(crate) mod export;
 pub(crate) mod export_format;
 pub(crate) mod files;
@@ -11,4 +14,9 @@ pub(crate) mod registry;
 pub(crate) mod secret;
 mod secret_import;
 mod secret_text;
+mod snapshots;
+pub(crate) mod state;
 pub(crate) mod volume;
+mod volume_copy;
+mod volume_restore;
+pub(crate) mod volume_transfer;

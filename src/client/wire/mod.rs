@@ -15,12 +15,18 @@ pub mod impact;
 pub mod jobs;
 pub mod legacy_jobs;
 pub mod metrics;
+pub mod operations;
 pub mod rebalance;
 pub mod releases;
 pub mod routes;
 pub mod sessions;
+pub mod snapshots;
 pub mod states;
 pub mod stores;
+pub mod targets;
+pub mod terraform;
+pub mod transfers;
+pub mod upgrade;
 pub mod volumes;
 pub mod workflows;
 

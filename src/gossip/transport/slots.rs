@@ -12,7 +12,7 @@ use super::Protocol;
 
 /// Maximum number of streams on one connection: all the slots below in both directions, plus a few that are closing. An
 /// unread stream uses up to 256 KiB (yamux).
-pub const STREAMS_PER_CONNECTION_MAX: usize = 448;
+pub const STREAMS_PER_CONNECTION_MAX: usize = 456;
 
 /// Maximum number of streams of `protocol` that a member may have open on this node.
 pub(super) const fn slots_of(protocol: Protocol) -> usize {
@@ -31,6 +31,8 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         Protocol::Logs => 32,
         // One per user who is viewing a service.
         Protocol::Usage => 6,
+        // One per running `narun volume cp`.
+        Protocol::Volumes => 4,
         // One per user who is attached to a terminal or waiting for a job.
         Protocol::Sessions => 64,
         // Kept open for reuse: entries, snapshots and requests (`ledger::raft::streams`).
@@ -86,8 +88,8 @@ mod tests {
 
     #[test]
     fn a_connection_carries_all_slots_both_ways() {
-        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Sessions, Stores, Usage};
-        let all: usize = [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger]
+        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Sessions, Stores, Usage, Volumes};
+        let all: usize = [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger, Volumes]
             .into_iter()
             .map(slots_of)
             .sum();

@@ -42,8 +42,12 @@ mod switch {
         DeparturesNotOrdered,
         /// A waiting plan is not encrypted for members that join later.
         PlansNotResealed,
+        /// A version of a state is committed before other nodes have its blob.
+        StateNotCopied,
         /// The data of a deleted volume is removed immediately.
         DeletedVolumeWiped,
+        /// A singleton starts although a later generation of its volumes has started.
+        GenerationIgnored,
         /// The lease holder runs the `preDeploy` command of its current revision for every request.
         PreDeployForAnyRequest,
         /// Under `start-first`, a ready instance is stopped first if its predecessor has not exited yet.
@@ -56,6 +60,10 @@ mod switch {
         PartsNotRepaired,
         /// A draining run gets its stop signal without waiting for its open requests.
         DrainNotAwaited,
+        /// A snapshot is complete before a holder has its blobs.
+        SnapshotCompleteEarly,
+        /// A node gives a snapshot up before its new holders have it.
+        SnapshotsNotHandedOver,
     }
 
     pub(crate) fn is_on(bug: Bug) -> bool {

@@ -111,6 +111,8 @@ impl Engine {
         problems.extend(self.workflow_problems());
         problems.extend(self.job_problems());
         problems.extend(self.secret_problems());
+        problems.extend(self.snapshot_problems());
+        problems.extend(self.cluster_backup_problems());
         problems.extend(self.lost_blobs());
         problems.extend(self.short_blobs());
         self.dirty.problems |= problems != self.checkup.problems;
@@ -212,7 +214,13 @@ impl Engine {
             let hint = "check `on.webhook.status` and its token; narun retries for some hours, and with the next run";
             Some(problem(workflow, ProblemCode::CommitStatusFailed, text, hint))
         });
-        blocked.chain(self.suspended_deploys()).chain(failed).chain(restored).chain(unreported).collect()
+        blocked
+            .chain(self.suspended_deploys())
+            .chain(self.unsaved_states())
+            .chain(failed)
+            .chain(restored)
+            .chain(unreported)
+            .collect()
     }
 
     /// The first thing that a workflow's steps need and that does not exist.

@@ -37,6 +37,8 @@ pub(crate) use narun_core::refusal::Refusal;
 /// An action for the runtime to carry out.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
+    /// Unpack snapshots for a restore or a move.
+    Stage(crate::transfers::StagingTask),
     /// Send a message to a member. The message may be lost.
     Send {
         to: NodeKey,
@@ -94,7 +96,7 @@ pub enum Effect {
     /// Remove a blob or executable that this node no longer needs.
     Sweep(BlobHash, Sweep),
     /// Store as a blob the archive that an attempt left in this working directory.
-    StoreArchive(RunId, PathBuf),
+    StoreArchive(RunId, PathBuf, &'static str),
     /// Store this directory, which a build has left, as a release.
     StoreBuild(RunId, PathBuf),
     /// Check which of these program paths exist on the host.
@@ -113,6 +115,12 @@ pub enum Effect {
     Seal(Box<Sealing>),
     /// Carry out a task for a certificate. Every task has exactly one outcome.
     Certify { id: u64, task: Box<Task> },
+    /// Work on a snapshot of volumes.
+    Snapshots(crate::snapshots::task::Task),
+    /// Send a notification. Every attempt has exactly one outcome.
+    Notify { id: u64, delivery: Box<narun_crdt::notification::Delivery> },
+    /// Test or replace this node's binary, restart its process, or power off its host.
+    Upgrade(Box<crate::upgrades::task::Task>),
     /// Send a request to the ledger. Every request gets exactly one response, which may be that the outcome is unknown.
     AskLedger {
         /// Returned with the response.
@@ -153,11 +161,19 @@ pub enum VolumeChange {
     Restore(Wall),
     /// Delete the data of a deleted volume.
     Purge(Wall),
+    /// Turn the staged data of a restore or a move into the volume.
+    Install,
 }
 
 /// The response to a successful request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
+    AppDeleted {
+        existed: bool,
+        kept_data: bool,
+    },
+    /// Restores, moves and failovers.
+    Transfers(Vec<crate::transfers::TransferView>),
     /// How a deploy gets its release for each platform.
     Builds(Vec<crate::services::releases::Build>),
     /// What this node stores after a cleanup.
@@ -176,6 +192,7 @@ pub enum Response {
         blobs: BTreeSet<BlobHash>,
     },
     Images(crate::blobs::containers::ImageResponse),
+    States(Box<crate::states::StateResponse>),
     /// A revision was stored, or no change was needed.
     Revised {
         /// The number of the current revision.
@@ -236,6 +253,11 @@ pub enum Response {
     },
     /// The nodes of these volumes delete or restore them, as requested.
     VolumesChanged(Vec<(NodeName, VolumeId)>),
+    /// Nodes were asked for these snapshots.
+    SnapshotsOrdered(Vec<crate::snapshots::Ordered>),
+    /// This many snapshots were deleted or adopted.
+    SnapshotsChanged(usize),
+    BackupTargets(crate::targets::Response),
     /// The ledger has accepted this workflow run, now or for an earlier request with the same ID.
     WorkflowStarted(WorkflowRunId),
     /// A run of the workflow could be started.
@@ -271,6 +293,9 @@ pub enum Response {
     AcmeSettings(Box<Settings>),
     /// The issuer will order a new certificate.
     RenewalRequested,
+    /// The message with which to test a target of notifications.
+    TestMessage(Box<narun_crdt::notification::Delivery>),
+    Upgrades(Box<crate::upgrades::UpgradeResponse>),
     /// The ticket was created.
     Ticket(narun_crdt::ticket::Ticket),
     /// The token was created.

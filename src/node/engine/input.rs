@@ -39,6 +39,8 @@ use crate::impact::Operation;
 /// An event for the engine.
 #[derive(Clone, Debug)]
 pub enum Input {
+    /// Snapshots were unpacked for a restore or a move.
+    Staged(crate::transfers::Staged),
     /// The engine's deadline has arrived, or the wall clock was stepped.
     Tick,
     /// From the network.
@@ -53,6 +55,12 @@ pub enum Input {
     Secret(SecretEvent),
     /// The outcome of the [`Effect::Certify`](super::effect::Effect::Certify) with this ID.
     Certified { id: u64, outcome: Box<Outcome> },
+    /// The outcome of the [`Effect::Notify`](super::effect::Effect::Notify) with this ID.
+    Notified { id: u64, outcome: Result<(), narun_crdt::notification::DeliveryError> },
+    /// From the shell that writes snapshots.
+    Snapshots(crate::snapshots::task::Event),
+    /// The outcome of an [`Effect::Upgrade`](super::effect::Effect::Upgrade).
+    Upgrade(crate::upgrades::task::Outcome),
     /// From the ledger.
     Ledger(LedgerEvent),
     /// From a run of this node's proxy.
@@ -161,6 +169,8 @@ pub enum LedgerEvent {
 /// that is read too rarely to be included there.
 #[derive(Clone, Debug)]
 pub enum Request {
+    /// About the states of OpenTofu and Terraform.
+    States(Box<crate::states::StateRequest>),
     /// Execute a request if the token with this ID is valid and covers everything that the request affects. All other
     /// requests have all rights.
     ByToken { id: String, request: Box<Request> },
@@ -193,8 +203,8 @@ pub enum Request {
     /// Delete an app and its parts.
     DeleteApp {
         app: ServiceName,
-        /// Whether to keep the parts' working directories and logs permanently.
-        keep_data: bool,
+        /// Whether to keep the parts' data permanently. By default, only if a container image has volumes.
+        keep_data: Option<bool>,
     },
     /// Store a shared file, or new content for one.
     PutFile(Box<NewFile>),
@@ -218,6 +228,10 @@ pub enum Request {
     ChangeAcme(Box<SettingsChange>),
     /// Order a new certificate for a host.
     RenewCertificate { host: String },
+    /// Change a run-time setting.
+    Settings(Box<crate::settings::Request>),
+    /// Add, delete or test a target of notifications.
+    Notify(Box<crate::notifications::Request>),
     /// Delete a secret.
     DeleteSecret {
         name: SecretName,
@@ -248,6 +262,10 @@ pub enum Request {
         /// Delete the data immediately, including that of matching volumes that were deleted earlier.
         now: bool,
     },
+    /// Take, delete or adopt snapshots of volumes.
+    Snapshots(crate::snapshots::Request),
+    /// About backup targets, the keys of snapshots and backups of the cluster.
+    BackupTargets(Box<crate::targets::Request>),
     /// Restore deleted volumes.
     UndeleteVolumes(WhichVolumes),
     /// Store a revision with a different number of instances.
@@ -295,6 +313,8 @@ pub enum Request {
     End,
     /// Place nothing new on a node, and move its instances elsewhere.
     DrainNode { node: NodeName },
+    /// Upgrade the cluster, restart a node or power off its host.
+    Upgrades(Box<crate::upgrades::UpgradeRequest>),
     /// Undo a drain.
     UncordonNode { node: NodeName },
     /// Create a ticket that admits new members.
@@ -377,6 +397,8 @@ pub enum Request {
     OwnRuns { cron: ServiceName },
     /// Find the running `deploy` step whose token has this hash.
     IdentifyStep(BlobHash),
+    /// Restore or move volumes.
+    Transfer(Box<crate::transfers::TransferRequest>),
     /// Explain why no node runs a job yet, as far as the nodes are the cause.
     WhyWaits(JobBody),
 }
@@ -386,6 +408,7 @@ impl Request {
     pub fn is_reading(&self) -> bool {
         match self {
             Self::ByToken { request, .. } | Self::ByUser { request, .. } => request.is_reading(),
+            Self::Transfer(request) => request.is_reading(),
             Self::OwnRuns { .. }
             | Self::Authorize(_)
             | Self::IdentifyStep(_)
@@ -407,7 +430,11 @@ impl Request {
             Self::Deploy(deploy) => deploy.dry_run,
             Self::Release { dry_run, .. } | Self::Rebalance { dry_run, .. } => *dry_run,
             Self::Up(up) => up.dry_run,
+            Self::Upgrades(request) => request.is_reading(),
+            Self::Notify(request) => matches!(**request, crate::notifications::Request::Test(_)),
             Self::Images(request) => request.is_reading(),
+            Self::BackupTargets(request) => matches!(**request, crate::targets::Request::Open(_)),
+            Self::States(request) => request.is_reading(),
             Self::RollBackApp(rollback) => rollback.dry_run,
             _ => false,
         }

@@ -31,6 +31,13 @@ pub(crate) enum Call {
     Departure(NodeKey, Mono),
     /// The command that orders a departure, with the departure's ID.
     Depart(NodeKey, u64),
+    /// For the client's request with this ID, which is about a Terraform state.
+    State(u64),
+    Notifications(crate::notifications::Query),
+    /// A command on the generation of an instance's volumes.
+    Generation(crate::transfers::GenerationCall),
+    /// The claim of a slot of these volumes' backup schedule.
+    Backup(Vec<narun_core::ids::VolumeId>, narun_core::time::Wall),
     /// The response does not matter.
     Ignored,
 }
@@ -75,6 +82,10 @@ impl Engine {
             (Call::Voters(asked), answer) => self.handover.voters_answered(self.now.mono, asked, answer),
             (Call::Departure(node, asked), answer) => self.handover.survey_answered(&node, asked, answer),
             (Call::Depart(node, id), answer) => self.handover.depart_answered(self.now.mono, (&node, id), answer),
+            (Call::State(id), answer) => self.state_answered(id, answer, out),
+            (Call::Notifications(query), answer) => self.notifications_answered(query, answer, out),
+            (Call::Generation(call), answer) => self.generation_answered(call, answer, out),
+            (Call::Backup(volumes, slot), answer) => self.backup_claimed(volumes, slot, &answer),
             (Call::Ignored, _) => {}
         }
     }

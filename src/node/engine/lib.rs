@@ -17,11 +17,15 @@
 //! - Processes: `instances`, `successors` (their replacements), `refreshes` (files that change while they run) and
 //!   `failures` (their last lines).
 //! - Traffic: `traffic` (routes and the proxy's table), `proxy` (its runs) and `drain` (open requests before a stop).
+//! - Infrastructure: `states` (of OpenTofu and Terraform).
 //! - TLS: `certificates` (their orders, and those of users).
+//! - Backups: `snapshots` (taking them, their holders and their retention).
+//! - Operations: `settings` (those that change at run time) and `notifications`.
 //! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
 //! - Workflows: `workflow_runs` (starting runs, and keeping their plans readable).
 //! - Planned operations: `impact` (what would stop or be lost) and `handover` (departures of members).
 //! - Host: `programs` (host programs), `volumes`, `leftovers` (data of deleted services) and `undelete`.
+//! - Operations: `upgrades` (new binaries of narun, restarts and power-offs).
 //! - History: `housekeeping` (compaction) and `absence` (the members that it does not wait for).
 //! - API: `access` (tokens and their permissions), `audit`, `workflows`, `checkup` (problems that take a search),
 //!   `readmodel` (the view) and `endpoints` (where clients reach instances).
@@ -43,8 +47,14 @@ pub mod effect;
 pub mod endpoints;
 pub mod impact;
 pub mod input;
+pub mod notifications;
 pub mod services;
+pub mod settings;
+pub mod snapshots;
+pub mod states;
+pub mod targets;
 pub mod traffic;
+pub mod upgrades;
 pub mod view;
 
 mod checkup;
@@ -131,6 +141,7 @@ use view::View;
 use workflow_runs::plans::Resealing;
 use workflow_runs::start::Starts;
 
+pub use data::transfers;
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
 
 /// The engine's configuration: facts about its host and its cluster.
@@ -168,6 +179,9 @@ pub struct EngineConfig {
     pub proxy: ProxySettings,
     /// The cluster size up to which this node admits members: [`MEMBERS_MAX`], except in tests of larger clusters.
     pub members_max: usize,
+    /// Whether programs must not run as root. The engine sets this, and overrides `slots` and `store_max`, from the
+    /// run-time settings.
+    pub refuses_root: bool,
 }
 
 /// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.
@@ -229,7 +243,7 @@ const OVER_REST: Duration = Duration::from_secs(60);
 pub struct Engine {
     config: EngineConfig,
     me: NodeKey,
-    /// The version of narun that this node reports.
+    /// The version of narun that this node runs.
     version: String,
     /// The boot counter of this process.
     boot: u64,
@@ -276,6 +290,9 @@ pub struct Engine {
     files: Files,
     secrets: Secrets,
     certificates: certificates::Certificates,
+    notifications: notifications::Notifications,
+    run_settings: settings::RunSettings,
+    states: states::States,
     settings: Settings,
     /// The drain progress of each drained member.
     drains: BTreeMap<NodeKey, Drain>,
@@ -290,6 +307,9 @@ pub struct Engine {
     programs: Programs,
     leftovers: Leftovers,
     volumes: Volumes,
+    snapshots: snapshots::Snapshots,
+    targets: targets::Targets,
+    transfers: transfers::Transfers,
     instances: Instances,
     traffic: Traffic,
     names: NameIndex,
@@ -306,6 +326,7 @@ pub struct Engine {
     resealing: Resealing,
     checkup: Checkup,
     shutdown_drain: ShutdownDrain,
+    upgrades: upgrades::Upgrades,
     dry_runs: DryRuns,
     /// When each service's instances next need attention.
     deadlines: BTreeMap<ServiceName, Mono>,
@@ -352,6 +373,9 @@ impl Engine {
                 self.copies.occupied.apply(&event);
                 self.apply_process(event, out);
             }
+            Input::Blob(narun_blobs::event::BlobEvent::ArchiveStored(attempt, stored)) => {
+                self.archive_stored(attempt, stored, out);
+            }
             Input::Blob(event) => self.apply_blob(event),
             Input::Files(FilesEvent::Programs(found)) => self.found_programs(found),
             Input::Files(FilesEvent::LastLines { service, run, lines }) => self.found_last_lines(service, run, lines),
@@ -361,6 +385,10 @@ impl Engine {
             Input::Secret(event) if self.resealing.is_about(&event) => self.plan_resealed(event, out),
             Input::Secret(event) => self.apply_secret(event, out),
             Input::Certified { id, outcome } => self.apply_certified(id, *outcome, out),
+            Input::Notified { id, outcome } => self.apply_notified(id, outcome),
+            Input::Staged(staged) => self.apply_staged(staged),
+            Input::Snapshots(event) => self.apply_snapshot_event(event, out),
+            Input::Upgrade(outcome) => self.apply_upgrade_outcome(outcome),
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Proxy(run, status) => self.apply_proxy_status(run, status),
             Input::Host(state) => {
@@ -392,7 +420,11 @@ impl Engine {
             self.node_drain_deadline(),
             self.placer.next_deadline(),
             self.certificates.next_deadline(self.now),
+            self.snapshots.next_deadline(self.now),
+            self.notifications.next_deadline(),
+            self.targets.next_deadline(self.now),
             self.failures.next_deadline(),
+            self.states.next_deadline(),
             self.leases.next_deadline(),
             self.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.singletons_deadline(),
@@ -400,12 +432,14 @@ impl Engine {
             self.apps.next_deadline(),
             self.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.handover.next_deadline(),
+            self.upgrades.next_deadline(now),
             self.starts.next_deadline(now),
             Some(self.checkup.next_deadline()),
             self.hears_first,
             self.dry_runs.next_deadline(),
             self.programs.next_deadline(),
             self.leftovers.next_deadline(),
+            self.transfers.next_deadline(),
             self.acks.next_deadline(),
             Some(self.housekeeping.next_deadline()),
         ];

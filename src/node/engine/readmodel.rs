@@ -55,6 +55,11 @@ impl ReadModel {
             instances: keep(&old.instances, new.instances),
             routes: keep(&old.routes, new.routes),
             certificates: new.certificates,
+            backup_targets: new.backup_targets,
+            snapshots: new.snapshots,
+            settings: new.settings,
+            notifications: new.notifications,
+            departed: keep(&old.departed, new.departed),
             files: keep(&old.files, new.files),
             secrets: keep(&old.secrets, new.secrets),
             volumes: keep(&old.volumes, new.volumes),
@@ -76,6 +81,11 @@ impl ReadModel {
             && Arc::ptr_eq(&old.instances, &view.instances)
             && Arc::ptr_eq(&old.routes, &view.routes)
             && Arc::ptr_eq(&old.certificates, &view.certificates)
+            && Arc::ptr_eq(&old.backup_targets, &view.backup_targets)
+            && Arc::ptr_eq(&old.snapshots, &view.snapshots)
+            && Arc::ptr_eq(&old.settings, &view.settings)
+            && Arc::ptr_eq(&old.notifications, &view.notifications)
+            && Arc::ptr_eq(&old.departed, &view.departed)
             && Arc::ptr_eq(&old.files, &view.files)
             && Arc::ptr_eq(&old.secrets, &view.secrets)
             && Arc::ptr_eq(&old.volumes, &view.volumes)
@@ -154,6 +164,10 @@ impl Engine {
         view.overlooked = self.overlooked;
         view.apps = self.apps.view.clone();
         view.certificates = self.certificates.view();
+        view.backup_targets = self.targets.view();
+        view.snapshots = self.snapshots.view();
+        view.settings = self.run_settings.view();
+        view.notifications = self.notifications.view();
         if some_instances {
             view.instances = Arc::new(self.instance_views());
         }
@@ -178,6 +192,7 @@ impl Engine {
         }
         if all {
             view.former = Arc::new(self.former_members());
+            view.departed = Arc::new(self.departed());
             view.is_ledger_upgraded = self.runs.runner().is_upgraded();
             view.are_members_upgraded = self.all_support(Feature::UpgradedLedger);
             view.services = self.service_rows(&view.services);
@@ -494,10 +509,7 @@ impl Engine {
                 }
             }
         }
-        for (name, text, hint) in self.awaited_volumes(instances) {
-            tell(&name, ProblemCode::VolumesOutOfReach, text, &hint);
-        }
-        for one in instances.iter().filter(|one| one.wanted) {
+        for one in instances.iter().filter(|one| one.wanted && !self.is_held_for_volumes(one)) {
             let instance = format!("{}-{}", one.service, one.index);
             let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
             // Waiting for `preDeploy` is not a problem.
@@ -565,8 +577,11 @@ impl Engine {
         }
         problems.extend(self.memory_problems());
         problems.extend(self.app_problems());
+        problems.extend(self.volume_problems());
         problems.extend_from_slice(self.certificates.problems());
+        problems.extend_from_slice(self.notifications.problems());
         problems.extend(self.traffic_problems(&view.routes));
+        problems.extend_from_slice(self.upgrades.problems());
         problems.extend_from_slice(self.checkup.problems());
         problems
     }

@@ -76,7 +76,8 @@ impl Engine {
     }
 
     /// Executes a request. `survey` is `None` if the request needs none or the ledger is unavailable.
-    pub(crate) fn execute(&mut self, id: u64, request: Request, survey: Option<&Survey>, out: &mut Out) {
+    pub(crate) fn execute(&mut self, id: u64, mut request: Request, survey: Option<&Survey>, out: &mut Out) {
+        self.apply_defaults_to(&mut request);
         let (request, deployer) = match request {
             Request::ByToken { id: token, request } => match self.authorize_token(&token, &request, survey) {
                 Ok(deployer) => (*request, deployer),
@@ -123,6 +124,8 @@ impl Engine {
             Request::ChangeSecret(new) => self.change_secret(*new, out),
             Request::RenewSecret { name } => self.renew_secret(&name, out),
             Request::ChangeAcme(change) => self.change_acme(*change, out),
+            Request::Settings(request) => self.settings_request(*request, out),
+            Request::Notify(request) => self.notify_request(*request, out),
             Request::RenewCertificate { host } => self.renew_certificate(&host, out),
             Request::AskForSecret { name } => self.ask_for_secret(&name, out),
             Request::DeleteSecret { name, force } => self.delete_secret(&name, force, survey, out),
@@ -133,6 +136,12 @@ impl Engine {
             Request::Restore { service, revision } => self.restore_service(&service, revision, out),
             Request::RollBack { service, revision } => self.roll_back(&service, revision, out),
             Request::DeleteVolumes { which, now } => self.delete_volumes(&which, now, out),
+            Request::Transfer(request) => match self.transfer_request(id, *request, out) {
+                Some(answer) => answer,
+                None => return,
+            },
+            Request::Snapshots(request) => self.snapshot_request(request, out),
+            Request::BackupTargets(request) => self.backup_target_request(*request, out).map(Response::BackupTargets),
             Request::UndeleteVolumes(which) => self.undelete_volumes(&which, out),
             Request::Scale { service, node, replicas } => self.scale(&service, node.as_ref(), replicas, out),
             Request::Stop { service } => self.stop(&service, out),
@@ -147,6 +156,7 @@ impl Engine {
             Request::SetMaintenance { service, page } => self.set_maintenance(&service, page, out),
             Request::SetApiRoute(route) => self.set_api_route(route, out),
             Request::DrainNode { node } => self.drain_node(&node, out),
+            Request::Upgrades(request) => self.upgrade_request(*request, out),
             Request::UncordonNode { node } => self.uncordon_node(&node, out),
             Request::CreateTicket { ttl, uses, role, secret } => {
                 self.create_ticket(Grant { ttl, uses, role }, secret, out)
@@ -158,6 +168,9 @@ impl Engine {
             Request::CreateToken(new) => self.create_token(*new, out),
             Request::RevokeToken { id } => self.revoke_token(&id, out),
             Request::Images(request) => self.image_request(*request, out),
+            Request::States(request) => {
+                return self.state_request(id, *request, deployer.as_ref().map(|it| it.token_id.as_str()), out);
+            }
             Request::PutWorkflow { name, text, by, images, is_paused, imported } => {
                 let deployer = deployer.or(imported.map(|imported| *imported));
                 self.put_workflow(&name, (text, images, is_paused), (by, deployer), out)
@@ -282,6 +295,8 @@ impl Engine {
         dry_run: bool,
     ) -> Result<Vec<Pinned>, Refusal> {
         let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+        self.admit_program(spec, images)?;
+        self.check_not_sender(&spec.name)?;
         self.check_release(spec, images, dry_run)?;
         match programs::of_host(spec, images) {
             Some(program) => self.check_program(program)?,
@@ -321,6 +336,7 @@ impl Engine {
         let files = self.pinned(spec, new)?;
         self.check_secrets(spec)?;
         self.check_certificates(spec)?;
+        self.check_backups(spec)?;
         self.check_volumes(spec)?;
         self.check_fields_known(spec)?;
         if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {

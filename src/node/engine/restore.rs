@@ -189,6 +189,11 @@ impl Engine {
             secrets: Secrets::new(Reader::new(me, &config.recipient)),
             settings: Settings::default(),
             certificates: Default::default(),
+            targets: Default::default(),
+            snapshots: Default::default(),
+            notifications: Default::default(),
+            run_settings: crate::settings::RunSettings::new(&config),
+            states: Default::default(),
             drains: BTreeMap::new(),
             assignments: BTreeMap::new(),
             demand: Demand::default(),
@@ -199,6 +204,7 @@ impl Engine {
             programs: Programs::default(),
             leftovers: Leftovers::default(),
             volumes: Volumes::default(),
+            transfers: Default::default(),
             instances: Instances::default(),
             traffic: Default::default(),
             names: Default::default(),
@@ -217,6 +223,7 @@ impl Engine {
             placer: Default::default(),
             pre_deploys: PreDeploys::default(),
             shutdown_drain: ShutdownDrain::No,
+            upgrades: Default::default(),
             dry_runs: DryRuns::default(),
             deadlines: BTreeMap::new(),
             tickets: Tickets::default(),
@@ -279,6 +286,10 @@ impl Engine {
             self.image_changed(&image);
         }
         self.restore_certificates();
+        self.restore_snapshots();
+        self.restore_transfers();
+        self.restore_settings();
+        self.restore_states();
         let rules: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_token_rule()).collect();
         for rule in rules {
             self.token_rule_changed(&rule);

@@ -53,8 +53,14 @@ impl Engine {
             // Attempts may wait for binaries that nothing else here needs.
             self.settle_services(out);
         }
+        if self.settle_transfers(out) {
+            self.settle_services(out);
+        }
+        self.settle_cluster_backups(out);
+        self.settle_snapshots(out);
         self.settle_singletons(out);
         self.settle_certificates(out);
+        self.settle_states(out);
         self.settle_secrets(out);
         if self.settle_handover(out) {
             // A departure changes which nodes hold blobs and secrets.
@@ -71,6 +77,7 @@ impl Engine {
         self.settle_node_drain(out);
         self.settle_proxy(out);
         self.tell_ledger(out);
+        self.settle_upgrades(out);
         self.settle_housekeeping(out);
         self.tell_overtaken(out);
         for (to, id) in self.acks.ask_again(self.now.mono, self.cluster.connected()) {
@@ -82,6 +89,7 @@ impl Engine {
             out.reply(request, Err(refusal));
         }
         self.show();
+        self.settle_notifications(out);
     }
 
     /// Settles everything, regardless of the dirty flags, right after a normal settle. It should find nothing to do. If
@@ -160,7 +168,7 @@ impl Engine {
         Facts {
             addresses: self.config.addresses.clone(),
             platform: self.config.platform.clone(),
-            version: self.version.clone(),
+            version: self.upgrades.reported_version(&self.version),
             labels: self.settings.over(&self.me, &self.config.labels),
             started_at: self.started_at,
             capacity: Some(self.config.capacity.clone()),
@@ -249,6 +257,7 @@ impl Engine {
             let assignments = self.assignments.get(&service.name).into_iter().flatten();
             assignments.into_iter().any(|assignment| assignment.is_of(&self.me))
                 || self.leases.is_ready(&service.name, &self.me)
+                || self.is_arriving(&service.name)
         };
         // A local instance is restarted from its own revision until the current one can replace it.
         let here = self.known.report(name, &self.me).map_or(&[][..], |report| &report.instances);
@@ -288,6 +297,7 @@ impl Engine {
         let waits = (may_be_stale && wants)
             || (!self.caught_up && self.may_be_elsewhere(name))
             || self.leftovers.is_removing(name)
+            || self.is_paused_for_snapshot(name)
             || self.volumes.is_removing(name);
         if !waits && !self.is_ending && self.node_drain == NodeDrain::No {
             self.settle_pre_deploy(name, out);
@@ -377,6 +387,7 @@ impl Engine {
 
     pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
         let Some(event) = self.apply_proxy_process(event, out) else { return };
+        let Some(event) = self.apply_snapshot_process(event, out) else { return };
         let ending = failures::ending(&event);
         if let Some((run, Some(error))) = &ending
             && let Some(command) = self.pre_deploy_process(run).filter(|_| !self.is_ending)
@@ -421,12 +432,6 @@ impl Engine {
 
     pub(crate) fn apply_blob(&mut self, event: BlobEvent) {
         let event = match event {
-            BlobEvent::ArchiveStored(attempt, stored) => {
-                let here = stored.as_ref().ok().copied();
-                self.archive_stored(attempt, stored);
-                let Some((hash, size)) = here else { return };
-                BlobEvent::Uploaded(hash, size)
-            }
             BlobEvent::BuildStored(attempt, stored) => {
                 for blob in stored.iter().flatten() {
                     self.apply_blob(BlobEvent::Uploaded(blob.hash, blob.size));

@@ -183,7 +183,9 @@ impl SoloCluster {
                 let time = self.leader.stamp(now.mono, &self.machine);
                 Answer::Survey(Box::new(self.machine.survey(scope, time)))
             }
+            Question::States(name) => Answer::States(self.machine.states(name.as_ref())),
             Question::Failed => Answer::Failed(self.machine.failed()),
+            Question::Happened { since } => Answer::Happened(self.machine.happened(since)),
             Question::WorkflowRuns(query) => Answer::WorkflowRuns(self.machine.workflow_runs(&query)),
             other => unreachable!("an engine does not ask that: {other:?}"),
         }

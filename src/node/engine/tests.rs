@@ -59,6 +59,7 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
         http: None,
         proxy: Default::default(),
         members_max: MEMBERS_MAX,
+        refuses_root: false,
     }
 }
 

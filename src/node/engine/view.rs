@@ -42,6 +42,10 @@ pub struct View {
     /// All routes, by host and path.
     pub routes: Arc<Vec<RouteView>>,
     pub certificates: Arc<CertificatesView>,
+    pub backup_targets: Arc<BTreeMap<ServiceName, crate::targets::TargetView>>,
+    pub snapshots: Arc<crate::snapshots::view::SnapshotsView>,
+    pub settings: Arc<crate::settings::SettingsView>,
+    pub notifications: Arc<crate::notifications::view::NotificationsView>,
     /// All shared files, by name.
     pub files: Arc<Vec<FileView>>,
     /// All secrets, by name.
@@ -64,6 +68,8 @@ pub struct View {
     pub problems: Arc<Vec<Problem>>,
     /// The names of former members.
     pub former: Arc<BTreeMap<NodeKey, NodeName>>,
+    /// The former members that have left or were removed.
+    pub departed: Arc<Vec<crate::cluster::departed::Departed>>,
     /// Whether the ledger accepts the commands of this version, as far as this node knows.
     pub is_ledger_upgraded: bool,
     /// Whether every member runs this version or a later one, so that the ledger is upgraded or about to be.
@@ -573,6 +579,12 @@ pub enum ProblemCode {
     MissingProgram,
     /// An instance waits for its volumes, whose node is down.
     VolumesOutOfReach,
+    /// A node does not run an instance, because a later generation of its volumes is elsewhere.
+    VolumeOutdated,
+    /// A node that was lost has returned with data that a restore or a failover has replaced.
+    VolumeKeptAside,
+    /// A restore, move or failover has failed.
+    TransferFailed,
     UnknownNode,
     /// An instance is about to be retried, or is waiting for something.
     Retried,
@@ -586,6 +598,11 @@ pub enum ProblemCode {
     BadMessages(String),
     /// A member runs a version that cannot read the ledger.
     OlderVersion,
+    /// A node has failed with a new binary, or has not come back with it.
+    UpgradeStopped,
+    /// A node cannot get a binary of the new version.
+    UpgradeBlocked,
+    PowerOffFailed,
     /// No node can run a schedule.
     ScheduleCannotRun,
     /// The last run of a schedule failed.
@@ -594,6 +611,8 @@ pub enum ProblemCode {
     WorkflowCannotStart,
     /// The token that deployed a workflow with `deploy` steps was revoked.
     DeploySuspended,
+    /// A step could not save its changes to a Terraform state.
+    StateUnsaved,
     /// A run that a trigger started has failed.
     WorkflowFailed,
     /// A forge has not accepted the state of a run.
@@ -607,6 +626,16 @@ pub enum ProblemCode {
     CertificateFailing,
     /// A host's certificate expires soon, or has expired.
     CertificateExpiring,
+    /// The last scheduled snapshot of a volume has failed.
+    BackupFailed,
+    BackupOverdue,
+    /// Only a volume's own node holds its newest snapshot.
+    BackupLocal,
+    /// No member and no bucket has a snapshot.
+    SnapshotLost,
+    /// The last backup of the cluster to a target with a schedule has failed.
+    ClusterBackupFailed,
+    ClusterBackupOverdue,
     /// No member can decrypt a secret.
     SecretUnreadable,
     /// No member has a current binary or a shared file.
@@ -625,6 +654,8 @@ pub enum ProblemCode {
     ApiNotRouted,
     /// A service or port in `connect` does not exist.
     NoConnectTarget,
+    /// A target of notifications does not accept them.
+    NotificationFailing,
 }
 
 impl ProblemCode {
@@ -640,6 +671,9 @@ impl ProblemCode {
             Self::Overlooked => ("missed-change", "node"),
             Self::BadMessages(_) => ("invalid-messages", "node"),
             Self::OlderVersion => ("older-version", "node"),
+            Self::UpgradeStopped => ("upgrade-stopped", "node"),
+            Self::UpgradeBlocked => ("upgrade-blocked", "node"),
+            Self::PowerOffFailed => ("poweroff-failed", "node"),
             Self::NewerVersion => ("newer-version", "service"),
             Self::DeletionOutlived => ("deletion-overridden", "service"),
             Self::UndoneUpdate => ("update-rolled-back", "service"),
@@ -659,10 +693,20 @@ impl ProblemCode {
             Self::CrashLoop => ("crash-loop", "instance"),
             Self::Finished => ("failed", "instance"),
             Self::Stopped => ("stopped", "instance"),
+            Self::VolumeOutdated => ("volume-outdated", "volume"),
+            Self::VolumeKeptAside => ("volume-kept-aside", "volume"),
+            Self::TransferFailed => ("volume-transfer-failed", "volume"),
             Self::VolumesOutOfReach => ("volume-unreachable", "volume"),
+            Self::BackupFailed => ("backup-failed", "volume"),
+            Self::BackupOverdue => ("backup-overdue", "volume"),
+            Self::BackupLocal => ("backup-local", "volume"),
+            Self::SnapshotLost => ("snapshot-lost", "volume"),
+            Self::ClusterBackupFailed => ("cluster-backup-failed", "backup"),
+            Self::ClusterBackupOverdue => ("cluster-backup-overdue", "backup"),
             Self::ClockRolledBack => ("clock-set-back", "schedule"),
             Self::ScheduleCannotRun => ("schedule-cannot-run", "schedule"),
             Self::RunFailed => ("run-failed", "schedule"),
+            Self::StateUnsaved => ("state-unsaved", "state"),
             Self::DeploySuspended => ("deploy-suspended", "workflow"),
             Self::WorkflowCannotStart => ("workflow-cannot-start", "workflow"),
             Self::WorkflowFailed => ("workflow-failed", "workflow"),
@@ -678,6 +722,7 @@ impl ProblemCode {
             Self::DiskRolledBack => ("disk-rolled-back", "ledger"),
             Self::NoSlotFires => ("ledger-unavailable", "ledger"),
             Self::LedgerFull => ("ledger-full", "ledger"),
+            Self::NotificationFailing => ("notification-failing", "notification"),
         }
     }
 }

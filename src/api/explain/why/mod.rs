@@ -68,6 +68,9 @@ pub(crate) async fn explain(
     let of_api = host.and_then(|host| routes::of_api(&view, host));
     match [Vec::from_iter(of_api), own, of_hosts, of_routes.concat()].concat() {
         findings if findings.is_empty() => {
+            if let Some(refusal) = crate::cluster::hosts::has_left(&view, &thing) {
+                return Err(refusal.into());
+            }
             let refusal = Refusal::new(RefusalCode::NotFound, unknown(&thing));
             Err(meant(&thing, &status, &services)
                 .map(|near| format!("did you mean `{near}`?"))

@@ -13,7 +13,7 @@ use narun_client::wire::access::{
     Audit, AuditEntry, EndOfSession, Identity, MadeLink, MadeSession, MadeToken, NewLink, NewSession, NewToken, Nonce,
     Session, Token, TokenExchange, TokenRule, TokenRuleStored,
 };
-use narun_client::wire::apps::{App, AppDeleted, AppRevised, AppRevision, AppRollback, AppWait, Up};
+use narun_client::wire::apps::{App, AppDeleted, AppDeletion, AppRevised, AppRevision, AppRollback, AppWait, Up};
 use narun_client::wire::certificates::{AcmeSettings, Certificate, RenewalRequested};
 use narun_client::wire::containers::{Load, Pull, PullEvent, StoredImage};
 use narun_client::wire::cron::{Cron, CronHistory, CronsWanted, HistoryWanted, Ledger, RunAsked, RunNow};
@@ -26,7 +26,12 @@ use narun_client::wire::rebalance::{Rebalance, Rebalanced};
 use narun_client::wire::releases::{Build, FilesWanted, NewBuild, RevisionFile};
 use narun_client::wire::routes::{self as traffic, RoutesSet, ServiceTraffic};
 use narun_client::wire::sessions::{JobEvent, JobEvents};
+use narun_client::wire::snapshots::{
+    CheckedSnapshot, NewSnapshots, Snapshot, SnapshotAttempt, SnapshotsDeleted, SnapshotsWanted, WhichSnapshot,
+};
 use narun_client::wire::stores::*;
+use narun_client::wire::targets::*;
+use narun_client::wire::transfers::*;
 use narun_client::wire::volumes::{
     Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted, VolumesWanted,
 };
@@ -105,11 +110,12 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "metrics": text;
         "list-metrics-targets": gives<Vec<Targets>>;
         "instance-metrics": text;
+        "discovery": gives<Vec<Targets>>;
         "command-version": gives<CommandVersion>;
         "list-commands": gives<Vec<Command>>;
         "run-command": takes<NewCommand> gives<Command> created;
         "show-command": gives<Command>;
-        "delete-command": nothing;
+        "delete-command": gives<narun_client::wire::legacy_jobs::CommandDeleted>;
         "stop-command": gives<Command>;
         "restart-command": gives<Command>;
         "command-logs": socket;
@@ -127,11 +133,27 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "address-node": takes<SetAddresses> gives<NodeSet>;
         "drain-node": gives<NodeSet>;
         "uncordon-node": gives<NodeSet>;
+        "restart-node": gives<upgrade::NodeOrdered>;
+        "power-off-node": query<upgrade::PowerOffWanted> gives<upgrade::NodeOrdered>;
+        "show-power-off": gives<upgrade::PowerOffStatus>;
+        "show-upgrade": gives<upgrade::Upgrade>;
+        "start-upgrade": takes<upgrade::NewUpgrade> gives<upgrade::UpgradeStarted>;
+        "cancel-upgrade": gives<upgrade::UpgradeCancelled>;
         "wait-for-node": query<WaitForDrain> gives<Node>;
+        "list-departed-nodes": gives<Vec<operations::DepartedNode>>;
+        "list-hosts": query<operations::HostsWanted> gives<Vec<operations::Host>>;
+        "list-settings": gives<Vec<operations::Setting>>;
+        "show-setting": gives<operations::Setting>;
+        "set-setting": takes<operations::NewSetting> gives<operations::SettingChanged>;
+        "unset-setting": query<operations::SettingScope> gives<operations::SettingChanged>;
+        "list-notification-targets": gives<Vec<operations::NotificationTarget>>;
+        "add-notification-target": takes<operations::NewNotificationTarget> gives<operations::NotificationTargetAdded>;
+        "delete-notification-target": gives<operations::NotificationTargetDeleted>;
+        "test-notification-target": gives<operations::NotificationTested>;
         "list-apps": gives<Vec<App>>;
         "deploy-app": takes<Up> gives<AppRevised>;
         "show-app": gives<App>;
-        "delete-app": query<Deletion> gives<AppDeleted>;
+        "delete-app": query<AppDeletion> gives<AppDeleted>;
         "list-app-revisions": gives<Vec<AppRevision>>;
         "wait-for-app": query<AppWait> gives<App>;
         "roll-back-app": takes<AppRollback> gives<AppRevised>;
@@ -219,11 +241,42 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "export-secrets": takes<SecretsExport> gives<SecretsExported>;
         "delete-secret": query<SecretDeletion> gives<SecretDeleted>;
         "rotate-secret": gives<SecretRenewed>;
+        "list-backup-targets": gives<Vec<BackupTarget>>;
+        "add-backup-target": takes<NewBackupTarget> gives<BackupTargetAdded>;
+        "delete-backup-target": query<BackupTargetDeletion> gives<BackupTargetDeleted>;
+        "schedule-backups": takes<BackupSchedule> gives<BackupTarget>;
+        "check-backup-target": lines<TargetCheckEvent>;
+        "prune-backup-target": gives<TargetPruned>;
+        "back-up-cluster": gives<BackupStarted>;
+        "download-backup": bytes;
+        "list-stored-snapshots": gives<Vec<StoredSnapshot>>;
+        "forget-snapshot": gives<TargetPruned>;
+        "adopt-snapshot": gives<Vec<StoredSnapshot>>;
         "list-certificates": gives<Vec<Certificate>>;
         "renew-certificate": gives<RenewalRequested>;
+        "list-states": gives<Vec<terraform::TerraformState>>;
+        "show-state": gives<terraform::TerraformState>;
+        "delete-state": query<terraform::StateWrite> gives<terraform::StateWritten>;
+        "pull-state": query<terraform::StateWanted> gives<Value>;
+        "push-state": query<terraform::StateWrite> takes<Value> gives<terraform::StateWritten>;
+        "lock-state": takes<terraform::StateLocking> gives<terraform::StateLocked>;
+        "unlock-state": takes<terraform::StateLocking> gives<terraform::StateLocked>;
         "show-acme-settings": gives<AcmeSettings>;
         "change-acme-settings": takes<AcmeSettings> gives<AcmeSettings>;
         "list-volumes": query<VolumesWanted> gives<Vec<Volume>>;
+        "list-snapshots": query<SnapshotsWanted> gives<Vec<Snapshot>>;
+        "list-snapshot-attempts": query<SnapshotsWanted> gives<Vec<SnapshotAttempt>>;
+        "take-snapshot": takes<NewSnapshots> gives<Vec<SnapshotAttempt>>;
+        "check-snapshot": takes<WhichSnapshot> gives<Vec<CheckedSnapshot>>;
+        "delete-snapshot": query<WhichSnapshot> gives<SnapshotsDeleted>;
+        "list-volume-transfers": gives<Vec<Transfer>>;
+        "restore-volumes": takes<VolumeRestore> gives<Transfer>;
+        "move-volumes": takes<VolumeMove> gives<Transfer>;
+        "cancel-transfer": gives<TransferCancelled>;
+        "upload-volume-files": query<VolumeFilesWanted> upload gives<FilesCopied>;
+        "download-volume-files": query<VolumeFilesWanted> bytes;
+        "list-snapshot-files": query<SnapshotFilesWanted> gives<Vec<SnapshotFile>>;
+        "download-snapshot": query<SnapshotFilesWanted> bytes;
         "undelete-volume": takes<VolumeUndeletion> gives<VolumesUndeleted>;
         "delete-volume": query<VolumeDeletion> gives<VolumesDeleted>;
         "list-tickets": gives<Vec<Ticket>>;
@@ -248,11 +301,15 @@ fn description() -> Value {
     let mut generator = settings.into_generator();
     let mut forms = forms(&mut generator);
     let error = schema::<ErrorBody>(&mut generator);
+    let properties =
+        json!({ "error": { "type": "string" }, "code": { "type": "string" }, "hint": { "type": ["string", "null"] } });
+    let srun_error = json!({ "type": "object", "properties": properties, "required": ["error", "code"] });
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for route in routes() {
         let form = forms.remove(route.rule.name).unwrap_or_else(|| panic!("`{}` has no form", route.rule.name));
         let method = route.method.as_str().to_ascii_lowercase();
-        paths.entry(route.path).or_default().insert(method, operation(&route, form, &error));
+        let error = if route.path.starts_with("/api/") { &srun_error } else { &error };
+        paths.entry(route.path).or_default().insert(method, operation(&route, form, error));
     }
     assert!(forms.is_empty(), "forms without a route: {:?}", forms.keys());
     let mut schemas = Value::Object(generator.take_definitions(true));
@@ -385,11 +442,13 @@ fn the_description_is_that_of_the_code() {
 /// A fake engine that accepts every request.
 fn willing(request: &Request) -> Result<Response, Refusal> {
     Ok(match request {
-        Request::Delete { .. }
-        | Request::DeleteApp { .. }
-        | Request::DeleteFile { .. }
-        | Request::DeleteSecret { .. } => Response::Deleted { existed: true },
+        Request::Delete { .. } | Request::DeleteFile { .. } | Request::DeleteSecret { .. } => {
+            Response::Deleted { existed: true }
+        }
         Request::DeleteVolumes { .. } | Request::UndeleteVolumes(_) => Response::VolumesChanged(Vec::new()),
+        Request::Snapshots(_) => Response::SnapshotsOrdered(Vec::new()),
+        Request::DeleteApp { .. } => Response::AppDeleted { existed: true, kept_data: false },
+        Request::Transfer(_) => Response::Transfers(Vec::new()),
         Request::Rebalance { .. } => Response::Rebalanced(Vec::new()),
         Request::Up(_) | Request::RollBackApp(_) => {
             let revised = narun_engine::apps::AppRevised { revision: 1, id: None, changed: true, parts: Vec::new() };

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod commit_status;
+mod generations;
 mod jobs;
 mod leases;
 mod model;
@@ -10,6 +11,7 @@ mod sessions;
 mod size;
 mod slots;
 mod snapshots;
+mod states;
 mod watching;
 mod workflow_groups;
 mod workflow_runs;

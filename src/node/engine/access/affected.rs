@@ -98,11 +98,29 @@ impl List<'_> {
                 self.name("app", app);
                 self.removed_parts(&engine.live_parts(app));
             }
+            Request::Transfer(request) => {
+                for service in engine.services_of_transfer(request) {
+                    self.name("service", &service);
+                    self.service(&service, None);
+                    self.deleted_service(&service, true);
+                    self.items.push(Affected::Data(format!("the volumes of `{service}`")));
+                }
+            }
             Request::DeleteVolumes { which, .. } | Request::UndeleteVolumes(which) => {
                 self.name("service", &which.service);
                 self.service(&which.service, None);
                 self.deleted_service(&which.service, true);
                 self.items.push(Affected::Data(format!("the volumes of `{}`", which.service)));
+            }
+            // A snapshot runs only the commands that the service's deployer declared.
+            Request::Snapshots(crate::snapshots::Request::Take(take)) => self.name("service", &take.which.service),
+            Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
+                for service in engine.snapshots.with_id(*id).map(|it| &it.volume.instance.service) {
+                    self.name("service", service);
+                    self.service(service, None);
+                    self.deleted_service(service, true);
+                    self.items.push(Affected::Data(format!("the snapshots of `{service}`")));
+                }
             }
             Request::PrepareJob(submission) => self.new_program(&submission.spec, None, &submission.files),
             // A build writes to the cache of the service with its name and privileges.
@@ -133,6 +151,7 @@ impl List<'_> {
             Request::PutWorkflow { text, .. } | Request::CheckWorkflow { text } | Request::Authorize(Intent::DeployWorkflow(text)) => self.new_workflow(text),
             Request::DeleteWorkflow { name } => self.replaced_workflow(name),
             Request::Images(request) => self.image_request(request),
+            Request::States(request) => self.state_request(request),
             Request::RetryWorkflow { before, .. } => {
                 let (name, text) = (&before.new.workflow, &before.new.text);
                 self.name("workflow", name);
@@ -178,10 +197,16 @@ impl List<'_> {
             }
             // The API removes what is out of scope from these responses.
             Request::Problems | Request::References | Request::WhyWaits(_) | Request::Prove => {}
+            Request::Upgrades(request) if request.is_reading() => {}
             Request::RevokeToken { id } if id == self.token_id => {}
             Request::AskForSecret { .. }
             | Request::AddressNode { .. }
+            | Request::Upgrades(_)
             | Request::ChangeAcme(_)
+            | Request::BackupTargets(_)
+            | Request::Snapshots(crate::snapshots::Request::Adopt(_))
+            | Request::Settings(_)
+            | Request::Notify(_)
             | Request::RemoveNode { .. }
             | Request::Leave(_)
             | Request::CreateTicket { .. }
@@ -201,6 +226,32 @@ impl List<'_> {
             | Request::PublishAudit(_)
             | Request::Admit(_)
             | Request::MembershipProof { .. } => self.items.push(Affected::Reserved("this request".to_owned())),
+        }
+    }
+
+    /// The token of a step reaches exactly the step's state. The API removes what is out of scope from a list.
+    fn state_request(&mut self, request: &crate::states::StateRequest) {
+        match (request, request.name(), self.engine.state_step(self.token_id)) {
+            (_, name, Some((_, own))) if name == Some(own) => {}
+            (_, _, Some(_)) => self.items.push(Affected::Reserved("using the state of another step".to_owned())),
+            (crate::states::StateRequest::List(_), name, None) => {
+                name.into_iter().for_each(|it| self.name("state", it))
+            }
+            (_, name, None) => name.into_iter().for_each(|name| self.state(name.as_str())),
+        }
+    }
+
+    /// A state holds the secrets of the steps that use it, and selects the providers that they run. In `pattern`, `*`
+    /// stands for the rest of a name.
+    fn state(&mut self, pattern: &str) {
+        let (engine, through) = (self.engine, Object::new("state", pattern));
+        self.name("state", pattern);
+        self.items.push(Affected::Data(through.to_string()));
+        let overlaps = |other: &String| workflow::tools::states_overlap(pattern, other);
+        for (name, known) in &engine.workflows {
+            if known.outline.as_ref().is_none_or(|outline| outline.states.iter().any(overlaps)) {
+                self.workflow(name, Some(&through));
+            }
         }
     }
 
@@ -484,6 +535,10 @@ impl List<'_> {
                 workflow::Work::Job { spec, recipe } => {
                     self.new_program(spec, Some(&step.name), &[]);
                     self.items.extend(recipe.deploy.as_ref().map(|_| Affected::Action(Action::ServiceDeploy)));
+                    if let Some(pattern) = recipe.state_pattern() {
+                        self.items.extend([Action::StateRead, Action::StateWrite].map(Affected::Action));
+                        self.state(&pattern);
+                    }
                     if let Some(name) = recipe.image.trim().split(':').next().filter(|name| !name.is_empty()) {
                         self.name("program of", name);
                     }

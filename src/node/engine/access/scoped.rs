@@ -21,6 +21,7 @@ impl View {
             files,
             secrets,
             volumes,
+            snapshots,
             workflows,
             problems,
             nodes,
@@ -29,10 +30,14 @@ impl View {
             tokens: _,
             token_rules: _,
             audit_entries: _,
+            backup_targets: _,
+            notifications: _,
             // These contain no names of workloads. The API looks blobs up only through the objects that refer to them.
             me: _,
             copies: _,
             former: _,
+            departed: _,
+            settings: _,
             is_ledger_upgraded: _,
             are_members_upgraded: _,
             overlooked: _,
@@ -49,6 +54,7 @@ impl View {
             files: covered(files, grant, |file| file.name.as_str()),
             secrets: covered(secrets, grant, |secret| secret.name.as_str()),
             volumes: covered(volumes, grant, |volume| volume.id.instance.service.as_str()),
+            snapshots: Arc::new(snapshots.within(grant)),
             workflows: covered(workflows, grant, |workflow| workflow.name.as_str()),
             apps: Arc::new(apps),
             problems: only(problems, |problem| is_problem_visible(grant, problem)),
@@ -57,6 +63,8 @@ impl View {
             tokens: Arc::default(),
             token_rules: Arc::default(),
             audit_entries: Arc::default(),
+            backup_targets: Arc::default(),
+            notifications: Arc::default(),
             ..self.clone()
         }
     }

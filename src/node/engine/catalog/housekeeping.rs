@@ -123,7 +123,7 @@ impl Engine {
         let old = |key: &DocKey| {
             let deleted_at = self.catalog.get(key).and_then(|entry| entry.content().deleted_at);
             deleted_at.is_some_and(|at| wall.since(at) >= TOMBSTONE_KEPT)
-                && !key.as_service().is_some_and(|name| self.has_kept_volumes(&name))
+                && !key.as_service().is_some_and(|name| self.has_kept_data(&name))
         };
         let keys: Vec<DocKey> = self.catalog.iter().map(|(key, _)| key).filter(|key| old(key)).cloned().collect();
         for key in keys {

@@ -4,6 +4,7 @@ pub(crate) mod absence;
 #[cfg(test)]
 mod absence_tests;
 pub(crate) mod addresses;
+pub mod departed;
 pub(crate) mod handover;
 pub(crate) mod links;
 pub(crate) mod network;
@@ -27,7 +28,8 @@ use narun_gossip::membership::{Believed, Liveness};
 use crate::view::NodeStatus;
 
 /// How long a node must be down before its instances are placed elsewhere. A network restart or a slow node restart is
-/// over by then, and waiting longer would do more harm than a rare duplicate instance.
+/// over by then, and waiting longer would do more harm than a rare duplicate instance. The setting
+/// `placement.replace-after` overrides it.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a starting node waits to hear from a member before it marks the member down.
@@ -40,6 +42,7 @@ struct Seen {
     since_wall: Wall,
     /// The highest boot counter that SWIM has seen for the member.
     boot: u64,
+    replace_after: Duration,
 }
 
 /// A node's availability for placement.
@@ -107,7 +110,8 @@ impl Cluster {
         for (key, admission) in new {
             self.members.insert(*key, admission.clone());
             let status = if *key == self.me { NodeStatus::Alive } else { NodeStatus::Unknown };
-            self.seen.entry(*key).or_insert(Seen { status, since: now.mono, since_wall: now.wall, boot: 0 });
+            let seen = Seen { status, since: now.mono, since_wall: now.wall, boot: 0, replace_after: REPLACE_AFTER };
+            self.seen.entry(*key).or_insert(seen);
         }
         self.due = self.find_due(now.mono);
         true
@@ -145,7 +149,7 @@ impl Cluster {
                 );
                 let (since, since_wall) =
                     if keeps_since { (seen.since, seen.since_wall) } else { (now.mono, now.wall) };
-                *seen = Seen { status, since, since_wall, boot: seen.boot };
+                *seen = Seen { status, since, since_wall, ..*seen };
                 changed = true;
             }
         }
@@ -153,6 +157,13 @@ impl Cluster {
             self.due = self.find_due(now.mono);
         }
         changed
+    }
+
+    /// Sets how long each member must be down before it counts as gone.
+    pub fn set_replace_after(&mut self, now: Mono, of: impl Fn(&NodeKey) -> Duration) {
+        self.seen.iter_mut().for_each(|(key, seen)| seen.replace_after = of(key));
+        // A deadline that has passed must still be taken.
+        self.due = self.due.filter(|due| *due <= now).or_else(|| self.find_due(now));
     }
 
     /// Records an established connection.
@@ -221,7 +232,7 @@ impl Cluster {
             NodeStatus::Alive | NodeStatus::Suspect => Availability::Good,
             NodeStatus::Unknown if now.since(self.started) < BOOT_GRACE => Availability::Unheard,
             NodeStatus::Unknown => Availability::Grace,
-            NodeStatus::Down if now.since(seen.since) < REPLACE_AFTER => Availability::Grace,
+            NodeStatus::Down if now.since(seen.since) < seen.replace_after => Availability::Grace,
             NodeStatus::Down => Availability::Gone,
         }
     }
@@ -247,7 +258,7 @@ impl Cluster {
 
     fn find_due(&self, now: Mono) -> Option<Mono> {
         let due = |seen: &Seen| match seen.status {
-            NodeStatus::Down => Some(seen.since + REPLACE_AFTER),
+            NodeStatus::Down => Some(seen.since + seen.replace_after),
             NodeStatus::Unknown => Some(self.started.max(seen.since) + BOOT_GRACE),
             NodeStatus::Alive | NodeStatus::Suspect => None,
         };

@@ -331,6 +331,11 @@ impl Engine {
     }
 
     fn record_known(&mut self, record: &narun_crdt::roster::Record) {
+        if record.subject == narun_crdt::roster::Subject::notifications() {
+            self.notifications.look();
+        }
+        self.snapshot_record_changed(record);
+        self.upgrades.take(record);
         match self.known.take(record) {
             About::Facts => self.dirty.cluster = true,
             About::Holdings(changed) => {
@@ -464,10 +469,15 @@ impl Engine {
 
     /// Applies a change of the desired state in a document.
     fn desired_changed(&mut self, key: &DocKey) {
+        self.snapshot_document_changed(key);
         if let Some(name) = key.as_service() {
             self.service_changed(&name);
+        } else if key.is_upgrade_or_node_order() {
+            self.upgrade_changed();
         } else if key.is_traffic_setting() {
             self.traffic_setting_changed(key);
+        } else if let Some(instance) = key.as_transfer() {
+            self.transfer_changed(instance);
         } else if let Some(app) = key.as_app() {
             self.app_changed(&app);
         } else if let Some(node) = key.as_node() {
@@ -480,12 +490,17 @@ impl Engine {
             self.workflow_changed(&workflow);
         } else if let Some(token) = key.as_token() {
             self.token_changed(token);
+        } else if let Some(state) = key.as_state() {
+            self.state_changed(&state);
+        } else if key.is_backups() {
+            self.read_backup_targets();
         } else if key.is_image() {
             self.image_changed(key);
         } else if let Some(rule) = key.as_token_rule() {
             self.token_rule_changed(&rule);
         } else {
             self.certificate_changed(key);
+            self.setting_changed(key);
         }
     }
 

@@ -426,6 +426,9 @@ impl Engine {
         }
         self.dirty.secret_readers.insert(name.clone());
         self.dirty.secret_rows.extend(name.area().is_none().then(|| name.clone()));
+        self.target_changed(name);
+        self.backup_secret_changed(name);
+        self.secret_setting_changed(name);
         if self.certificates.readers_of(name).is_some() {
             self.certificates.look();
         }
@@ -483,6 +486,10 @@ impl Engine {
         let chosen = |is_reader: &dyn Fn(&NodeKey) -> bool| {
             able.clone().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
         };
+        // Any node may be the sender of notifications, and every node applies the settings.
+        if matches!(name.area(), Some(narun_crdt::notification::AREA | crate::settings::SECRET_AREA)) {
+            return chosen(&|_| true);
+        }
         if !nodes.is_empty() {
             return chosen(&|node| nodes.contains(node));
         }
@@ -505,6 +512,14 @@ impl Engine {
             replica_nodes.into_iter().take(REPLICA_NODES).map(|(.., node)| node).collect();
         let users = [audience.users.get(name), self.certificates.readers_of(name), Some(asked_by)];
         let is_user = |node: &NodeKey| users.iter().flatten().any(|users| users.contains(node));
+        // A snapshot must stay readable while any node lives, and any node may write or restore one.
+        if matches!(name.area(), Some(narun_crdt::target::AREA | narun_crdt::target::KEY_AREA)) {
+            return chosen(&|_| true);
+        }
+        // Any node serves Terraform states.
+        if name.area() == Some(narun_crdt::state::KEY_AREA) {
+            return chosen(&|_| true);
+        }
         chosen(&|node| replica_nodes.contains(node) || is_user(node))
     }
 

@@ -144,10 +144,13 @@ impl Start<'_> {
             updates: _,
             metrics: _,
             description: _,
+            failover: _,
+            logs: _,
         } = &**spec;
         let origin = self.rev.revision.origin;
         let work_dir = layout.work_dir(self.id, origin);
         let mut confinement = confinement.clone();
+        confinement.refuses_root = config.refuses_root;
         if !config.founding.parts_instances() {
             confinement.reach.get_or_insert(Reach::Signals);
         }
@@ -215,11 +218,21 @@ impl Start<'_> {
         if let Some(image) = self.container() {
             container::give_root(&mut plan, spec, image, &layout);
         }
+        let mut after_checkout = None;
+        if let Some(checkout) = spec.checkout().filter(|_| self.run.is_some()) {
+            let is_stored = matches!(self.program, Program::Image(image) if image.is_binary());
+            after_checkout = super::checkout::run_first(&mut plan, checkout, is_stored);
+            // The repository is not checked out into the working directory of an image.
+            plan.directory.clone_from(directory);
+        }
         if plan.is_step() {
             let recipe = Recipe::of_args(&plan.args).unwrap_or_default();
             plan.starts = recipe.programs();
-            if let Some(landlock) = plan.confinement.landlock.as_mut().filter(|_| recipe.checkout.is_some()) {
-                // The files that git needs in order to fetch.
+            plan.starts.extend(after_checkout);
+            if let Some(landlock) =
+                plan.confinement.landlock.as_mut().filter(|_| recipe.checkout.is_some() || recipe.tool.is_some())
+            {
+                // The files that git and the tools need in order to fetch.
                 landlock.groups.extend([Group::Stdio, Group::Dns, Group::Certs]);
             }
             plan.files.iter_mut().for_each(|file| file.path = places::placed(&file.path));
@@ -263,8 +276,14 @@ impl Start<'_> {
 
     /// The plan for a job. Its working directory is removed when it finishes.
     pub(crate) fn job(&self, config: &EngineConfig) -> LaunchPlan {
-        let plan = self.plan(config);
+        let mut plan = self.plan(config);
         let work_dir = Layout::new(&config.data_dir).instances().join(format!("{JOB_PREFIX}{}", self.name));
+        // A stored program that the runner starts is in the working directory.
+        for program in &mut plan.starts {
+            if let Ok(inside) = std::path::Path::new(program).strip_prefix(&plan.work_dir) {
+                *program = work_dir.join(inside).to_string_lossy().into_owned();
+            }
+        }
         let root = work_dir.to_string_lossy();
         LaunchPlan { env: self.environment(config, &root), work_dir, ..plan }
     }

@@ -1,5 +1,6 @@
 //! Reconciles the instances on this node with the desired state. Pure.
 
+mod checkout;
 mod container;
 pub(crate) mod drain;
 pub(crate) mod exec;
@@ -138,6 +139,7 @@ impl<'a> Version<'a> {
             executable: self.executable,
             may_replace: true,
             restart: self.rev.spec.supervision.restart,
+            restarts_max: self.rev.spec.supervision.restarts_max,
             health: health.or_else(|| is_startup_check.then(Timing::default)),
             is_startup_check,
             watchdog_seconds: match &self.rev.spec.health {
@@ -301,6 +303,11 @@ impl Instances {
             Some(Act::Launch(_) | Act::Probe(_)) | None => {}
         }
         true
+    }
+
+    /// Discards the results of an instance's probes in progress, which a freeze would make fail.
+    pub(crate) fn forget_probes(&mut self, id: &InstanceId) {
+        self.probes.retain(|_, probed| probed != id);
     }
 
     /// Notifies all instances that the node is shutting down with them.
@@ -889,6 +896,7 @@ fn as_it_is(one: &Supervisor) -> Desired {
         executable: false,
         may_replace: false,
         restart: Restart::Never,
+        restarts_max: None,
         health: None,
         is_startup_check: false,
         watchdog_seconds: 0,

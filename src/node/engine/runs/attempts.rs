@@ -146,6 +146,16 @@ impl Attempts {
         running.filter_map(|(name, one)| Some((*name, one.token.as_ref()?)))
     }
 
+    /// Whether an attempt has not been handed to the keeper yet.
+    pub(super) fn has_waiting(&self) -> bool {
+        self.all.values().any(|one| matches!(one.phase, Phase::Waiting(..)))
+    }
+
+    /// Whether the ledger has recorded the end of every attempt.
+    pub(super) fn are_over(&self) -> bool {
+        self.all.is_empty()
+    }
+
     /// Whether a spec has an attempt in progress.
     pub(super) fn are_of(&self, service: &ServiceName) -> bool {
         self.all.values().any(|one| one.id.service == *service)
@@ -273,7 +283,7 @@ impl Engine {
                 }
                 let is_built =
                     |kept: &Kept| kept.plan.build_dir().is_some() && kept.ended.is_some_and(|it| it.code == Some(0));
-                let leaves_archive = |kept: &Kept| is_built(kept) || runs.runner.leaves_archive(&kept.plan.run);
+                let leaves_archive = |kept: &Kept| is_built(kept) || runs.runner.unstored(&kept.plan.run).is_some();
                 let held = attempts.iter().map(|kept| HeldAttempt {
                     attempt: kept.plan.run,
                     is_job: is_job(kept),
@@ -373,6 +383,9 @@ impl Engine {
             match verdict {
                 Verdict::Wait => {}
                 Verdict::Launch(mut plan) => {
+                    if self.values().flag(crate::settings::Setting::NatsValues) {
+                        super::own::count_attempts_from_zero(&mut plan);
+                    }
                     if let Some(attempt) = self.runs.attempts.all.get_mut(&name) {
                         if let Some(given) = attempt.given.take() {
                             given.add_to(&mut plan, &Layout::new(&self.config.data_dir));
@@ -442,6 +455,10 @@ impl Engine {
         {
             return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(format!("it still {hold}")) };
         }
+        // A waiting attempt would keep the volumes in use.
+        if let Some(hold) = self.schedule_hold(id) {
+            return Verdict::Fail(hold.to_string());
+        }
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             return Verdict::Wait;
         }
@@ -465,7 +482,7 @@ impl Engine {
             return Verdict::Launch(Box::new(match rev.spec.mode {
                 _ if is_job => start.job(&self.config),
                 RunMode::Service => start.pre_deploy(&self.config),
-                RunMode::Cron(_) | RunMode::Job(_) => start.plan(&self.config),
+                RunMode::Cron(_) | RunMode::Job(_) => self.traced(start.plan(&self.config), &rev.spec, run),
             }));
         }
         if self.now.mono < until {

@@ -131,6 +131,9 @@ impl Engine {
         let wanted = match self.services.get(name) {
             Some(service) => self.leases_of(service),
             None if name.as_str() == ISSUER => self.issuer_leases(name),
+            None if name.as_str() == crate::notifications::SENDER => {
+                self.reserved_leases(name, self.sender_candidates())
+            }
             // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.services.unreadable().contains(name) => {
                 let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
@@ -176,7 +179,12 @@ impl Engine {
 
     /// The lease of the node that orders certificates, if there is work for it.
     fn issuer_leases(&self, name: &ServiceName) -> BTreeMap<LeaseKey, Wanted> {
-        let mut nodes = self.ranked(name, self.issuer_candidates().into_iter().map(|node| (node, false)));
+        self.reserved_leases(name, self.issuer_candidates())
+    }
+
+    /// The lease of a role that narun itself gives to one of these nodes.
+    fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
+        let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));
         nodes.truncate(NODES_MAX);
         let wanted = Some(Wanted { nodes, begin: Slot::at(Wall(0)) }).filter(|wanted| !wanted.nodes.is_empty());
         wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
@@ -238,6 +246,8 @@ impl Engine {
     pub(crate) fn settle_member_leases(&mut self) {
         self.leases.members_changed = true;
         self.members_changed_for_certificates();
+        self.members_changed_for_notifications();
+        self.apply_settings();
         let may_upgrade = self.all_support(Feature::UpgradedLedger);
         self.leases.is_changed |= std::mem::replace(&mut self.leases.may_upgrade, may_upgrade) != may_upgrade;
         for name in self.workflows.keys().cloned().collect::<Vec<_>>() {
