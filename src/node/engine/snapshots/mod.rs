@@ -242,7 +242,7 @@ impl Engine {
         self.services.get(name).map(|service| &service.current.spec).is_some_and(|spec| {
             match (&spec.mode, &spec.placement) {
                 (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
-                (_, Placement::Named(places)) => places.len() > 1,
+                (_, Placement::Named(places)) => places.len() > 1 && !spec.singleton,
                 (_, Placement::EachNode { .. }) => true,
                 (_, Placement::Cluster { .. }) => false,
             }

@@ -45,6 +45,9 @@ impl Engine {
         let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
         let (pinned, expired) = (self.pinned_snapshots(), self.expired());
         let is_all_connected = || self.cluster.connected().len() + 1 >= self.cluster.members().len();
+        // A backup of the cluster names its snapshots only at its end, so they do not age while it runs.
+        let started = self.targets.view().values().filter_map(|it| Some(it.open_run()?.started)).min();
+        let backup_age = |at: Wall| started.unwrap_or(self.now.wall).since(at);
         for (key, Document { snapshot, stage }) in &self.snapshots.documents {
             let age = self.now.wall.since(snapshot.at);
             let is_unneeded = match (stage, snapshot.cause) {
@@ -63,7 +66,9 @@ impl Engine {
                 (Stage::Complete, Cause::Request) => false,
                 (Stage::Complete, Cause::Slot(_)) => expired.contains(&(&snapshot.volume, snapshot.id)),
                 (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.looks_after(snapshot),
-                (Stage::Complete, Cause::Backup) => age > BACKUP_KEPT_FOR && self.looks_after(snapshot),
+                (Stage::Complete, Cause::Backup) => {
+                    backup_age(snapshot.at) > BACKUP_KEPT_FOR && self.looks_after(snapshot)
+                }
             };
             unneeded.extend(is_unneeded.then(|| key.clone()));
         }
@@ -91,6 +96,15 @@ impl Engine {
         }
     }
 
+    /// Whether a snapshot is of a volume that its node has lost or deleted, and that no transfer has restored.
+    fn is_of_lost_volume(&self, snapshot: &Snapshot) -> bool {
+        let Snapshot { volume, node, .. } = snapshot;
+        self.services.get(&volume.instance.service).is_some_and(|service| {
+            self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume)
+                && self.transferred(service).all(|(index, _)| index != volume.instance.index)
+        })
+    }
+
     /// The scheduled snapshots of this node's volumes that retention does not keep.
     fn expired(&self) -> BTreeSet<(&VolumeId, SnapshotId)> {
         let mut expired = BTreeSet::new();
@@ -104,7 +118,9 @@ impl Engine {
             let off_node = series.iter().rposition(|it| self.is_held_elsewhere(it) && !self.is_local(it));
             let in_buckets =
                 backup.to.buckets.iter().map(|name| series.iter().rposition(|it| it.buckets.contains(name)));
-            let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes)]).flatten().collect();
+            // Snapshots of an empty replacement do not displace the last one of the lost data.
+            let lost = series.iter().rposition(|it| self.is_of_lost_volume(it));
+            let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes), lost]).flatten().collect();
             let surplus = series.iter().enumerate().filter(|(at, _)| !kept.contains(at) && !last.contains(at));
             expired.extend(surplus.map(|(_, snapshot)| (volume, snapshot.id)));
         }
