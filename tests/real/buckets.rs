@@ -168,7 +168,8 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         let wrong = server.opening(&["backup-target", "add", "offsite", URL], "secret", "wrong");
         new[0].run(&wrong).refused(1, &["the passphrase is wrong"]);
         assert!(server.add_to(&new[0]).contains("has backups"));
-        new[0].run(&["restore", "--target", "offsite", "--dry-run"]).refused(1, &["--node n1=NEW"]);
+        let planned = new[0].run(&["restore", "--target", "offsite", "--dry-run"]);
+        assert!(planned.code == 1 && planned.stderr.contains("--node n1=NEW"), "{planned:?}");
         new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
         new[0].running("db", 1);
         let lines =
@@ -227,7 +228,8 @@ fn a_full_bucket_a_kill_and_a_damaged_pack_harm_no_other_snapshot() {
 
         let (_, pack) = server.objects().into_iter().find(|(size, _)| *size > 2 << 20).unwrap();
         fs::File::options().write(true).open(pack).unwrap().write_all_at(b"damage", 1 << 20).unwrap();
-        cluster[0].run(&["backup-target", "check", "offsite"]).refused(1, &["2 of 2 snapshots"]);
+        let checked = cluster[0].run(&["backup-target", "check", "offsite"]);
+        assert!(checked.code == 1 && checked.stderr.contains("2 of 2 snapshots"), "{checked:?}");
         server.extract(&["--to", &server.file("bad")]).refused(1, &["is damaged", "is incomplete"]);
         eventually("a snapshot after the restart", || {
             (cluster[0].run(&["volume", "snapshot", "db-0"]).code == 0).then_some(())

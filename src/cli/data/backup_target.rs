@@ -45,7 +45,8 @@ pub(crate) enum BackupTarget {
     },
     /// Make a snapshot of another cluster available to `narun volume restore`
     ///
-    /// Retention does not apply to it. `narun volume snapshots delete` deletes it from the bucket. JSON: as for
+    /// It then counts as a snapshot of the volume with its name, also for a restore without `--snapshot` and for a
+    /// failover. Retention does not apply to it, and only `forget` deletes it from the bucket. JSON: as for
     /// `snapshots`.
     #[command(after_long_help = "Example:\n  narun backup-target adopt offsite 3f9c2a71b0de")]
     Adopt {

@@ -122,7 +122,7 @@ impl Rebuild {
     pub(super) async fn run(self, name: &str, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let stored = client.stored_snapshots(name).await?;
-        let (label, backup) = self.choose(&client, name, &stored).await?;
+        let (label, backup) = self.choose(name, &stored)?;
         note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
         let export = download(&client, name, label, EXPORT).await?;
@@ -178,19 +178,16 @@ impl Rebuild {
         failed(&changes, if self.dry_run { "would not be restored" } else { "could not be restored" })
     }
 
-    /// Prefers the backups of other clusters, because a new cluster may already have made an empty one.
-    async fn choose<'a>(
+    /// The requested backup, or the newest.
+    fn choose<'a>(
         &self,
-        client: &Client,
         name: &str,
         stored: &'a [StoredSnapshot],
     ) -> Result<(&'a StoredSnapshot, &'a ClusterBackup), Failure> {
-        let targets = client.backup_targets().await?;
-        let is_own = |id: &str| targets.iter().flat_map(|target| &target.backups).any(|backup| backup.id == id);
         let backups = stored.iter().filter_map(|label| Some((label, label.backup.as_ref()?)));
-        let wanted =
+        let mut wanted =
             backups.filter(|(label, _)| self.backup.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&label.id)));
-        wanted.max_by_key(|(label, _)| !is_own(&label.id)).ok_or_else(|| {
+        wanted.next_back().ok_or_else(|| {
             Failure::failed(format!(
                 "`{name}` has no {}backup of a cluster",
                 if self.backup.is_some() { "such " } else { "" }

@@ -124,6 +124,15 @@ impl Series {
         self.client().delete(&self.label_path(id))
     }
 
+    /// Like [`forget`](Self::forget), but leaves a snapshot of another cluster alone, which may still need it.
+    pub fn forget_own(&self, id: &str, keys: &Keys) -> Result<(), Error> {
+        match self.label(id) {
+            Ok(label) if keys.iter().all(|key| key.expose() != label.key.expose()) => Ok(()),
+            Ok(_) | Err(Error::Label { .. } | Error::NoSnapshot { .. }) => self.forget(id),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing if it cannot read
     /// the list of some snapshot's packs.
     pub fn prune(&self) -> Result<Pruned, Error> {

@@ -51,7 +51,9 @@ fn pruning_waits_for_an_upload_and_then_frees_what_no_snapshot_uses() {
     assert_eq!(bucket.prune().unwrap(), Pruned { bytes: first.root.size, deferred: 0 });
     assert_eq!(described(restored(&series.open("2").unwrap()).unwrap().path()), described(volume.dir.path()));
 
-    bucket.forget("2").unwrap();
+    series.forget_own("2", &Key::generate().into()).unwrap();
+    assert_eq!(series.ids().unwrap(), ["2"], "another cluster has written it");
+    series.forget_own("2", &KEY.clone().into()).unwrap();
     bucket.prune().unwrap();
     assert_eq!(bucket.client.list("").unwrap().len(), 1, "only the key is left");
 }

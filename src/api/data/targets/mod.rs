@@ -159,7 +159,7 @@ pub(crate) async fn forget(
     let (view, target) = (state.node.view(), service_name(&name)?);
     let mut known = view.snapshots.all.iter().map(|it| &it.source.snapshot);
     if known.any(|it| it.id.to_string().eq_ignore_ascii_case(&id) && it.buckets.contains(&target)) {
-        let hint = format!("delete it with `narun volume snapshots delete {id}`");
+        let hint = format!("first run `narun volume snapshots delete {id}`");
         return Err(Refusal::new(RefusalCode::Conflict, format!("the cluster uses snapshot `{id}`")).hint(hint).into());
     }
     let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, cluster::series_of(&view));

@@ -5,19 +5,20 @@ use std::ops::RangeInclusive;
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
-use narun_crdt::snapshot::SnapshotId;
+use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::target::{Backup, KEY_AREA, Location, RunState, Target, Timing, secret_of};
 use narun_ledger::survey::Survey;
 use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
+use crate::Engine;
 use crate::compat::Feature;
 use crate::data::secrets::Readability;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::{Engine, snapshots};
 
 /// The maximum number of targets. Every node stores their keys.
 const TARGETS_MAX: usize = 16;
@@ -221,9 +222,16 @@ impl Engine {
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
-        for (id, volume) in only_here {
-            // A snapshot that a restore is reading stays, and is reported as lost.
-            let _ = self.snapshot_request(snapshots::Request::Delete { id, volume: Some(volume) }, out);
+        // A released document would make its node delete the snapshot from a target that is added again. A snapshot
+        // that a restore is reading stays, and is reported as lost.
+        let is_dropped = |it: Snapshot| !self.transfers.uses(&it.id) && only_here.contains(&(it.id, it.volume.name));
+        let documents = self.catalog.iter().filter(|(key, _)| key.is_snapshot());
+        let dropped = documents.filter(|(_, entry)| current(entry.content()).is_some_and(is_dropped));
+        for key in dropped.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+                self.document_changed(&key, out);
+                self.spread_document(delta, out);
+            }
         }
         Ok(Response::Deleted { existed: true })
     }
