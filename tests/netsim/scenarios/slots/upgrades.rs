@@ -120,10 +120,11 @@ fn an_upgrade_loses_no_job() {
         while upgraded(&world).len() < 3 {
             let (operator, job) = (operator.clone(), Deployment::new("job", "job", anywhere(1)).program(QUICK));
             count += usize::from(world.answer(tokio::spawn(async move { operator.submit_job(job).await })).await);
-            world.run_for(Duration::from_millis(30)).await;
+            // All jobs must fit into one page of the list.
+            world.run_for(Duration::from_millis(100)).await;
         }
         assert_eq!(status(&mut world).await.state, UpgradeState::Complete);
-        let (operator, query) = (Operator::at(&world, 0), JobQuery { limit: 1_000, ..JobQuery::default() });
+        let (operator, query) = (Operator::at(&world, 0), JobQuery { limit: 200, ..JobQuery::default() });
         let answer = world.answer(tokio::spawn(async move { operator.ask(Question::Jobs(query)).await })).await;
         let Answer::Jobs(page) = answer else { panic!("{answer:?}") };
         let states: Vec<JobState> = page.jobs.iter().map(|job| job.state()).collect();
