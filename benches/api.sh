@@ -9,11 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 folder=$(mktemp -d -t narun-api-XXXXXX)
 trap 'rm -rf "$folder"' EXIT
 ulimit -n 20000

@@ -13,11 +13,7 @@ cd "$(dirname "$0")/.."
     exit 1
 }
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 if ! hash ip runc busybox 2>/dev/null || ! /usr/bin/python3 -c 'import cbor2' 2>/dev/null; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \

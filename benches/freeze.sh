@@ -16,11 +16,7 @@ cd "$(dirname "$0")/.."
     exit 1
 }
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 if ! hash ip b3sum 2>/dev/null || ! compgen -G '/usr/lib/postgresql/*/bin/pgbench' >/dev/null; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends iproute2 b3sum postgresql >&2

@@ -20,11 +20,7 @@ parts=("$@")
 folder=$(mktemp -d -t narun-instances-XXXXXX)
 trap 'rm -rf "$folder"' EXIT
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 narun=$(readlink -f "$narun")
 
 {

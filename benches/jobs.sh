@@ -10,11 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 for program in redis-server rq tsp; do
     command -v "$program" >/dev/null && continue
     {

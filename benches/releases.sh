@@ -18,11 +18,7 @@ cd "$(dirname "$0")/.."
 parts=("$@")
 ((${#parts[@]} > 0)) || parts=(updates broken copies)
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 if ! hash ip rsync 2>/dev/null; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends iproute2 rsync >&2

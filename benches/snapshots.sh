@@ -18,11 +18,7 @@ cd "$(dirname "$0")/.."
 }
 hash ip minio restic
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 
 folder=$(mktemp -d -t narun-snapshots-XXXXXX)
 trap 'rm -rf "$folder"' EXIT

@@ -17,11 +17,7 @@ cd "$(dirname "$0")/.."
 parts=("$@")
 ((${#parts[@]} > 0)) || parts=(operations hosts)
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 
 folder=$(mktemp -d -t narun-traffic-XXXXXX)
 trap 'rm -rf "$folder"' EXIT

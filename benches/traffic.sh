@@ -18,11 +18,7 @@ cd "$(dirname "$0")/.."
 parts=("$@")
 ((${#parts[@]} > 0)) || parts=(cpu memory)
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 for program in curl h2load ip nft nginx openssl python3; do
     command -v "$program" >/dev/null || {
         echo "traffic.sh: $program is missing" >&2

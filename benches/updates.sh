@@ -18,11 +18,7 @@ cd "$(dirname "$0")/.."
 parts=("$@")
 ((${#parts[@]} > 0)) || parts=(load times probes)
 
-narun=${NARUN-}
-if [[ -z $narun ]]; then
-    cargo build --profile dist --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/dist/narun
-fi
+. benches/binary.sh
 {
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -qq
