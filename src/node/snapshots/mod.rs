@@ -74,7 +74,8 @@ impl Reader {
     async fn forget(&self, id: SnapshotId, volume: &VolumeId, buckets: &[ServiceName]) -> Result<(), Refusal> {
         for bucket in buckets {
             let series = self.series(bucket, volume).await?;
-            blocking(move || series.forget(&id.to_string()).and_then(|()| series.prune())).await?;
+            let keys = targets::keys(&self.node, &self.vault).await?;
+            blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune())).await?;
         }
         Ok(())
     }
