@@ -165,3 +165,21 @@ fn a_backup_that_waits_for_the_ledger_is_overdue() {
     serve(&mut node, "", "");
     assert!(codes(&node).is_empty());
 }
+
+#[test]
+fn retention_keeps_the_last_snapshot_of_a_lost_volume() {
+    let mut node = database("{keep: 1}", "");
+    order(&mut node);
+    serve(&mut node, "", "");
+    let own = node.engine.view().snapshots.all[0].source.snapshot.clone();
+    let lost = NodeKey([7; 32]);
+    for (number, taken_by) in (1..).zip([lost, lost, own.node, own.node]) {
+        let at = Wall(own.at.0 + u64::from(number));
+        let id = SnapshotId([number; 6]);
+        let snapshot = Snapshot { id, node: taken_by, at, cause: Cause::Slot(at), ..(*own).clone() };
+        node.request(crate::input::Request::Snapshots(Request::Adopt(Box::new(snapshot)))).unwrap();
+    }
+    node.wait(Duration::from_secs(1));
+    let kept: Vec<_> = node.engine.snapshots.of(&own.volume).map(|it| it.id).collect();
+    assert_eq!(kept, [own.id, SnapshotId([2; 6]), SnapshotId([4; 6])]);
+}
