@@ -55,6 +55,9 @@ pub struct Survey {
     /// The workflows whose last request to set a commit status failed.
     #[cbor(n(9), default)]
     pub unreported: Vec<crate::workflow_run::commit::UnreportedWorkflow>,
+    /// The states that may be incomplete, each with the lock of its interrupted apply.
+    #[cbor(n(60), default)]
+    pub interrupted_states: Vec<(ServiceName, crate::states::StateLock)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

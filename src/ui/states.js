@@ -13,7 +13,9 @@ import { ago, exact, size } from "./words.js";
  *   version: number, serial: number, resources: number | null, size: number, written_by: string, written_at: string,
  * }} Version
  * @typedef {{ id: string, operation: string, locked_by: string, locked_at: string }} Lock
- * @typedef {{ name: string, status: string, lock: Lock | null, versions: Version[], unsaved: Version[] }} State
+ * @typedef {{
+ *   name: string, status: string, lock: Lock | null, interrupted: Lock | null, versions: Version[], unsaved: Version[],
+ * }} State
  * @typedef {Record<string, string>} Which the query that selects a version
  */
 
@@ -101,8 +103,8 @@ function showVersions(name) {
 }
 
 /** @param {State} state */
-function stateRow({ name, status, lock, versions: [current], unsaved }) {
-  const word = unsaved.length > 0 ? "has an unsaved version" : status;
+function stateRow({ name, status, lock, interrupted, versions: [current], unsaved }) {
+  const word = unsaved.length > 0 ? "has an unsaved version" : interrupted ? "may be incomplete" : status;
   const resources = current?.resources === 0 ? "" : " The resources that it describes are left unmanaged.";
   return h(
     "tr",
@@ -110,7 +112,7 @@ function stateRow({ name, status, lock, versions: [current], unsaved }) {
     h(
       "th",
       { scope: "row" },
-      mark(unsaved.length > 0 ? "bad" : lock ? "busy" : status === "unknown" ? "warn" : "good", word),
+      mark(unsaved.length > 0 ? "bad" : lock ? "busy" : interrupted || status === "unknown" ? "warn" : "good", word),
       name,
       h("small", null, lock ? `locked by ${lock.locked_by}, ${ago(lock.locked_at)}` : word),
     ),

@@ -173,6 +173,8 @@ fn a_cancelled_or_lost_step_keeps_its_state_and_leaves_no_lock() {
         cluster[0].die();
         cluster[0].start();
         eventually("the lock to lapse", || (state(&cluster[0])["status"] == "unlocked").then_some(()));
+        let is_reported = |node: &Node| node.json(&["status"])["problems"].to_string().contains("state-incomplete");
+        eventually("the problem", || is_reported(&cluster[0]).then_some(()));
 
         // The step outlives its node, and saves its state once the node is back.
         let id = start_until(&cluster[0], &reached);
@@ -181,6 +183,10 @@ fn a_cancelled_or_lost_step_keeps_its_state_and_leaves_no_lock() {
         cluster[0].start();
         comes_to(&cluster[0], &id, "succeeded");
         assert_eq!(state(&cluster[0])["versions"][0]["resources"], 2);
+        let logs = cluster[0].run(&["workflow", "logs", &id]);
+        assert!((logs.stdout + &logs.stderr).contains("may be incomplete"), "the plan warns of the lost step");
+        cluster[0].ok(&["state", "unlock", "prod", "-y"]);
+        eventually("the problem to end", || (!is_reported(&cluster[0])).then_some(()));
     });
 }
 

@@ -204,7 +204,10 @@ async fn described(state: &ApiState, name: Option<ServiceName>) -> Result<Vec<Te
     }
 }
 
-fn told(StateView { name, versions, unsaved, lock, copies }: StateView, has_locks: bool) -> TerraformState {
+fn told(
+    StateView { name, versions, unsaved, lock, interrupted, copies }: StateView,
+    has_locks: bool,
+) -> TerraformState {
     let version = |Version { number, content, by, at, job, .. }: Version| TerraformVersion {
         version: number,
         serial: content.serial,
@@ -215,6 +218,13 @@ fn told(StateView { name, versions, unsaved, lock, copies }: StateView, has_lock
         written_at: at.to_string(),
         job_id: job.map(|job| job.to_string()),
     };
+    let described_lock = |StateLock { id, operation, by, at, step }| TerraformLock {
+        id,
+        operation,
+        locked_by: by,
+        locked_at: at.to_string(),
+        job_id: step.map(|step| step.job.to_string()),
+    };
     let status = match &lock {
         Some(_) => "locked",
         None if has_locks => "unlocked",
@@ -223,13 +233,8 @@ fn told(StateView { name, versions, unsaved, lock, copies }: StateView, has_lock
     TerraformState {
         name: name.to_string(),
         status: status.to_owned(),
-        lock: lock.map(|StateLock { id, operation, by, at, step }| TerraformLock {
-            id,
-            operation,
-            locked_by: by,
-            locked_at: at.to_string(),
-            job_id: step.map(|step| step.job.to_string()),
-        }),
+        lock: lock.map(described_lock),
+        interrupted: interrupted.map(described_lock),
         versions: versions.into_iter().map(version).collect(),
         unsaved: unsaved.into_iter().map(version).collect(),
         copies: copies as u64,

@@ -99,7 +99,8 @@ pub(crate) struct Push {
 /// Release the lock of a client that has stopped
 ///
 /// A client that is still running can no longer save its changes. The lock of a step needs no release, because it ends
-/// with the step. JSON keys: name, locked.
+/// with the step. If an apply was interrupted, this command confirms that the state is complete again.
+/// JSON keys: name, locked.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun state unlock prod")]
 pub(crate) struct Unlock {
@@ -172,6 +173,14 @@ impl Unlock {
             Some(lock) if confirmed(&format!("`{name}` is {}. Release the lock?", lock_text(&lock)), yes)? => {
                 client.unlock_state(&name, lock.id).await?
             }
+            None if state.interrupted.is_some() => {
+                let question = format!("An apply of `{name}` was interrupted. Mark the state as complete?");
+                if confirmed(&question, yes)? {
+                    client.unlock_state(&name, state.interrupted.map(|lock| lock.id).unwrap_or_default()).await?
+                } else {
+                    StateLocked { name, locked: false }
+                }
+            }
             None if state.status == "unknown" => {
                 return Err(
                     Failure::failed("cannot read the lock: the ledger does not respond").hint("see `narun status`")
@@ -188,6 +197,10 @@ fn lock_text(TerraformLock { operation, locked_by, locked_at, .. }: &TerraformLo
     format!("locked by {locked_by}{purpose} since {locked_at}")
 }
 
+fn incomplete_text(state: &TerraformState) -> &'static str {
+    if state.interrupted.is_some() { ", may be incomplete" } else { "" }
+}
+
 fn version_cells(version: &TerraformVersion) -> [String; 6] {
     let TerraformVersion { version, serial, resources, size, written_by, written_at, .. } = version.clone();
     let resources = resources.map(|count| count.to_string()).unwrap_or_default();
@@ -198,7 +211,8 @@ fn list_text(states: &[TerraformState]) -> String {
     let row = |state: &TerraformState| {
         let [version, serial, resources, size, at, by] = state.versions.first().map(version_cells).unwrap_or_default();
         let unsaved = if state.unsaved.is_empty() { "" } else { ", has an unsaved version" };
-        [state.name.clone(), version, serial, resources, size, at, by, format!("{}{unsaved}", state.status)]
+        let status = format!("{}{unsaved}{}", state.status, incomplete_text(state));
+        [state.name.clone(), version, serial, resources, size, at, by, status]
     };
     table(
         ["NAME", "VERSION", "SERIAL", "RESOURCES", "SIZE", "WRITTEN_AT", "WRITTEN_BY", "STATUS"],
@@ -207,7 +221,7 @@ fn list_text(states: &[TerraformState]) -> String {
 }
 
 fn show_text(state: &TerraformState) -> String {
-    let status = state.lock.as_ref().map_or_else(|| state.status.clone(), lock_text);
+    let status = state.lock.as_ref().map_or_else(|| state.status.clone(), lock_text) + incomplete_text(state);
     let current = state.versions.first().map(|version| {
         format!("lineage: {}\ncopies:  {}\n", version.lineage, words::count(state.copies as usize, "node"))
     });

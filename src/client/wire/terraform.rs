@@ -10,6 +10,8 @@ pub struct TerraformState {
     /// `locked`, `unlocked`, or `unknown` if the ledger does not respond. Newer versions may then exist too.
     pub status: String,
     pub lock: Option<TerraformLock>,
+    /// The lock of a step that was lost during an apply. The state may lack resources until a user releases this lock.
+    pub interrupted: Option<TerraformLock>,
     /// The retained versions, newest first. The first is current. A list of states has only that one.
     pub versions: Vec<TerraformVersion>,
     /// The versions that steps could not save, newest first. While there are any, the state cannot be locked.

@@ -1,6 +1,7 @@
 //! Locks states, and orders their versions. Pure.
 //!
 //! The lock of a step is not released by a command. It lapses when the step's attempt ends, however that happens.
+//! If it lapses during an apply, the state is marked as possibly incomplete.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ impl Machine {
                 return Err(CommandError::Full);
             }
             row.changed = entry.index;
-            match row.number == 0 && row.lock.is_none() {
+            match row.number == 0 && row.lock.is_none() && row.interrupted.is_none() {
                 true => self.state.states.remove(name),
                 false => self.state.states.insert(name.clone(), row.clone()),
             };
@@ -42,12 +43,16 @@ impl Machine {
     fn changed_state(&self, row: &mut StateRow, change: &StateChange) -> Result<(), StateConflict> {
         let holder = row.lock.as_ref().filter(|lock| self.is_held(lock)).map(|lock| lock.id.clone());
         let is_held_by_other = |id: &String| holder.as_ref().is_some_and(|holder| holder != id);
+        row.interrupted = self.interrupted(row).cloned();
         match change {
             StateChange::Lock(StateLock { id, .. }) | StateChange::Unlock(Some(id)) if is_held_by_other(id) => {
                 return Err(StateConflict::Locked);
             }
             StateChange::Lock(lock) => row.lock = Some(lock.clone()),
-            StateChange::Unlock(id) => drop(row.lock.take_if(|lock| id.as_ref().is_none_or(|id| lock.id == *id))),
+            StateChange::Unlock(id) => {
+                row.lock.take_if(|lock| id.as_ref().is_none_or(|id| lock.id == *id));
+                row.interrupted.take_if(|lock| id.as_ref() == Some(&lock.id));
+            }
             StateChange::Write { number, version, .. }
                 if *number == row.number && version.as_deref() == row.version.as_ref() => {}
             StateChange::Write { number, version, lock, step } => {
@@ -58,6 +63,7 @@ impl Machine {
                 // The step of a lapsed lock must not overwrite this version.
                 row.lock.take_if(|lapsed| holder.is_none() && lapsed.step != *step);
                 (row.number, row.version) = (*number, version.as_deref().cloned());
+                row.interrupted.take_if(|_| version.is_none());
             }
         }
         Ok(())
@@ -70,8 +76,19 @@ impl Machine {
         })
     }
 
+    fn interrupted<'a>(&self, row: &'a StateRow) -> Option<&'a StateLock> {
+        let lapsed = row.lock.as_ref().filter(|lock| lock.operation == "apply" && !self.is_held(lock));
+        row.interrupted.as_ref().or(lapsed)
+    }
+
+    pub(super) fn interrupted_states(&self) -> impl Iterator<Item = (ServiceName, StateLock)> {
+        self.state.states.iter().filter_map(|(name, row)| Some((name.clone(), self.interrupted(row)?.clone())))
+    }
+
     fn is_in_use(&self, row: &StateRow) -> bool {
-        row.version.is_some() || row.lock.as_ref().is_some_and(|lock| self.is_held(lock))
+        row.version.is_some()
+            || self.interrupted(row).is_some()
+            || row.lock.as_ref().is_some_and(|lock| self.is_held(lock))
     }
 
     fn forget_unused_state(&mut self) {
@@ -83,7 +100,8 @@ impl Machine {
     }
 
     fn reported(&self, row: &StateRow) -> StateRow {
-        StateRow { lock: row.lock.clone().filter(|lock| self.is_held(lock)), ..row.clone() }
+        let lock = row.lock.clone().filter(|lock| self.is_held(lock));
+        StateRow { lock, interrupted: self.interrupted(row).cloned(), ..row.clone() }
     }
 
     /// The state with this name, or all states.

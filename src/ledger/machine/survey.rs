@@ -39,6 +39,7 @@ impl Machine {
             restored: restored.map(|run| (run.new.workflow.clone(), run.new.id)).collect(),
             failed: self.failed(),
             unreported: self.unreported_workflows(),
+            interrupted_states: self.interrupted_states().take(FAILED_MAX).collect(),
             failed_workflows: workflows.filter_map(|name| self.failed_workflow(name)).take(FAILED_MAX).collect(),
             waiting: self.waiting_jobs(time),
             held: self.index.jobs.held.iter().map(|(queue, jobs)| (queue.clone(), jobs.len() as u64)).collect(),

@@ -9,7 +9,8 @@ use crate::runner::attempt_of;
 use crate::states::{StateChange, StateConflict, StateLock, StepAttempt};
 
 fn lock(id: &str, step: Option<StepAttempt>) -> StateChange {
-    StateChange::Lock(StateLock { id: id.to_owned(), operation: String::new(), by: String::new(), at: Wall(0), step })
+    let operation = "apply".to_owned();
+    StateChange::Lock(StateLock { id: id.to_owned(), operation, by: String::new(), at: Wall(0), step })
 }
 
 fn write(number: u64, lock: Option<&str>, step: Option<StepAttempt>) -> StateChange {
@@ -66,6 +67,21 @@ fn one_client_holds_the_lock_and_may_repeat_its_requests() {
         assert_eq!(log.conflict(change.clone()), conflict, "{change:?}");
     }
     assert_eq!(Machine::decode(&log.machine.freeze().encode()).unwrap(), log.machine);
+}
+
+#[test]
+fn an_interrupted_apply_is_reported_until_its_lock_is_released_by_id() {
+    let mut log = Log::upgraded();
+    log.lost_step();
+    let unlock = |id: &str| StateChange::Unlock(Some(id.to_owned()));
+    let marks = |log: &Log| log.machine.interrupted_states().map(|(_, lock)| lock.id).collect::<Vec<_>>();
+    for change in
+        [lock("a", None), unlock("a"), lock("b", None), write(1, Some("b"), None), unlock("b"), unlock("step")]
+    {
+        assert_eq!(marks(&log), ["step"], "before {change:?}");
+        assert_eq!(log.conflict(change), None);
+    }
+    assert!(marks(&log).is_empty());
 }
 
 #[test]

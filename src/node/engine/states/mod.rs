@@ -122,6 +122,8 @@ pub struct StateView {
     /// Newest first.
     pub unsaved: Vec<Version>,
     pub lock: Option<StateLock>,
+    /// The lock of an apply that was interrupted.
+    pub interrupted: Option<StateLock>,
     /// How many members have the current version.
     pub copies: usize,
 }
@@ -323,9 +325,10 @@ impl Engine {
         let view = |name: &ServiceName| {
             let History { versions, unsaved, .. } = self.states.of.get(name).cloned().unwrap_or_default();
             let lock = rows.and_then(|rows| rows.get(name)?.lock.clone());
+            let interrupted = rows.and_then(|rows| rows.get(name)?.interrupted.clone());
             let copies = versions.first().map_or(0, |version| self.holders_of_version(version).len());
-            let exists = !versions.is_empty() || !unsaved.is_empty() || lock.is_some();
-            exists.then(|| StateView { name: name.clone(), versions, unsaved, lock, copies })
+            let exists = !versions.is_empty() || !unsaved.is_empty() || lock.is_some() || interrupted.is_some();
+            exists.then(|| StateView { name: name.clone(), versions, unsaved, lock, interrupted, copies })
         };
         let wanted = names.into_iter().filter(|known| name.is_none_or(|name| name == *known));
         let states: Vec<StateView> = wanted.filter_map(view).collect();
