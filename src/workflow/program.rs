@@ -179,9 +179,24 @@ fn not_started(command: &Command, error: &io::Error) -> Failure {
     let name = command.get_program().to_string_lossy();
     let error = match error.kind() {
         io::ErrorKind::NotFound => {
-            format!("`{name}` was not found: install it on the node, or select nodes that have it")
+            let own = command.get_envs().find(|(variable, _)| *variable == "PATH").and_then(|(_, path)| path);
+            let path = own.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH")).filter(|_| !name.contains('/'));
+            let searched = path.map(|path| format!("; the step's `PATH` is `{}`", path.display())).unwrap_or_default();
+            format!("`{name}` was not found: install it on the node, or select nodes that have it{searched}")
         }
         _ => format!("cannot run `{name}`: {error}"),
     };
     Failure::with_code(127, Some(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_program_is_reported_with_the_path_that_was_searched() {
+        let error = |name| not_started(Command::new(name).env("PATH", "/a:/b"), &io::ErrorKind::NotFound.into()).error;
+        assert!(error("helm").unwrap().ends_with("`PATH` is `/a:/b`"));
+        assert!(!error("/opt/helm").unwrap().contains("PATH"));
+    }
 }

@@ -191,7 +191,8 @@ fn manifests(node: &Node, kubernetes: &Kubernetes, checkout: &str, common: &str)
     assert!(approve(node, &id, "failed")["error"].to_string().contains("has changed since the plan"));
 
     let widget = "{apiVersion: example.org/v1, kind: Widget, metadata: {name: one}}";
-    let (id, text) = plan(node, &format!("kubernetes: {{{common}, action: delete, manifests: {widget}}}"));
+    let gone = "{apiVersion: gone.example.org/v1, kind: Gone, metadata: {name: one}}";
+    let (id, text) = plan(node, &format!("kubernetes: {{{common}, action: delete, manifests: [{widget}, {gone}]}}"));
     assert!(text.starts_with("- Widget shop/one\n"), "{text}");
     approve(node, &id, "succeeded");
     assert!(!kubernetes.run("get -n shop widget one").status.success());
@@ -264,9 +265,20 @@ fn releases(node: &Node, kubernetes: &Kubernetes, checkout: &str, common: &str) 
     approve(node, &id, "succeeded");
     assert_eq!(color(), b"red");
 
+    kubernetes.ok("delete -n site configmap web");
+    comes_to(node, &begin(node, &upgrade("red").replace("wait: false", "wait: false, repair: true")), "succeeded");
+    assert_eq!(color(), b"red");
+
     let (id, text) = plan(node, &step("action: uninstall"));
+    assert!(text.contains("Destination: the namespace site of "), "{text}");
     assert!(text.contains("3 to delete"), "{text}");
     assert_eq!(approve(node, &id, "succeeded")["outputs"]["status"], "uninstalled");
+
+    // The API server knows the chart's kinds by now.
+    let (id, text) = plan(node, &upgrade("red"));
+    assert!(text.contains("+ CustomResourceDefinition gadgets.example.org"), "{text}");
+    node.feed(&["secret", "set", "db"], "battery-staple").done();
+    assert!(approve(node, &id, "failed")["error"].to_string().contains("a secret value has changed"));
 }
 
 #[test]

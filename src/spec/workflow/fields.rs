@@ -190,6 +190,7 @@ pub(super) const HELM: &[Field] = &[
     field("values", Own(VALUES_SCHEMA), Empty, "values, which override those of `values-files`"),
     field("values-files", PATHS, Empty, "files with values"),
     field("secret-values", Own(VALUES_SCHEMA), Empty, "a map from the paths of values to secret names"),
+    field("repair", Flag, Otherwise(false), "whether to upgrade even if the manifests are unchanged"),
     field("revision", Text(&words::TEXT), Empty, "the revision to roll back to; default: the previous one"),
     KUBECONFIG,
     CONTEXT,

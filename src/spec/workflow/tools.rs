@@ -71,6 +71,8 @@ pub struct Helm {
     pub secret_values: BTreeMap<String, String>,
     /// The revision to roll back to. Empty for the previous one.
     pub revision: String,
+    /// Whether to upgrade even if the manifests are unchanged, which restores objects that have drifted.
+    pub repairs: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -1,20 +1,26 @@
 //! Runs Helm 3 or 4. Shell.
 //!
-//! A plan compares the manifests of the release's revision with the new ones. It holds the number of that revision and
-//! the version of the chart, not the manifests, because charts may generate other values each time.
+//! A plan compares the manifests of the release's revision with the new ones. It holds the number of that revision, the
+//! version of the chart, the destination and a digest of the secret values. It does not hold the manifests, because
+//! charts may generate other values each time.
+
+use std::{env, fs};
 
 use serde_json::{Value, json};
 
 use narun_spec::workflow::tools::{Helm, HelmAction};
 
 use super::objects::{self, Changes};
-use super::{Outputs, Planned, Planner, STALE, Session, content_of, option, planned, secret};
+use super::{Outputs, Planned, Planner, STALE, Session, content_of, destination, option, planned, secret};
 use crate::{Failure, say};
 
 impl Planner for Helm {
     fn plan(&self, session: &mut Session<'_>) -> Result<Planned, Failure> {
         let (name, release) = (&self.release, listed(self, session)?);
         let revision = revision_of(&release);
+        if self.action == HelmAction::Upgrade {
+            check_idle(name, release["status"].as_str().unwrap_or_default())?;
+        }
         let before = if revision > 0 { installed(self, revision, session)? } else { Vec::new() };
         let (after, target, heading) = match self.action {
             HelmAction::Upgrade => {
@@ -37,18 +43,36 @@ impl Planner for Helm {
         let is_changed = match self.action {
             HelmAction::Upgrade => {
                 let has_version = release["chart"].as_str().is_some_and(|chart| chart.ends_with(&format!("-{target}")));
-                !changes.is_empty() || release["status"] != "deployed" || !has_version
+                self.repairs || !changes.is_empty() || release["status"] != "deployed" || !has_version
             }
             HelmAction::Uninstall => revision > 0,
             HelmAction::Rollback => true,
         };
-        let content = json!({"revision": revision, "target": target, "changed": is_changed});
-        planned(content, &changes, &format!("{}\n", heading.replace(char::is_control, " ").trim_end()), is_changed)
+        let destination = destination_of(self, session);
+        let mut lines = vec![heading, format!("Destination: {destination}")];
+        if changes.is_empty() && is_changed && revision > 0 {
+            let [chart, status] = ["chart", "status"].map(|key| release[key].as_str().unwrap_or_default());
+            lines.push(format!("Revision {revision} has the chart {chart} and the status {status}"));
+        }
+        lines.extend(self.repairs.then(|| "Objects that differ from the chart are restored".to_owned()));
+        let lines: Vec<String> =
+            lines.iter().map(|line| line.trim_end().replace(char::is_control, " ") + "\n").collect();
+        let content = json!({
+            "revision": revision, "target": target, "changed": is_changed,
+            "destination": destination, "secrets": secrets_digest(self)?,
+        });
+        planned(content, &changes, &lines.concat(), is_changed)
     }
 
     fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
         let plan = content_of(plan)?;
-        if plan["revision"] != revision_of(&listed(self, session)?) {
+        if plan["secrets"] != secrets_digest(self)? {
+            let text = "a secret value has changed since the plan was made: use `narun workflow run` to plan again";
+            return Err(text.to_owned().into());
+        }
+        if plan["destination"] != destination_of(self, session)
+            || plan["revision"] != revision_of(&listed(self, session)?)
+        {
             return Err(STALE.to_owned().into());
         }
         let target = plan["target"].as_str().unwrap_or_default();
@@ -71,6 +95,37 @@ impl Planner for Helm {
         }
         Ok(())
     }
+}
+
+/// Refuses a release that Helm has locked. A Helm that is killed leaves its lock behind.
+fn check_idle(name: &str, status: &str) -> Result<(), String> {
+    let remedy = match status {
+        "pending-install" | "uninstalling" => "uninstall",
+        "pending-upgrade" | "pending-rollback" => "rollback",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "the release `{name}` is `{status}`: if no other operation is in progress, unlock it with `action: {remedy}`"
+    ))
+}
+
+fn destination_of(step: &Helm, session: &Session<'_>) -> String {
+    let variable = |name: &str| session.variables.get(name).cloned().or_else(|| env::var(name).ok());
+    let or_variable = |field: &str, name: &str| {
+        if field.is_empty() { variable(name).unwrap_or_default() } else { field.to_owned() }
+    };
+    let paths = variable("KUBECONFIG").or_else(|| Some(variable("HOME")? + "/.kube/config")).unwrap_or_default();
+    let files: Vec<String> = env::split_paths(&paths).filter_map(|path| fs::read_to_string(path).ok()).collect();
+    let context = or_variable(&step.cluster.context, "HELM_KUBECONTEXT");
+    destination::describe(&files, &context, &or_variable(&step.cluster.namespace, "HELM_NAMESPACE"))
+}
+
+fn secrets_digest(step: &Helm) -> Result<String, String> {
+    let mut hasher = blake3::Hasher::new();
+    for variable in step.secret_values.values() {
+        hasher.update(blake3::hash(&secret(variable)?).as_bytes());
+    }
+    Ok(hasher.finalize().to_hex().to_string())
 }
 
 /// The release's row in `helm list`, or `null`. Other commands report a missing release only as text.
@@ -104,9 +159,19 @@ fn rendered(step: &Helm, revision: u64, session: &mut Session<'_>) -> Result<(Ve
         }
         release => release?,
     };
+    let version = release["chart"]["metadata"]["version"].as_str().unwrap_or_default();
+    // Only an installation creates the CRDs of a chart, and they are not part of the release's manifest.
+    let definitions = if revision == 0 { show(step, "crds", version, session)? } else { String::new() };
     let hooks = release["hooks"].as_array().into_iter().flatten();
-    let files: Vec<&str> = [&release].into_iter().chain(hooks).filter_map(|it| it["manifest"].as_str()).collect();
-    Ok((objects_in(&files)?, release["chart"]["metadata"]["version"].as_str().unwrap_or_default().to_owned()))
+    let files = [&release].into_iter().chain(hooks).filter_map(|it| it["manifest"].as_str());
+    Ok((objects_in(&files.chain([definitions.as_str()]).collect::<Vec<_>>())?, version.to_owned()))
+}
+
+/// The output of `helm show`.
+fn show(step: &Helm, what: &str, version: &str, session: &mut Session<'_>) -> Result<String, Failure> {
+    let options = option("--repo", &step.repository).into_iter().chain(option("--version", version));
+    let words = ["show", what].map(str::to_owned).into_iter().chain(options);
+    session.read(&words.chain(["--".to_owned(), step.chart.clone()]).collect::<Vec<_>>())
 }
 
 /// Renders a chart that has CRDs without the API server, which cannot check objects of kinds that it does not know yet.
@@ -115,17 +180,12 @@ fn with_new_definitions(
     failure: Failure,
     session: &mut Session<'_>,
 ) -> Result<(Vec<Value>, String), Failure> {
-    let mut show = |what: &str| {
-        let options = option("--repo", &step.repository).into_iter().chain(option("--version", &step.version));
-        let words = ["show", what].map(str::to_owned).into_iter().chain(options);
-        session.read(&words.chain(["--".to_owned(), step.chart.clone()]).collect::<Vec<_>>())
-    };
-    let definitions = match show("crds") {
+    let definitions = match show(step, "crds", &step.version, session) {
         Ok(definitions) if !definitions.trim().is_empty() => definitions,
         Err(interruption) if interruption.is_interruption() => return Err(interruption),
         _ => return Err(failure),
     };
-    let chart = show("chart")?;
+    let chart = show(step, "chart", &step.version, session)?;
     let version = chart.lines().find_map(|line| line.strip_prefix("version: ")).unwrap_or_default().trim_matches('"');
     say("the chart has CRDs, so the plan is made without the API server");
     let words = upgrade(step, "template", version, session)?;
@@ -153,4 +213,16 @@ fn objects_in(files: &[&str]) -> Result<Vec<Value>, Failure> {
     let found =
         objects::manifests(&files.join("\n---\n")).map_err(|error| format!("in the chart's manifests, {error}"))?;
     Ok(found.into_iter().map(|manifest| manifest.object).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_locked_release_is_refused_with_its_remedy() {
+        assert!(check_idle("web", "pending-install").unwrap_err().ends_with("`action: uninstall`"));
+        assert!(check_idle("web", "pending-upgrade").unwrap_err().ends_with("`action: rollback`"));
+        assert!(["", "deployed", "failed"].iter().all(|status| check_idle("web", status).is_ok()));
+    }
 }

@@ -77,6 +77,9 @@ fn read(step: &Kubernetes, session: &mut Session<'_>) -> Result<Vec<Manifest>, F
         manifests.extend(objects::manifests(&session.read(&["kustomize", &format!("./{}", step.kustomize)])?)?);
     }
     manifests.extend(step.objects.iter().cloned().map(Manifest::of));
+    if step.action != KubernetesAction::Delete {
+        manifests = manifests.into_iter().map(Manifest::with_encoded_secret).collect::<Result<_, _>>()?;
+    }
     for (name, keys) in &step.secrets {
         let value = |(key, variable): (&String, &String)| {
             let mut value = secret(variable)?;
@@ -158,7 +161,19 @@ impl Comparison {
             let id = Id::of(&manifest.object);
             missing.iter().any(|it| it["spec"]["group"] == id.group && it["spec"]["names"]["kind"] == id.kind)
         });
-        live.extend(on_manifests(session, &GET, &others)?);
+        live.extend(match on_manifests(session, &GET, &others) {
+            // The kinds are listed only now, because that fails whenever an extension of the API server is down.
+            Err(failure) if step.action == KubernetesAction::Delete && !failure.is_interruption() => {
+                let resources = session.read(&["api-resources", "--no-headers"])?;
+                let (served, gone): (Vec<&Manifest>, Vec<&Manifest>) =
+                    others.iter().partition(|manifest| objects::is_served(&resources, &Id::of(&manifest.object)));
+                for manifest in gone {
+                    say(&format!("skipping {}, whose kind does not exist", Id::of(&manifest.object)));
+                }
+                on_manifests(session, &GET, &served)?
+            }
+            found => found?,
+        });
         if step.action == KubernetesAction::Delete {
             return Ok(Self { changes: Changes::between(&live, &[]), live });
         }

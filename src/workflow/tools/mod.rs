@@ -2,8 +2,9 @@
 //!
 //! Each tool is a [`Planner`]: it makes a plan without changing anything, and later applies exactly that plan, perhaps
 //! on another node. `objects` compares Kubernetes objects for both Helm and kubectl, `job` follows a Kubernetes Job,
-//! and `relay` connects OpenTofu to the cluster's states.
+//! `destination` finds the cluster that Helm will change, and `relay` connects OpenTofu to the cluster's states.
 
+mod destination;
 mod helm;
 mod job;
 mod kubernetes;

@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use serde_json::Value;
+use data_encoding::BASE64;
+use serde_json::{Map, Value};
 
 /// The fields that name an object, or that the API server and kubectl maintain.
 const IGNORED: [&str; 12] = [
@@ -60,6 +61,39 @@ impl Manifest {
     pub(super) fn of(object: Value) -> Self {
         Self { text: format!("{object}\n"), object }
     }
+
+    /// Moves the `stringData` of a Secret to its `data`, because a server-side apply never removes a key of
+    /// `stringData`. Refuses values of other types, which the API server would quote in its error.
+    pub(super) fn with_encoded_secret(mut self) -> Result<Self, String> {
+        let id = Id::of(&self.object);
+        if !id.is("", "Secret") {
+            return Ok(self);
+        }
+        let mut data = Map::new();
+        for field in ["data", "stringData"] {
+            let invalid = || format!("`{field}` of the {id} must be a map of strings: put its values in quotes");
+            let values: Option<BTreeMap<String, Option<String>>> =
+                serde_json::from_value(self.object[field].clone()).map_err(|_| invalid())?;
+            for (key, value) in values.into_iter().flatten() {
+                let value = value.unwrap_or_default();
+                data.insert(key, if field == "data" { value } else { BASE64.encode(value.as_bytes()) }.into());
+            }
+        }
+        if self.object.as_object_mut().and_then(|fields| fields.remove("stringData")).is_none() {
+            return Ok(self);
+        }
+        self.object["data"] = data.into();
+        Ok(Self::of(self.object))
+    }
+}
+
+/// Whether the output of `kubectl api-resources` lists the kind of an object. Its last columns are the API version,
+/// whether the kind is namespaced, and the kind.
+pub(super) fn is_served(resources: &str, id: &Id) -> bool {
+    resources.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [.., version, _, kind] => id.is(version.rsplit_once('/').map_or("", |(group, _)| group), kind),
+        _ => false,
+    })
 }
 
 /// The objects in kubectl's output, which is nothing, one object or a list.
@@ -255,6 +289,29 @@ mod tests {
                         Plan: 1 to create, 2 to update, 1 to delete.\n";
         assert_eq!(Changes::between(&before, &after).text(), expected);
         assert!(Changes::between(&after, &after).is_empty());
+    }
+
+    #[test]
+    fn the_string_data_of_a_secret_is_encoded_and_never_quoted_in_an_error() {
+        let encoded = |fields: &str| {
+            let file = format!("{{apiVersion: v1, kind: Secret, metadata: {{name: db}}, {fields}}}");
+            manifests(&file).unwrap().remove(0).with_encoded_secret()
+        };
+        let manifest = encoded("data: {a: b2xk, b: b2xk}, stringData: {b: new}").unwrap();
+        assert_eq!(manifest.object["data"], serde_json::json!({"a": "b2xk", "b": "bmV3"}));
+        assert!(!manifest.text.contains("stringData"));
+        for fields in ["stringData: {pin: 90817263}", "data: {pin: 90817263}", "stringData: 90817263"] {
+            assert!(!encoded(fields).unwrap_err().contains("90817263"));
+        }
+    }
+
+    #[test]
+    fn a_kind_is_served_only_in_its_group() {
+        let resources = "secrets   v1  true  Secret\ndeployments  deploy  apps/v1  true  Deployment\n";
+        let found = objects(
+            "{apiVersion: v1, kind: Secret}\n---\n{apiVersion: apps/v1, kind: Deployment}\n---\n{apiVersion: no.io/v1, kind: Secret}",
+        );
+        assert_eq!(found.iter().map(|it| is_served(resources, &Id::of(it))).collect::<Vec<_>>(), [true, true, false]);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::env;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
+
+use serde_json::Value;
 
 use narun_core::plan::STEP_SOCKET_VARIABLE;
 
@@ -56,17 +58,34 @@ impl Relay {
     /// Sends a state that the tool could not save, and returns the HTTP status. The lock ID matches no lock, so the
     /// state becomes current only if this step still holds the lock.
     pub(super) fn rescue(&self, state: &[u8]) -> io::Result<u16> {
-        let (Self { path, token, .. }, len) = (self, state.len());
+        self.request("POST", "/content?ID=rescue", state).map(|(status, _)| status)
+    }
+
+    /// What `narun state show` prints as JSON. `None` if the state does not exist.
+    pub(super) fn describe(&self) -> io::Result<Option<Value>> {
+        match self.request("GET", "", &[])? {
+            (200, body) => Ok(Some(serde_json::from_str(&body)?)),
+            (404, _) => Ok(None),
+            (status, _) => Err(io::Error::other(format!("the node has responded with status {status}"))),
+        }
+    }
+
+    /// Returns the status and the body of the response.
+    fn request(&self, method: &str, suffix: &str, body: &[u8]) -> io::Result<(u16, String)> {
+        let (Self { path, token, .. }, len) = (self, body.len());
         let mut node = connect(&self.socket)?;
         write!(
             node,
-            "POST {path}/content?ID=rescue HTTP/1.1\r\nhost: narun\r\nauthorization: Bearer {token}\r\n\
+            "{method} {path}{suffix} HTTP/1.1\r\nhost: narun\r\nauthorization: Bearer {token}\r\n\
              content-length: {len}\r\nconnection: close\r\n\r\n"
         )?;
-        node.write_all(state)?;
-        let mut line = String::new();
-        BufReader::new(node).read_line(&mut line)?;
-        line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        node.write_all(body)?;
+        let mut response = String::new();
+        // A node that refuses a request without reading its body resets the connection after the response.
+        let ended = node.read_to_string(&mut response);
+        let parsed = response.split_once("\r\n\r\n");
+        let parsed = parsed.and_then(|(head, body)| Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned())));
+        parsed.ok_or_else(|| ended.err().unwrap_or_else(|| io::ErrorKind::InvalidData.into()))
     }
 }
 

@@ -81,8 +81,25 @@ impl Module {
                 return Err(text.into());
             }
         }
-        session.run(&["init", "-input=false", "-no-color", "-reconfigure"])?;
-        Ok(module)
+        let initialized = session.run(&["init", "-input=false", "-no-color", "-reconfigure"]);
+        if initialized.is_err()
+            && session.dir.join("terraform.tfstate").exists()
+            && let Some(name) = &module.step.state
+        {
+            warn(&format!(
+                "the module has a `terraform.tfstate`: store it with `narun state push {name}`, and remove it"
+            ));
+        }
+        initialized.map(|()| module)
+    }
+
+    /// The warning about the state, if the approver of a plan needs one.
+    fn check_state(&self) -> Result<Option<String>, String> {
+        let Some((relay, name)) = self.relay.as_ref().zip(self.step.state.as_ref()) else { return Ok(None) };
+        match relay.describe() {
+            Ok(state) => state_warning(name, state.as_ref(), self.step.is_destroy),
+            Err(error) => Ok(Some(format!("cannot check whether the state `{name}` is complete: {error}"))),
+        }
     }
 
     /// Stores the state that the tool could not save, because the step's files are about to be removed.
@@ -111,6 +128,19 @@ impl Module {
         // A later step in the same workspace must not store the file again.
         let _ = fs::remove_file(path);
     }
+}
+
+/// `state` is the result of [`Relay::describe`].
+fn state_warning(name: &str, state: Option<&Value>, is_destroy: bool) -> Result<Option<String>, String> {
+    if state.is_none() && is_destroy {
+        return Err(format!("there is no state `{name}` to destroy: see `narun state list`"));
+    }
+    Ok(state.and_then(|state| state["interrupted"]["locked_at"].as_str()).map(|at| {
+        format!(
+            "the state `{name}` may be incomplete: the apply that started at {at} was interrupted, so resources that \
+             this plan creates may exist already; see `narun status`"
+        )
+    }))
 }
 
 fn connect(name: &str, token: String, session: &mut Session<'_>) -> Result<Relay, String> {
@@ -152,11 +182,14 @@ impl Planner for Module {
         const CHANGED: u8 = 2;
         let code = session.code_of(&words, Stdio::inherit())?;
         session.check(&words, if code == CHANGED { 0 } else { code })?;
-        let text = session.read(&["show", "-no-color", &file])?.trim_start().to_owned();
+        let warning = self.check_state()?.inspect(|warning| warn(warning));
+        let text = warning.map(|warning| format!("Warning: {warning}\n\n")).unwrap_or_default()
+            + session.read(&["show", "-no-color", &file])?.trim_start();
         let shown = session.read_json(&["show", "-json", &file])?;
         let changes = shown["resource_changes"].as_array().into_iter().flatten();
         let actions: Vec<&Value> = changes.filter_map(|it| it["change"]["actions"].as_array()).flatten().collect();
-        let counts = ["create", "update", "delete"].map(|action| actions.iter().filter(|it| ***it == action).count());
+        let count = |action: &str| actions.iter().filter(|it| it.as_str() == Some(action)).count();
+        let counts = [count("create"), count("update"), count("delete") + count("forget")];
         Ok(Planned { bytes: plan::read(Path::new(&file))?, text, counts, is_changed: code == CHANGED })
     }
 
@@ -243,6 +276,16 @@ fn backend_in_hcl(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plan_warns_of_an_interrupted_apply_and_a_teardown_needs_its_state() {
+        let [whole, interrupted] = [Value::Null, serde_json::json!({"locked_at": "noon"})]
+            .map(|lock| serde_json::json!({"interrupted": lock}));
+        assert_eq!(state_warning("prod", None, false), Ok(None));
+        assert_eq!(state_warning("prod", Some(&whole), true), Ok(None));
+        assert!(state_warning("prod", None, true).unwrap_err().starts_with("there is no state `prod`"));
+        assert!(state_warning("prod", Some(&interrupted), false).unwrap().unwrap().contains("started at noon"));
+    }
 
     #[test]
     fn only_a_real_backend_block_counts() {

@@ -107,7 +107,8 @@ impl Given<'_> {
     }
 
     fn helm(&mut self) -> Helm {
-        const OF_UPGRADE: [&str; 6] = ["chart", "repository", "version", "values", "values-files", "secret-values"];
+        const OF_UPGRADE: [&str; 7] =
+            ["chart", "repository", "version", "values", "values-files", "secret-values", "repair"];
         let action = match self.text("action").as_str() {
             "uninstall" => HelmAction::Uninstall,
             "rollback" => HelmAction::Rollback,
@@ -129,6 +130,7 @@ impl Given<'_> {
             values_files: self.list("values-files"),
             secret_values: self.secret_map("secret-values", tree::field(&self.fields, "secret-values").cloned()),
             revision: self.text("revision"),
+            repairs: tree::flag(&self.fields, "repair") == Some(true),
         }
     }
 
