@@ -239,6 +239,12 @@ pub struct Open {
     /// Whether any target has received the start.
     #[n(5)]
     pub is_delivered: bool,
+    /// The beginning of the start's message, which the end repeats.
+    #[cbor(n(6), default)]
+    pub summary: String,
+    /// Since when the problem has been absent, so that the next sender continues the quiet time.
+    #[n(7)]
+    pub absent_since: Option<Wall>,
 }
 
 /// A problem that has ended, or an event.

@@ -111,7 +111,7 @@ impl Receiver {
                 problem.clear();
             }
             Err(failure) if since.get_or_insert_with(Instant::now).elapsed() >= PROBLEM_AFTER => {
-                let message = format!("cannot export {} by OTLP: {}", self.signal.word(), failure.cause());
+                let message = format!("{}: {}", self.signal.export_problem(), failure.cause());
                 problem.set(message, format!("{}; narun keeps retrying", failure.hint()));
             }
             Err(_) => {}

@@ -145,6 +145,8 @@ fn failed_runs_rollbacks_and_approvals_are_told() {
     node.ok(&["deploy", "--name", "nightly", "--tag", "v1", "--cron-schedule", "@every 1s", &bad]);
     node.ok(&["workflow", "deploy", &cluster.file("ship.yaml", "name: ship\nsteps:\n  - approve: Ship it?\n")]);
     node.ok(&["workflow", "run", "ship"]);
+    node.ok(&["workflow", "deploy", &cluster.file("check.yaml", "name: check\nsteps:\n  - run: exit 3\n")]);
+    node.ok(&["workflow", "run", "check"]);
     for name in ["other", "import-1"] {
         assert_eq!(node.run(&["job", "run", "--name", name, "--", "/bin/false"]).code, 1);
     }
@@ -153,8 +155,9 @@ fn failed_runs_rollbacks_and_approvals_are_told() {
     node.ok(&["deploy", "--config", &update, &bad]);
     let expected = ["nightly run-failed started", "ship approval-waiting occurred", "web update-rolled-back occurred"];
     expected.into_iter().for_each(|notice| receiver.is_told("/all", notice));
+    receiver.is_told("/all", "check workflow-run-failed occurred");
     receiver.is_told("/jobs", "import-1 job-failed occurred");
-    assert_eq!((receiver.notices("/all").len(), receiver.notices("/jobs").len()), (3, 1));
+    assert_eq!((receiver.notices("/all").len(), receiver.notices("/jobs").len()), (4, 1));
 }
 
 #[test]

@@ -1,15 +1,17 @@
 //! Follows the ledger's events for waiting approvals and failed runs. Pure.
 //!
 //! A failed run of a schedule or workflow is a problem, which lasts until a run succeeds. Its event only brings the
-//! next search for problems forward.
+//! next search for problems forward. A workflow run that a user has started is no problem, so its failure is an event.
 
 use std::time::Duration;
 
+use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, State};
 use narun_ledger::job::{Job, JobQuery};
 use narun_ledger::question::{Answer, Happened, Happening, HappeningPage, Question};
 use narun_ledger::run::{Run, RunStatus};
+use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery};
 
 use super::topics::{about, short};
 use super::{Known, Sender, digest, progress};
@@ -20,7 +22,7 @@ use crate::out::Out;
 /// The interval between two queries. A voter responds from memory.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How many failed jobs are looked up at once. A target cannot take more than these in a message anyway.
+/// How many failed jobs and workflow runs are looked up at once. A target cannot take more in a message anyway.
 const LOOKUPS_MAX: usize = 100;
 
 /// The purpose of a request to the ledger.
@@ -29,6 +31,8 @@ pub(crate) enum Query {
     Events,
     /// The job of this failed run, with the log index and time of its end.
     FailedJob(Box<Run>, u64, Wall),
+    /// This failed run of a workflow, with the time of its end.
+    FailedWorkflowRun(WorkflowRunId, ServiceName, Wall),
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +76,10 @@ impl Engine {
                 let job = if let Answer::Jobs(mut page) = answer { page.jobs.pop() } else { None };
                 self.tell_failed_job(&mut sender, &run, job, (index, at));
             }
+            (Query::FailedWorkflowRun(id, workflow, at), answer) => {
+                let run = if let Answer::WorkflowRuns(mut page) = answer { page.workflow_runs.pop() } else { None };
+                self.tell_failed_workflow_run(&mut sender, (id, &workflow), run.as_ref(), at);
+            }
         }
         self.notifications.sender = Some(sender);
         self.notifications.wake_at(self.now.mono);
@@ -96,8 +104,14 @@ impl Engine {
                     };
                     self.tell_event(sender, notice);
                 }
-                Happened::WorkflowRun { state, .. } if has_open_runs || state != "succeeded" => {
+                Happened::WorkflowRun { run, workflow, state } if has_open_runs || state != "succeeded" => {
                     self.checkup.hurry(self.now.mono);
+                    if state == "failed" && self.is_kind_wanted(Kind::Run) && lookups.next().is_some() {
+                        let query =
+                            WorkflowRunQuery { id: Some(run.to_string()), limit: 1, ..WorkflowRunQuery::default() };
+                        let purpose = Call::Notifications(Query::FailedWorkflowRun(run, workflow, at));
+                        self.call(purpose, Question::WorkflowRuns(query), out);
+                    }
                 }
                 Happened::RunEnded { cron_job: Some(_), run } if has_open_runs || has_failed(&run) => {
                     self.checkup.hurry(self.now.mono);
@@ -128,6 +142,30 @@ impl Engine {
             about: about(&self.view(), Kind::Job, "job-failed", name.as_deref().unwrap_or(id)),
             message: short(&format!("job `{id}` failed: {}", why.as_deref().unwrap_or(end.status.word()))),
             hint: format!("`narun job logs {id}` shows its output"),
+            at,
+        };
+        self.tell_event(sender, notice);
+    }
+
+    /// Without its record, a run is reported even if its failure may also be a problem.
+    fn tell_failed_workflow_run(
+        &self,
+        sender: &mut Sender,
+        (id, workflow): (WorkflowRunId, &ServiceName),
+        run: Option<&WorkflowRun>,
+        at: Wall,
+    ) {
+        if run.is_some_and(|run| run.new.is_unattended || run.new.slot.is_some()) {
+            return;
+        }
+        let failure = run.and_then(WorkflowRun::first_failure);
+        let why = failure.map_or_else(String::new, |(step, error)| format!(" in step `{step}`: {error}"));
+        let notice = Notice {
+            incident: digest(&[id.to_string().as_bytes()]),
+            state: State::Occurred,
+            about: about(&self.view(), Kind::Run, "workflow-run-failed", workflow.as_str()),
+            message: short(&format!("run `{id}` failed{why}")),
+            hint: format!("`narun workflow info {id}` shows the run"),
             at,
         };
         self.tell_event(sender, notice);

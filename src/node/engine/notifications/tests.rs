@@ -1,11 +1,12 @@
 //! One sender with a real ledger. `tests/netsim/` has the changes of senders.
 
 use narun_crdt::notification::{About, Closed, Delivery, DeliveryError, Format, Kind, Message, Open, State};
-use narun_crdt::roster::RECORD_LEN_MAX;
+use narun_crdt::roster::{HostProblem, RECORD_LEN_MAX};
 
 use super::*;
 use crate::effect::{Effect, Response};
-use crate::input::{self, Input, NewSecret, SealedSecret};
+use crate::input::{self, HostState, Input, NewSecret, SealedSecret};
+use crate::settings::otlp::Signal;
 use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::Node;
 
@@ -62,6 +63,10 @@ impl World {
 
     fn delete(&mut self, service: &str) {
         self.solo.node.request(input::Request::Delete { service: name(service), keep_data: false }).unwrap();
+    }
+
+    fn last_notice(&self) -> &Notice {
+        self.attempts.last().unwrap().1.notices.last().unwrap()
     }
 
     /// The names and states in each message that a target has received.
@@ -134,6 +139,41 @@ fn an_outage_of_the_receiver_and_a_restart_lose_nothing() {
 }
 
 #[test]
+fn a_new_sender_continues_the_quiet_time() {
+    let mut world = World::new();
+    // The second relapse ends after 20 s, of which the first sender sees 12.
+    for _ in 0..3 {
+        world.break_service("web");
+        world.wait(3);
+        world.delete("web");
+        world.wait(12);
+    }
+    assert_eq!(world.last_notice().state, State::Started);
+    let (stored, now) = (world.solo.node.stored.clone(), world.solo.node.now.mono);
+    world.solo = SoloCluster::new(Node::start(1, None, stored, now.0));
+    world.wait(12);
+    let message = &world.last_notice().message;
+    assert!((1..=3).any(|seconds| message.contains(&format!("has ended after {seconds}s"))), "{message}");
+}
+
+#[test]
+fn failing_exports_are_one_incident_whose_end_says_what_has_ended() {
+    let mut world = World::new();
+    let problem = |signal: Signal| HostProblem {
+        message: format!("{}: HTTP status 401", signal.export_problem()),
+        hint: String::new(),
+    };
+    let host_problems = Signal::ALL.map(problem).into();
+    world.solo.node.input(Input::Host(HostState { host_problems, ..HostState::default() }));
+    world.wait(3);
+    world.solo.node.input(Input::Host(HostState::default()));
+    world.wait(10);
+    assert_eq!(world.received("ops"), [[("otlp", State::Started)], [("otlp", State::Resolved)]]);
+    let message = &world.last_notice().message;
+    assert!(message.starts_with("`otlp-failing` has ended") && message.contains("HTTP status 401"), "{message}");
+}
+
+#[test]
 fn an_idle_sender_publishes_nothing_and_the_last_target_takes_the_record_with_it() {
     let mut world = World::new();
     let stamp =
@@ -161,7 +201,16 @@ fn the_largest_record_fits_the_roster() {
         progress::close(&mut all, Closed { topic: incident, incident, at, relapses: u32::MAX });
     }
     let witness = Some(NodeKey([255; 32]));
-    let open = Open { incident: u64::MAX, about, since: at, relapses: u32::MAX, witness, is_delivered: true };
+    let open = Open {
+        incident: u64::MAX,
+        about,
+        since: at,
+        relapses: u32::MAX,
+        witness,
+        is_delivered: true,
+        summary: topics::summary(&text),
+        absent_since: Some(at),
+    };
     all.open.extend((0..watch::OPEN_MAX).map(|n| (number(n), open.clone())));
     all.clock.extend((0..crate::MEMBERS_MAX).map(|n| (NodeKey(*blake3::hash(&n.to_be_bytes()).as_bytes()), u64::MAX)));
     all.queues.values_mut().for_each(|queue| queue.error = Some(text.clone()));
@@ -175,7 +224,19 @@ fn the_majoritys_record_is_continued_and_takes_only_delivered_starts_from_the_ot
     let (minority, majority) = (NodeKey([1; 32]), NodeKey([2; 32]));
     let about = About { kind: Kind::Node, code: "node-down".into(), names: vec!["n2".into()] };
     let open = |incident, is_delivered| {
-        (incident, Open { incident, about: about.clone(), since: Wall(0), relapses: 0, witness: None, is_delivered })
+        (
+            incident,
+            Open {
+                incident,
+                about: about.clone(),
+                since: Wall(0),
+                relapses: 0,
+                witness: None,
+                is_delivered,
+                summary: String::new(),
+                absent_since: None,
+            },
+        )
     };
     let cut =
         Progress { clock: [(minority, 9)].into(), open: [open(2, true), open(4, false)].into(), ..Progress::default() };

@@ -1,6 +1,7 @@
 //! Groups the problems of the view into topics, each of which is reported once. Pure.
 //!
-//! All failing instances of a service are one topic, whether they are retried, crash in a loop or have given up.
+//! All failing instances of a service are one topic, whether they are retried, crash in a loop or have given up. So
+//! are the failing exports by OTLP, of all signals and nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +11,23 @@ use narun_crdt::notification::{About, Kind};
 
 use super::digest;
 use crate::access::service_of_instance;
+use crate::settings::otlp::Signal;
 use crate::view::{Problem, ProblemCode, View};
 
 /// The code of the topic that stands for the failing instances of a service.
 pub(super) const INSTANCES_FAILING: &str = "instances-failing";
+
+/// The code of the topic that stands for all failing exports by OTLP.
+const OTLP_FAILING: &str = "otlp-failing";
 
 /// The maximum length of a name, in bytes. Only host names are longer.
 const NAME_LEN_MAX: usize = 80;
 
 /// The maximum length of a message and of a hint, in bytes, so that the sender's record stays within its limit.
 const TEXT_LEN_MAX: usize = 320;
+
+/// The maximum length of a summary, in bytes. The record has one for each open problem.
+const SUMMARY_LEN_MAX: usize = 120;
 
 /// One or more current problems.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,10 +43,19 @@ pub(super) struct Topic {
 
 /// Puts text on one line of bounded length.
 pub(super) fn short(text: &str) -> String {
+    line_within(text, TEXT_LEN_MAX)
+}
+
+/// The part of a message that is kept until the problem ends.
+pub(super) fn summary(message: &str) -> String {
+    line_within(message, SUMMARY_LEN_MAX)
+}
+
+fn line_within(text: &str, len_max: usize) -> String {
     let is_blank = |c: char| c.is_whitespace() || c.is_control();
     let mut line = text.split(is_blank).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
-    if line.len() > TEXT_LEN_MAX {
-        line.truncate(line.floor_char_boundary(TEXT_LEN_MAX - 3));
+    if line.len() > len_max {
+        line.truncate(line.floor_char_boundary(len_max - 3));
         line.push_str("...");
     }
     line
@@ -67,6 +84,11 @@ pub(super) fn topics(view: &View, has_lease: bool) -> BTreeMap<u64, Topic> {
 }
 
 fn topic_of(view: &View, Problem { subject, code, message, hint }: &Problem) -> (u64, Topic) {
+    if matches!(code, ProblemCode::Host(kind) if Signal::ALL.iter().any(|signal| signal.export_problem() == *kind)) {
+        let about = About { kind: Kind::Cluster, code: OTLP_FAILING.to_owned(), names: vec!["otlp".to_owned()] };
+        let (message, hint) = (short(&format!("{subject}: {message}")), short(hint));
+        return (digest(&[OTLP_FAILING.as_bytes()]), Topic { about, message, hint, witness: None, more: 0 });
+    }
     let (word, object) = code.words();
     let instance = InstanceSubject::parse(subject);
     let name = match (&instance, object) {

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::time::Mono;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
 
-use super::topics::{INSTANCES_FAILING, Topic, topics};
+use super::topics::{INSTANCES_FAILING, Topic, summary, topics};
 use super::{Sender, digest, progress};
 use crate::Engine;
 use crate::view::Problem;
@@ -52,6 +52,8 @@ struct Seen {
     first: Mono,
     /// The last time at which the problem existed, or may have.
     last: Mono,
+    /// How long it had already been absent at `last`, according to an earlier sender.
+    absent_before: Duration,
     /// How long it must be absent to be forgotten, unless it is open.
     quiet: Duration,
     /// Whether it existed, or may have, at the last look.
@@ -90,19 +92,29 @@ impl Engine {
         }
         for (key, open) in &sender.progress.open {
             // A new sender needs a moment to find what its predecessor knew.
-            let last = now.max(watch.began + QUIET);
+            let last = if open.absent_since.is_some() { now } else { now.max(watch.began + QUIET) };
+            let absent_before = open.absent_since.map_or(Duration::ZERO, |at| self.now.wall.since(at));
             let quiet = quiet_of(&open.about.code);
-            watch.seen.entry(*key).or_insert(Seen { first: now, last, quiet, is_present: false });
+            watch.seen.entry(*key).or_insert(Seen { first: now, last, absent_before, quiet, is_present: false });
         }
         for (key, topic) in &watch.current {
             let quiet = quiet_of(&topic.about.code);
-            watch.seen.entry(*key).or_insert(Seen { first: now, last: now, quiet, is_present: true });
+            watch.seen.entry(*key).or_insert(Seen {
+                first: now,
+                last: now,
+                absent_before: Duration::ZERO,
+                quiet,
+                is_present: true,
+            });
         }
         for (key, seen) in &mut watch.seen {
             let is_unknown = sender.progress.open.get(key).is_some_and(|open| self.is_out_of_sight(open, has_lease));
             let is_present = is_unknown || watch.current.contains_key(key);
             if std::mem::replace(&mut seen.is_present, is_present) || is_present {
-                seen.last = now;
+                (seen.last, seen.absent_before) = (now, Duration::ZERO);
+            }
+            if let Some(open) = sender.progress.open.get_mut(key).filter(|_| is_present) {
+                sender.is_unpublished |= open.absent_since.take().is_some();
             }
         }
         for (key, seen) in sender.watch.seen.clone() {
@@ -118,7 +130,7 @@ impl Engine {
     /// Whether this node cannot know if a problem has ended.
     fn is_out_of_sight(&self, open: &Open, has_lease: bool) -> bool {
         let is_witness_away = open.witness.is_some_and(|node| self.cluster.is_member(&node) && !self.is_up(&node));
-        is_witness_away || (open.about.kind == Kind::Run && !has_lease)
+        open.absent_since.is_none() && (is_witness_away || (open.about.kind == Kind::Run && !has_lease))
     }
 
     /// Returns when to look again.
@@ -139,7 +151,16 @@ impl Engine {
         let cluster = self.config.founding.cluster();
         let incident =
             digest(&[&cluster.0, &key.to_be_bytes(), &history.to_be_bytes(), &(wall.0 / DAY_MS).to_be_bytes()]);
-        let open = Open { incident, about: about.clone(), since: wall, relapses, witness, is_delivered: false };
+        let open = Open {
+            incident,
+            about: about.clone(),
+            since: wall,
+            relapses,
+            witness,
+            is_delivered: false,
+            summary: summary(&message),
+            absent_since: None,
+        };
         sender.progress.open.insert(key, open);
         let state = if about.kind == Kind::Rollback { State::Occurred } else { State::Started };
         let message = if more == 0 { message } else { format!("{message} (and {more} more)") };
@@ -154,15 +175,27 @@ impl Engine {
             let quiet = if is_deleted { QUIET } else { seen.quiet };
             quiet.saturating_mul(2_u32.saturating_pow(open.relapses)).min(RELAPSE_WITHIN)
         });
-        if seen.last + quiet > self.now.mono {
-            return Some(seen.last + quiet);
+        let now = self.now.mono;
+        let due = (seen.last + quiet.saturating_sub(seen.absent_before)).max(sender.watch.began + QUIET);
+        let absent = now.since(seen.last) + seen.absent_before;
+        if due > now {
+            // A brief absence is not published, because a crash loop has one with each restart.
+            if let Some(open) = sender.progress.open.get_mut(&key).filter(|open| open.absent_since.is_none()) {
+                if absent < QUIET {
+                    return Some(due.min(seen.last + QUIET));
+                }
+                let absent_ms = u64::try_from(absent.as_millis()).unwrap_or(u64::MAX);
+                open.absent_since = Some(Wall(self.now.wall.0.saturating_sub(absent_ms)));
+                sender.is_unpublished = true;
+            }
+            return Some(due);
         }
         sender.watch.seen.remove(&key);
-        let Open { incident, about, since, relapses, .. } = sender.progress.open.remove(&key)?;
+        let Open { incident, about, since, relapses, summary, .. } = sender.progress.open.remove(&key)?;
         let at = self.now.wall;
         progress::close(&mut sender.progress, Closed { topic: key, incident, at, relapses });
-        let lasted = at.since(since).saturating_sub(self.now.mono.since(seen.last)).max(STARTED_AFTER);
-        let message = format!("`{}` has ended after {}", about.code, length(lasted));
+        let lasted = at.since(since).saturating_sub(absent).max(STARTED_AFTER);
+        let message = format!("`{}` has ended after {} (was: {summary})", about.code, length(lasted));
         let has_end = about.kind != Kind::Rollback;
         let notice = Notice { incident, state: State::Resolved, about, message, hint: String::new(), at };
         sender.tell(&self.notifications.targets, notice, |_| has_end);

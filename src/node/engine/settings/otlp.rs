@@ -24,6 +24,11 @@ impl Signal {
         }
     }
 
+    /// What identifies the host problem of a node that cannot export this signal.
+    pub fn export_problem(self) -> String {
+        format!("cannot export {} by OTLP", self.word())
+    }
+
     fn named(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|signal| signal.word().eq_ignore_ascii_case(word.trim()))
     }
