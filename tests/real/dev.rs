@@ -15,7 +15,7 @@ services:
     command: exec python3 -m http.server --bind 127.0.0.1 $PORT
     ports: [{name: http}]
     health: {tcp: {}}
-    routes: [{host: site.test, tls: off}]
+    routes: [{host: site.example.com}]
 ";
 
 /// The nodes stop when this process is killed.
@@ -41,7 +41,8 @@ fn a_folder_is_deployed_whenever_it_changes_and_nothing_is_left_behind() {
     let mut dev = Dev(command.spawn().unwrap());
     let printed = || fs::read_to_string(&log).unwrap();
     let serves = |page: &str| {
-        let is_served = || ingress.request("GET", "site.test", "/page", &[]).is_ok_and(|reply| reply.body == page);
+        let is_served =
+            || ingress.request("GET", "site.example.com", "/page", &[]).is_ok_and(|reply| reply.body == page);
         eventually(&format!("the page `{page}`"), || is_served().then_some(()));
     };
     serves("one");

@@ -19,6 +19,7 @@ use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
 use narun_spec::ServiceSpec;
 use narun_spec::app::{Part, check_tag};
+use narun_spec::traffic::Tls;
 
 use super::builder::{self, Builder, Built};
 use super::compose::ComposeArgs;
@@ -76,6 +77,9 @@ pub(crate) struct Up {
     /// Tool that builds images [default: the first that is installed]
     #[arg(long, value_name = "TOOL", env = "NARUN_BUILDER")]
     builder: Option<Builder>,
+    /// Deploy every route with `tls: off`, for the cluster of `narun dev`, which has no certificates
+    #[arg(long, hide = true)]
+    no_tls: bool,
     #[command(flatten)]
     compose: ComposeArgs,
 }
@@ -97,7 +101,7 @@ impl Up {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
         let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
-        let file = match AppFile::read(&self.from, &self.compose) {
+        let mut file = match AppFile::read(&self.from, &self.compose) {
             Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
             Ok(file) => file,
             Err(Unusable { failure, converted }) => {
@@ -108,6 +112,10 @@ impl Up {
                 return Err(failure);
             }
         };
+        if self.no_tls {
+            let routes = file.app.parts.iter_mut().flat_map(|part| &mut part.spec.traffic.routes);
+            routes.for_each(|route| route.tls = Tls::Off);
+        }
         let client = connection.client()?;
         if !Feature::Apps.is_in(&client.version().await?.version) {
             return Err(

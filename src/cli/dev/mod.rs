@@ -78,7 +78,7 @@ impl Dev {
         ui.args(self.no_open.then_some("--no-open")).status().await.map_err(Failure::failed)?;
         let mut watch = Watch::new(folder).await;
         loop {
-            let mut up = nodes.command(1, &["up", "--yes"]);
+            let mut up = nodes.command(1, &["up", "--yes", "--no-tls"]);
             // A change also ends the wait for a revision that does not become ready.
             let deployed = tokio::select! {
                 status = up.arg(folder).status() => Some(status.map_err(Failure::failed)?),
