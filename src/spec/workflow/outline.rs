@@ -28,6 +28,8 @@ pub struct Outline {
     pub nodes: BTreeSet<NodeName>,
     /// The distinct privileges of the steps' programs.
     pub privileges: BTreeSet<Privileges>,
+    /// The `user` of each step that has no container image.
+    pub host_users: BTreeSet<Option<String>>,
     /// Whether a step acts for the workflow's deployer: it has `deploy`, or uses a state in the cluster.
     pub deploys: bool,
     /// Whether a step has `terraform`, `helm` or `kubernetes`.
@@ -71,6 +73,7 @@ impl Outline {
                     outline.states.extend(recipe.state_pattern());
                     outline.selects_node |= spec.selects_node();
                     outline.privileges.insert(spec.privileges());
+                    outline.host_users.extend(spec.container.image.is_none().then(|| spec.confinement.user.clone()));
                     outline.nodes.extend(spec.placement.only_node().cloned());
                     outline.files.extend(spec.files().cloned());
                     outline.images.extend(Some(recipe.image.clone()).filter(|image| !image.is_empty()));

@@ -84,13 +84,18 @@ impl Engine {
         Err(Refusal::new(RefusalCode::NotAllowed, text).hint("set `user` to another user"))
     }
 
-    /// Refuses to forbid root while services depend on it: they would fail at their next start.
+    /// Refuses to forbid root while services or triggered workflows depend on it: they would fail at their next start.
     pub(super) fn check_program_setting(&self, setting: Setting, value: &Value) -> Result<(), Refusal> {
         if setting != Setting::AllowRoot || !value.is_off() {
             return Ok(());
         }
         let roots = self.services.iter().filter(|it| runs_as_root(&it.current.spec, &it.current.revision.images));
         let mut names: Vec<String> = roots.map(|service| format!("`{}`", service.name)).collect();
+        let default_user = self.values().text(Setting::DefaultUser);
+        let is_root_step = |user: &Option<String>| user.as_deref().or(default_user).is_none_or(is_root);
+        let triggered = self.outlines().filter(|(_, outline)| outline.triggers != Default::default());
+        let workflows = triggered.filter(|(_, outline)| outline.host_users.iter().any(is_root_step));
+        names.extend(workflows.map(|(name, _)| format!("workflow `{name}`")));
         if names.is_empty() {
             return Ok(());
         }

@@ -111,3 +111,21 @@ fn root_is_forbidden_only_once_no_service_needs_it() {
     let launched = node.obey();
     assert!(!launched.is_empty() && launched.iter().all(|plan| plan.confinement.refuses_root));
 }
+
+#[test]
+fn root_is_forbidden_only_once_no_triggered_workflow_needs_it() {
+    let mut node = Node::founder();
+    let put = input::Request::PutWorkflow {
+        name: crate::solo_cluster::name("nightly"),
+        text: "{name: nightly, on: {cron: '@every 1h'}, steps: [{run: id}]}".to_owned(),
+        by: String::new(),
+        images: Vec::new(),
+        is_paused: None,
+        imported: None,
+    };
+    node.request(put).unwrap();
+    let refusal = change(&mut node, "programs.allow-root", None, Some("false")).unwrap_err();
+    assert!(refusal.message.contains("workflow `nightly`"), "{refusal:?}");
+    change(&mut node, "programs.user", None, Some("app")).unwrap();
+    change(&mut node, "programs.allow-root", None, Some("false")).unwrap();
+}
