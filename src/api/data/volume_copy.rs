@@ -14,6 +14,7 @@ use narun_client::wire::states::{FileKind, SnapshotFormat};
 use narun_client::wire::transfers::{FilesCopied, SnapshotFile, SnapshotFilesWanted, VolumeFilesWanted};
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::access::Intent;
 use narun_engine::transfers::TransferRequest;
 use narun_engine::view::{NodeStatus, VolumeState, VolumeView};
 use narun_folders::exchange::inside;
@@ -54,7 +55,14 @@ pub(crate) async fn upload(
             let text = format!("a {} of `{instance}` is in progress, and would discard the files", open.kind.word());
             return Err(Refusal::new(RefusalCode::Conflict, text));
         }
-        state.volumes.write(node, to, keeps, archive.boxed()).await.map_err(refusal)
+        let files = state.volumes.write(node, to, keeps, archive.boxed()).await.map_err(refusal)?;
+        let mut later = request(&state, TransferRequest::List).await?;
+        later.retain(|it| it.instance == instance && transfers.iter().all(|earlier| earlier.id != it.id));
+        if let Some(new) = later.first() {
+            let text = format!("a {} of `{instance}` began during the copy, and may discard files", new.kind.word());
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("copy them again once it has finished"));
+        }
+        Ok(files)
     };
     // The whole body is read even after a failure, because a client that is still writing would not see the response.
     let mut body = until_revoked(&state, body.into_data_stream().map_err(io::Error::other).boxed());
@@ -128,6 +136,7 @@ async fn open(state: &ApiState, id: &str, wanted: &SnapshotFilesWanted) -> Resul
     let path = inside(wanted.path.as_ref()).map_err(invalid)?;
     let source = super::snapshots::find(state, id, wanted.volume.as_deref())?;
     request(state, TransferRequest::Authorize(source.snapshot.volume.instance.service.clone())).await?;
+    state.authorize(Intent::UseVolume(source.snapshot.volume.clone())).await?;
     Ok((state.snapshots.open(&source).await?, path))
 }
 
@@ -156,7 +165,10 @@ async fn locate(
             Err(Refusal::new(RefusalCode::Unavailable, format!("`{}` is on `{}`, which is down", one.id, one.node))
                 .hint(format!("`narun volume restore {instance} --to DIR` copies its newest snapshot")))
         }
-        [one] => Ok((one.node_key, VolumePath { volume: one.id.clone(), path })),
+        [one] => {
+            state.authorize(Intent::UseVolume(one.id.clone())).await?;
+            Ok((one.node_key, VolumePath { volume: one.id.clone(), path }))
+        }
         several => {
             let names: Vec<String> = several.iter().map(|one| format!("`{}` on `{}`", one.id, one.node)).collect();
             Err(invalid(format!("several volumes match: {}", names.join(", "))).hint("name the volume and its node"))

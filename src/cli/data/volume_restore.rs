@@ -131,7 +131,7 @@ impl Restore {
         if self.snapshot.is_none() || all.len() > 1 {
             all.retain(|it| volume.is_none_or(|volume| volume == it.volume));
         }
-        all.sort_by(|one, other| one.taken_at.cmp(&other.taken_at));
+        all.sort_by(|one, other| (one.origin, &one.taken_at).cmp(&(other.origin, &other.taken_at)));
         let newest: BTreeMap<String, Snapshot> = all.into_iter().map(|it| (it.volume.clone(), it)).collect();
         match newest.len() {
             0 => Err(Failure::failed(format!("no such snapshot of `{}`", self.instance))

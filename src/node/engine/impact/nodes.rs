@@ -66,6 +66,16 @@ impl Engine {
             let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
             let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
                 true => "stays on that disk and is lost to the cluster; no instance uses it",
+                false if self.snapshots.of(&held.id).next().is_some() => {
+                    let service = self.services.get(&held.id.instance.service);
+                    match service.is_some_and(|service| service.current.spec.failover.is_some()) {
+                        true => "stays on that disk; `failover` starts its service from the newest snapshot",
+                        false => {
+                            "stays on that disk, and its service starts elsewhere with an empty volume; it has \
+                             snapshots, so run `narun volume restore` or `narun volume move` first"
+                        }
+                    }
+                }
                 false => {
                     "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume"
                 }

@@ -178,6 +178,12 @@ impl Engine {
         nodes.get(next).map(|to| (sources, *to)).ok_or(Blocked::NoNode)
     }
 
+    /// Whether a move has switched but not finished. Its source then has every write, which no snapshot may replace.
+    pub(super) fn is_switching_move(&self, instance: &InstanceId) -> bool {
+        let open = self.transfers.open(instance);
+        open.is_some_and(|it| (it.kind, it.stage) == (Kind::Move, Stage::Switched) && self.cluster.is_member(&it.to))
+    }
+
     /// The lost node of a singleton, and when its failover is due.
     fn failover_due(&self, service: &Service) -> Option<(NodeKey, Mono)> {
         let after = Duration::from_secs(service.current.spec.failover?.after_seconds);
@@ -192,7 +198,7 @@ impl Engine {
             (it.kind, it.stage, it.from) == (Kind::Failover, Stage::Cancelled, Some(lost))
                 && since.is_none_or(|since| it.started >= since)
         };
-        if custody.is_some_and(|custody| is_declined(&custody.latest)) {
+        if custody.is_some_and(|custody| is_declined(&custody.latest)) || self.is_switching_move(&instance) {
             return None;
         }
         let open = custody.and_then(Custody::open).map_or(Some(Mono(0)), |open| due(&open.to))?;

@@ -292,7 +292,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, format!("`{}` has no volume `{volume}`", service.name)));
         }
         let mut sources = match snapshot {
-            Some(snapshot) => self.sources_in(snapshot, &volumes)?,
+            Some(snapshot) => self.sources_in(service, snapshot, &volumes)?,
             None => self.newest_sources(service, instance, current.0),
         };
         sources.retain(|source| volumes.contains(&&source.volume));

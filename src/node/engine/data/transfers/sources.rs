@@ -37,7 +37,10 @@ impl Engine {
         let last = self.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
         let last = last.filter(|last| last.origin == origin && last.stage >= Stage::Done);
         let is_single = is_unique(spec) || matches!(&spec.placement, Placement::Named(places) if places.len() == 1);
+        let has_volumes = !self.holders_of(service, instance.index).is_empty();
         let is_of_instance = |snapshot: &Snapshot| match last {
+            // It was adopted from another cluster.
+            _ if has_volumes && !self.cluster.is_member(&snapshot.node) && !self.is_gone(&snapshot.node) => false,
             // A node that was cut off may have continued with its own data.
             Some(last) if from == Some(last.to) && last.from != from && last.from == Some(snapshot.node) => {
                 snapshot.at <= last.started
@@ -68,8 +71,14 @@ impl Engine {
         spec.volumes.iter().filter_map(newest).collect()
     }
 
-    /// Pairs the volumes of a snapshot with `volumes`: by name, or the only one with the only one.
-    pub(super) fn sources_in(&self, id: SnapshotId, volumes: &[&VolumeName]) -> Result<Vec<Source>, Refusal> {
+    /// Pairs the volumes of a snapshot with `volumes`: by name, or the only one with the only one if the service
+    /// has no volume of its name.
+    pub(super) fn sources_in(
+        &self,
+        service: &Service,
+        id: SnapshotId,
+        volumes: &[&VolumeName],
+    ) -> Result<Vec<Source>, Refusal> {
         let snapshots: Vec<&Arc<Snapshot>> = self.snapshots.with_id(id).collect();
         let named =
             |volume: &&VolumeName| Some(source(volume, snapshots.iter().find(|it| it.volume.name == **volume)?));
@@ -78,7 +87,9 @@ impl Engine {
                 return Err(Refusal::new(RefusalCode::NotFound, format!("no complete snapshot `{id}`"))
                     .hint("`narun volume snapshots` lists the snapshots"));
             }
-            ([snapshot], [volume]) => vec![source(volume, snapshot)],
+            ([snapshot], [volume]) if service.current.spec.volumes.iter().all(|it| it.name != snapshot.volume.name) => {
+                vec![source(volume, snapshot)]
+            }
             _ => volumes.iter().filter_map(named).collect(),
         };
         if sources.is_empty() {

@@ -181,6 +181,9 @@ impl Engine {
         };
         match (self.transfers.open(&instance).filter(|open| !self.is_lost(&open.to)), spec.failover) {
             (Some(open), _) => hint = format!("a {} to `{}` is in progress", open.kind.word(), self.shown(&open.to)),
+            (None, _) if self.is_switching_move(&instance) => {
+                hint = format!("a move has not finished there; `narun node remove {shown}` returns to its source");
+            }
             (None, Some(failover)) => match self.plan_failover(service, node) {
                 Ok(_) => hint += &format!("; `failover` does so after {} s", failover.after_seconds),
                 Err(Blocked::NoNode) => message += "; no failover is possible, because no other node can run it",
