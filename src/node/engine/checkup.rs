@@ -214,7 +214,13 @@ impl Engine {
             let hint = "check `on.webhook.status` and its token; narun retries for some hours, and with the next run";
             Some(problem(workflow, ProblemCode::CommitStatusFailed, text, hint))
         });
+        let incomplete = self.checkup.survey.interrupted_states.iter().map(|(name, lock)| {
+            let text = format!("this state may lack resources: {} was lost in an apply from {}", lock.by, lock.at);
+            let hint = format!("import what that step created, then confirm with `narun state unlock {name}`");
+            problem(name, ProblemCode::StateIncomplete, text, &hint)
+        });
         blocked
+            .chain(incomplete)
             .chain(self.suspended_deploys())
             .chain(self.unsaved_states())
             .chain(failed)

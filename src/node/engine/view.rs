@@ -613,6 +613,8 @@ pub enum ProblemCode {
     DeploySuspended,
     /// A step could not save its changes to a Terraform state.
     StateUnsaved,
+    /// A step was lost during an apply, so its Terraform state may lack resources.
+    StateIncomplete,
     /// A run that a trigger started has failed.
     WorkflowFailed,
     /// A forge has not accepted the state of a run.
@@ -707,6 +709,7 @@ impl ProblemCode {
             Self::ScheduleCannotRun => ("schedule-cannot-run", "schedule"),
             Self::RunFailed => ("run-failed", "schedule"),
             Self::StateUnsaved => ("state-unsaved", "state"),
+            Self::StateIncomplete => ("state-incomplete", "state"),
             Self::DeploySuspended => ("deploy-suspended", "workflow"),
             Self::WorkflowCannotStart => ("workflow-cannot-start", "workflow"),
             Self::WorkflowFailed => ("workflow-failed", "workflow"),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{FileName, SecretName, ServiceName, VolumeName};
+use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
 use narun_crdt::traffic::DEFAULT_PAGE;
@@ -98,7 +98,11 @@ impl List<'_> {
                 self.name("app", app);
                 self.removed_parts(&engine.live_parts(app));
             }
+            Request::Authorize(Intent::UseVolume(id)) => self.volume(id),
             Request::Transfer(request) => {
+                if let crate::transfers::TransferRequest::Restore { snapshot: Some(id), .. } = &**request {
+                    engine.snapshots.with_id(*id).for_each(|it| self.volume(&it.volume));
+                }
                 for service in engine.services_of_transfer(request) {
                     self.name("service", &service);
                     self.service(&service, None);
@@ -115,8 +119,9 @@ impl List<'_> {
             // A snapshot runs only the commands that the service's deployer declared.
             Request::Snapshots(crate::snapshots::Request::Take(take)) => self.name("service", &take.which.service),
             Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
-                for service in engine.snapshots.with_id(*id).map(|it| &it.volume.instance.service) {
-                    self.name("service", service);
+                for volume in engine.snapshots.with_id(*id).map(|it| &it.volume) {
+                    let service = &volume.instance.service;
+                    self.volume(volume);
                     self.service(service, None);
                     self.deleted_service(service, true);
                     self.items.push(Affected::Data(format!("the snapshots of `{service}`")));
@@ -235,7 +240,7 @@ impl List<'_> {
             (_, name, Some((_, own))) if name == Some(own) => {}
             (_, _, Some(_)) => self.items.push(Affected::Reserved("using the state of another step".to_owned())),
             (crate::states::StateRequest::List(_), name, None) => {
-                name.into_iter().for_each(|it| self.name("state", it))
+                name.into_iter().for_each(|it| self.name("state", it));
             }
             (_, name, None) => name.into_iter().for_each(|name| self.state(name.as_str())),
         }
@@ -444,6 +449,20 @@ impl List<'_> {
         self.revision(spec, images, &[]);
         for name in spec.files().filter(|name| self.engine.files.get(name).is_none()) {
             self.users_of_file(name);
+        }
+    }
+
+    /// The last program that mounted a volume. Volumes and snapshots outlive their service, whose name is reusable.
+    fn volume(&mut self, id: &VolumeId) {
+        let (engine, name) = (self.engine, &id.instance.service);
+        self.name("service", name);
+        let deleted = engine.restorable(name);
+        let history = engine.services.get(name).map_or(&deleted, |service| &service.history);
+        let mounts =
+            |rev: &&Rev| rev.revision.origin == id.origin && rev.spec.volumes.iter().any(|it| it.name == id.name);
+        match history.iter().filter(mounts).max_by_key(|rev| rev.id.number) {
+            Some(rev) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &rev.spec),
+            None => self.items.push(Affected::Reserved(format!("using `{id}`, whose program is no longer known,"))),
         }
     }
 

@@ -25,7 +25,7 @@ mod webhook_tests;
 
 use std::fmt;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::{Action, Grant, Right};
 use narun_spec::{Privileges, ServiceSpec};
@@ -39,6 +39,8 @@ pub enum Intent {
     UseJob(Box<ServiceSpec>),
     /// Run a command beside an instance of this service.
     Enter(ServiceName),
+    /// Read or write the files of this volume or of its snapshots.
+    UseVolume(VolumeId),
     /// Deploy this workflow file, perhaps as a dry run.
     DeployWorkflow(String),
 }

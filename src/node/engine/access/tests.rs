@@ -518,6 +518,23 @@ fn a_token_retries_only_the_deployed_file() {
 }
 
 #[test]
+fn a_volume_belongs_to_the_last_program_that_mounted_it() {
+    let mut world = World::new();
+    let use_volume = |service: &str, origin| {
+        let (instance, name) = (InstanceId { service: name(service), index: 0 }, "data".parse().unwrap());
+        Request::Authorize(Intent::UseVolume(VolumeId { instance, origin, name }))
+    };
+    world.deploy(None, "a1", "user: app, volumes: [{name: data, path: data}]").unwrap();
+    world.deploy(None, "a2", "volumes: [{name: data, path: data}]").unwrap();
+    world.ask(APP, use_volume("a1", 0)).unwrap();
+    assert_refused(world.ask(APP, use_volume("a2", 0)), "runs as narun's own user");
+    for (service, origin) in [("a1", 7), ("gone", 0)] {
+        assert_refused(world.ask(APP, use_volume(service, origin)), "requires the role `admin`");
+        world.ask(None, use_volume(service, origin)).unwrap();
+    }
+}
+
+#[test]
 fn a_request_that_outlasts_its_token_has_no_effect() {
     let mut world = World::new();
     world.ask(None, Request::RevokeToken { id: ticket_id(&[1; 32]) }).unwrap();
