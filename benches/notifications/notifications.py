@@ -66,7 +66,8 @@ def latency(binary: str, folder: Path) -> None:
                 narun(node, "notify", "add", "bench", "--replace", "--url", url, "--only", name)
                 exits = folder / f"{name}.exits"
                 script = f"sleep 0.5; date +%s.%N >> {exits}; exit 1"
-                spec = {"name": name, "tag": "v1", "command": "/bin/sh", "args": ["-c", script], **fields}
+                spec: dict[str, object] = {"name": name, "tag": "v1", "command": "/bin/sh", "args": ["-c", script]}
+                spec.update(fields)
                 narun(node, "deploy", "--config", "-", text=json.dumps(spec))
                 while (arrival := ARRIVALS.get(timeout=60))[0] != name:
                     pass

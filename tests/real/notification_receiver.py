@@ -62,7 +62,7 @@ class Http(BaseHTTPRequestHandler):
 class Mail:
     async def handle_DATA(self, _server: Any, _session: Any, envelope: Any) -> str:
         mail = email.message_from_bytes(envelope.content, policy=email.policy.default)
-        body = bytes(mail.get_payload(decode=True) or b"").decode()  # type: ignore[arg-type]
+        body = bytes(mail.get_payload(decode=True) or b"").decode()
         report(path="mail", status=204, to=envelope.rcpt_tos, subject=str(mail["subject"]), body=body)
         return "250 OK"
 
@@ -79,7 +79,12 @@ async def main() -> None:
 
     options = {"tls_context": tls, "require_starttls": True, "auth_required": True, "authenticator": authenticate}
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(lambda: smtp.SMTP(Mail(), hostname="test", **options), "127.0.0.1", 0)
+
+    def session() -> asyncio.Protocol:
+        protocol: asyncio.Protocol = smtp.SMTP(Mail(), hostname="test", **options)
+        return protocol
+
+    server = await loop.create_server(session, "127.0.0.1", 0)
     report(http=http.server_port, smtp=server.sockets[0].getsockname()[1])
     await server.serve_forever()
 
