@@ -47,7 +47,7 @@ impl Server {
             _ => format!(
                 "mkdir disk && mount -t tmpfs -o size={DISK_LEN} none disk && mkdir disk/backups && \
                  exec rclone serve s3 disk \
-                 --config '' --dir-cache-time 0 --addr {ADDRESS} --auth-key {ACCESS_KEY},{SECRET_KEY}"
+                 --config '' --addr {ADDRESS} --auth-key {ACCESS_KEY},{SECRET_KEY}"
             ),
         };
         let mut command = Command::new("unshare");
