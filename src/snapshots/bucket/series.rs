@@ -234,6 +234,11 @@ impl Packs {
         format!("packs/{}/{name}", self.directory)
     }
 
+    fn is_bucket_readable(&self) -> bool {
+        let key = self.client.list("keys").unwrap_or_default().pop();
+        key.is_some_and(|key| self.client.get(&format!("keys/{}", key.name)).is_ok())
+    }
+
     /// The objects that are absent, have the wrong size or are marked as damaged, each with whether it is marked.
     fn lacking(&self, objects: &[Object]) -> Result<Vec<(Object, bool)>, Error> {
         let sizes: BTreeMap<_, _> =
@@ -253,7 +258,17 @@ impl Store for Packs {
     }
 
     fn get(&self, object: Object, range: Range<u64>) -> Result<Bytes, Error> {
-        self.client.get_range(&self.path(object.hash), range)?.ok_or(Error::Missing(object.hash))
+        let read = || self.client.get_range(&self.path(object.hash), range.clone());
+        // A server that detects damage breaks off its response, which looks like a network fault. The object is to
+        // blame if it fails both before and after a successful read of another one.
+        let found = match read() {
+            Err(Error::Bucket { .. }) if self.is_bucket_readable() => match read() {
+                Err(Error::Bucket { .. }) if self.is_bucket_readable() => Err(Error::Damaged(object.hash)),
+                second => second,
+            },
+            first => first,
+        };
+        found?.ok_or(Error::Missing(object.hash))
     }
 
     fn discard(&self, object: Object) -> bool {

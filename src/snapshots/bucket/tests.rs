@@ -59,6 +59,22 @@ fn pruning_waits_for_an_upload_and_then_frees_what_no_snapshot_uses() {
 }
 
 #[test]
+fn an_object_whose_reads_fail_in_a_readable_bucket_is_marked_as_damaged() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let bucket = bucket(&runtime);
+    let series = bucket.series("db-0/data");
+    fs::write(volume.at("db"), noise(1, 1_000)).unwrap();
+    let (written, _) = volume.snapshot();
+    upload(&series, "1", &*volume.store, &written);
+    // Every range of an empty object is an error.
+    for found in bucket.client.list("packs").unwrap() {
+        bucket.client.put(&format!("packs/{}", found.name), Vec::new().into()).unwrap();
+    }
+    assert!(matches!(series.open("1"), Err(Error::Damaged(_))));
+    assert!(bucket.client.list("packs").unwrap().iter().any(|found| found.name.ends_with(".damaged")));
+}
+
+#[test]
 fn constant_pruning_harms_no_snapshot() {
     let (runtime, mut volume, is_done) = (Runtime::new().unwrap(), Volume::new(), AtomicBool::new(false));
     let series = bucket(&runtime).series("db-0/data");
