@@ -39,7 +39,6 @@ impl State {
 
     /// Applies the start of a process. A trial that another process finds unfinished has failed.
     pub(super) fn start(&mut self, own: &Version, arrival: &Arrival) -> Boot {
-        self.current.take_if(|current| current.version < *own);
         match (self.trial.take(), arrival) {
             (Some((trial, previous)), Arrival::OnTrial) => {
                 self.trial = Some((trial.clone(), previous));
@@ -54,6 +53,8 @@ impl State {
             }
             (None, _) => {}
         }
+        // A trial keeps the confirmed binary, because a failure returns to it.
+        self.current.take_if(|current| current.version < *own);
         self.failure.clone().map_or(Boot::Ordinary, Boot::AfterFailure)
     }
 
@@ -93,6 +94,21 @@ mod tests {
         state.confirm();
         assert!(state.newer_than(&version(1)).is_some() && state.newer_than(&version(2)).is_none());
         assert_eq!((state.start(&version(3), &Arrival::Ordinary), state), (Boot::Ordinary, State::default()));
+    }
+
+    #[test]
+    fn a_second_trial_keeps_the_confirmed_binary_and_returns_to_it() {
+        let mut state = on_trial();
+        state.confirm();
+        state.trial = on_trial().trial;
+        state.trial.as_mut().unwrap().0.candidate.version = version(3);
+
+        assert!(matches!(state.start(&version(3), &Arrival::OnTrial), Boot::OnTrial(_)));
+        assert_eq!(state.versions().collect::<Vec<_>>(), [&version(2), &version(3)]);
+        assert_eq!(state.newer_than(&version(1)).unwrap().version, version(2), "after a kill during the trial");
+
+        assert!(matches!(state.start(&version(2), &Arrival::TrialFailed("crashed".into())), Boot::AfterFailure(_)));
+        assert_eq!(state.versions().collect::<Vec<_>>(), [&version(2)]);
     }
 
     #[test]
