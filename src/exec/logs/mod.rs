@@ -31,6 +31,8 @@ pub mod growth;
 pub mod blocks;
 pub mod tail;
 
+use std::os::unix::fs::DirBuilderExt;
+
 pub use follow::{LogQuery, Start, lines};
 pub use frame::Stream;
 pub use lines::LogLine;
@@ -48,16 +50,23 @@ pub const SEGMENTS_MAX: usize = 8;
 /// marked as cut.
 pub const LINE_LEN_MAX: usize = 64 * 1024;
 
-/// An empty file of this name marks the log of a job whose secrets are not redacted.
+/// An empty file of this name marks a log with at least one run whose secrets were not redacted.
 pub const UNREDACTED_NAME: &str = "unredacted";
 
-/// Marks the log of a job that shows its secrets, so that the node neither copies nor exports the log.
+/// Whether a log may contain unredacted secrets. The keeper marks a log before the run starts, so the result covers
+/// all output that was read before this call.
+pub fn is_unredacted(dir: &std::path::Path) -> bool {
+    dir.join(UNREDACTED_NAME).try_exists().unwrap_or(true)
+}
+
+/// Marks the log of a run that shows its secrets, so that the node neither copies nor exports the log by default. The
+/// mark stays, because a log holds the runs of all revisions.
 pub(crate) fn mark_if_unredacted(plan: &narun_core::plan::LaunchPlan) -> Result<(), String> {
-    if !plan.shows_secrets || plan.check.is_some() || narun_core::ids::job_digits(&plan.instance.service).is_none() {
+    if !plan.shows_secrets || plan.check.is_some() {
         return Ok(());
     }
-    let marked =
-        std::fs::create_dir_all(&plan.log_dir).and_then(|()| std::fs::write(plan.log_dir.join(UNREDACTED_NAME), ""));
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&plan.log_dir);
+    let marked = created.and_then(|()| std::fs::write(plan.log_dir.join(UNREDACTED_NAME), ""));
     marked.map_err(|error| format!("cannot mark its log as unredacted: {}", narun_sys::cause::why(&error)))
 }
 
@@ -81,4 +90,21 @@ pub fn segments(dir: &std::path::Path) -> std::io::Result<Vec<u64>> {
     }
     firsts.sort_unstable();
     Ok(firsts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_of_a_service_stays_marked_after_a_run_that_shows_secrets() {
+        let root = tempfile::tempdir().unwrap();
+        let mut plan = narun_core::testing::plan("/bin/true".as_ref());
+        plan.log_dir = root.path().join("web-0");
+        for (shows_secrets, is_marked) in [(false, false), (true, true), (false, true)] {
+            plan.shows_secrets = shows_secrets;
+            mark_if_unredacted(&plan).unwrap();
+            assert_eq!(is_unredacted(&plan.log_dir), is_marked);
+        }
+    }
 }

@@ -15,13 +15,14 @@ use std::time::{Duration, Instant, SystemTime};
 use narun_core::ids::{InstanceId, ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_engine::view::View;
-use narun_exec::logs::UNREDACTED_NAME;
+use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::{Bookmark, LineTail};
 use narun_node::logs::changes::Changes;
 use narun_node::logs::copies::blocking;
 
 use crate::proto::nanos;
 use crate::{Export, disk_failed};
+use records::Policy;
 
 const BOOKMARK_NAME: &str = "otlp-position";
 
@@ -53,7 +54,7 @@ struct Collector {
 struct Log {
     tail: LineTail,
     /// The last decision, which stays in force when the service is deleted.
-    is_exported: bool,
+    policy: Policy,
 }
 
 /// Runs for ever.
@@ -117,7 +118,7 @@ impl Collector {
     fn read(&mut self, view: &View, instance: &InstanceId) -> io::Result<bool> {
         let dir = self.export.exporter.layout.log_dir(instance);
         let mut log = self.logs.remove(instance).unwrap_or_else(|| Log::open(&dir, &instance.service));
-        log.is_exported = records::is_exported(view, &instance.service).unwrap_or(log.is_exported);
+        log.policy = records::policy(view, &instance.service).unwrap_or(log.policy);
         let mut is_at_end = false;
         for _ in 0..BATCHES_PER_ROUND_MAX {
             if self.export.outbox.is_full() {
@@ -135,7 +136,8 @@ impl Collector {
                     break;
                 }
             };
-            lines.retain(|(_, line)| log.is_exported && line.at_ns >= nanos(self.export.since));
+            let is_exported = log.is_exported(&dir);
+            lines.retain(|(_, line)| is_exported && line.at_ns >= nanos(self.export.since));
             if !lines.is_empty() {
                 records::of_lines(view, instance, lines).encode_into(&mut self.request.0);
                 self.request.1.get_or_insert_with(Instant::now);
@@ -173,8 +175,38 @@ impl Log {
     fn open(dir: &Path, service: &ServiceName) -> Self {
         let stored = fs::read(dir.join(BOOKMARK_NAME)).ok().and_then(|bytes| minicbor::decode(&bytes).ok());
         // A service that is already deleted may have forbidden the export.
-        let is_exported =
-            service.as_str() == PROXY_SERVICE || job_digits(service).is_some() && !dir.join(UNREDACTED_NAME).exists();
-        Self { tail: LineTail::at(stored.unwrap_or_default()), is_exported }
+        let is_service = service.as_str() != PROXY_SERVICE && job_digits(service).is_none();
+        let policy = if is_service { Policy::Never } else { Policy::IfRedacted };
+        Self { tail: LineTail::at(stored.unwrap_or_default()), policy }
+    }
+
+    /// Whether the lines read so far are exported. A run that shows its secrets may start at any time.
+    fn is_exported(&self, dir: &Path) -> bool {
+        match self.policy {
+            Policy::Never => false,
+            Policy::IfRedacted => !is_unredacted(dir),
+            Policy::Always => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_exec::logs::UNREDACTED_NAME;
+
+    use super::*;
+
+    #[test]
+    fn an_unredacted_log_is_exported_only_on_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::open(dir.path(), &ServiceName::new("web").unwrap());
+        log.policy = Policy::IfRedacted;
+        assert!(log.is_exported(dir.path()));
+
+        fs::write(dir.path().join(UNREDACTED_NAME), "").unwrap();
+
+        assert!(!log.is_exported(dir.path()));
+        log.policy = Policy::Always;
+        assert!(log.is_exported(dir.path()));
     }
 }

@@ -9,10 +9,23 @@ use crate::proto::{AnyValue, LogRecord, OfResource, SEVERITY_WARN, flag, host, i
 /// The `service.name` of all jobs and steps. Receivers index that attribute, so it must not differ for every job.
 const JOBS_SERVICE: &str = "narun-jobs";
 
-/// Whether a service's output is exported. `None` for a job, the proxy and a deleted service.
-pub(super) fn is_exported(view: &View, service: &ServiceName) -> Option<bool> {
+/// When the lines of a log are exported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Policy {
+    Never,
+    /// Unless a run in the log has shown its secrets.
+    IfRedacted,
+    Always,
+}
+
+/// The policy for a service's output. `None` for a job, the proxy and a deleted service.
+pub(super) fn policy(view: &View, service: &ServiceName) -> Option<Policy> {
     let spec = &view.service(service.as_str())?.current.spec;
-    Some(spec.logs.export.unwrap_or(!spec.shows_secrets))
+    Some(match spec.logs.export {
+        Some(true) => Policy::Always,
+        None if !spec.shows_secrets => Policy::IfRedacted,
+        Some(false) | None => Policy::Never,
+    })
 }
 
 /// Converts lines, each with the number of lines that are missing before it.

@@ -54,6 +54,11 @@ pub(super) fn policy(view: &View, service: &ServiceName) -> Policy {
     }
 }
 
+/// Whether a service's logs are copied even if they contain unredacted secrets.
+pub(super) fn copies_unredacted(view: &View, service: &ServiceName) -> bool {
+    view.service(service.as_str()).is_some_and(|service| service.current.spec.logs.copy_mb.is_some())
+}
+
 /// The members that may have copies, and can be queried.
 pub(super) fn servers(view: &View) -> impl Iterator<Item = &NodeView> {
     let has_feature = |node: &NodeView| node.version.as_deref().is_some_and(|it| Feature::LogCopies.is_in(it));

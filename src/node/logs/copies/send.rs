@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use tokio::time::{Instant, sleep, timeout};
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::time::Wall;
 use narun_engine::view::View;
-use narun_exec::logs::UNREDACTED_NAME;
 use narun_exec::logs::blocks::Block;
+use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::Position;
 
-use super::rules::{Policy, policy};
+use super::rules::{Policy, copies_unredacted, policy};
 use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step};
 use super::{Copies, FRAME_WITHIN, blocking, receive};
 use crate::host_watch::ProblemSlot;
@@ -174,7 +175,7 @@ impl Sender {
         for instances in behind.chunks(LOGS_PER_FRAME) {
             let mut current = Vec::new();
             for (instance, end) in instances.iter().zip(upload.ends(instances).await?) {
-                let sent = self.send_log(&mut upload, instance, end, policy(view, &instance.service)).await?;
+                let sent = self.send_log(&mut upload, instance, end, view).await?;
                 current.extend(sent.map(|has_ended| (instance, has_ended)));
             }
             upload.confirm().await?;
@@ -194,22 +195,20 @@ impl Sender {
         upload: &mut Upload,
         instance: &InstanceId,
         mut end: Option<Position>,
-        policy: Policy,
+        view: &View,
     ) -> io::Result<Option<bool>> {
-        let budget = match policy {
+        let budget = match policy(view, &instance.service) {
             Policy::Copied(budget) => Some(budget),
             Policy::Deleted if end.is_some() => None,
             Policy::Deleted | Policy::Off => return Ok(Some(false)),
         };
-        let marker = self.copies.0.layout.log_dir(instance).join(UNREDACTED_NAME);
-        if end.is_none() && blocking(move || marker.exists()).await {
-            return Ok(Some(true));
-        }
+        let copies_unredacted = copies_unredacted(view, &instance.service);
         for _ in 0..BLOCKS_PER_ROUND_MAX {
             let dir = self.copies.0.layout.log_dir(instance);
-            let block = match blocking(move || Block::of_log(&dir, end)).await {
-                Ok(Some(block)) => block,
-                Ok(None) => return Ok(Some(end.is_some_and(|end| end.has_ended))),
+            let block = match blocking(move || next_block(&dir, end, copies_unredacted)).await {
+                Ok(Next::Block(block)) => block,
+                Ok(Next::End) => return Ok(Some(end.is_some_and(|end| end.has_ended))),
+                Ok(Next::Withheld) => return Ok(Some(true)),
                 // One unreadable log must not hold up the others.
                 Err(error) => {
                     tracing::debug!(%instance, %error, "cannot read a log in order to copy it");
@@ -221,4 +220,19 @@ impl Sender {
         }
         Ok(None)
     }
+}
+
+/// What a log has for a holder after the end of its copy.
+pub(super) enum Next {
+    Block(Block),
+    End,
+    /// The log may contain unredacted secrets.
+    Withheld,
+}
+
+/// Blocks on the disk.
+pub(super) fn next_block(dir: &Path, end: Option<Position>, copies_unredacted: bool) -> io::Result<Next> {
+    // Read first: a run that shows its secrets may start at any time.
+    let block = Block::of_log(dir, end)?;
+    Ok(if !copies_unredacted && is_unredacted(dir) { Next::Withheld } else { block.map_or(Next::End, Next::Block) })
 }

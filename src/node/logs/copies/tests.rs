@@ -10,9 +10,10 @@ use narun_exec::logs::blocks::Block;
 use narun_exec::logs::events::{EventReader, From, LogEvent, What};
 use narun_exec::logs::happened::Happened;
 use narun_exec::logs::writer::LogWriter;
-use narun_exec::logs::{LogReader, Stream, segment_name, segments};
+use narun_exec::logs::{LogReader, Stream, UNREDACTED_NAME, segment_name, segments};
 
 use super::rules::Budget;
+use super::send::{Next, next_block};
 use super::store::{Group, Store, dir_of};
 use super::wire::Append;
 use crate::logs::parse_instance;
@@ -143,4 +144,20 @@ fn a_block_is_stored_only_at_the_end_that_its_sender_knew() {
     pair.store.append(SOURCE, append.clone()).unwrap();
     assert!(pair.store.append(SOURCE, append).is_err());
     assert_eq!(LogReader::open(&pair.copy()).read_all().unwrap().len(), 1);
+}
+
+#[test]
+fn an_unredacted_log_is_copied_only_on_request_even_if_it_has_a_copy() {
+    let mut pair = Pair::new();
+    pair.writer.append(RUN, Stream::Stdout, b"redacted\n");
+    assert!(matches!(next_block(&pair.original(), None, false), Ok(Next::Block(_))));
+    pair.send(1 << 20);
+
+    fs::write(pair.original().join(UNREDACTED_NAME), "").unwrap();
+    pair.writer.append(RUN, Stream::Stdout, b"secret\n");
+
+    for end in [None, pair.store.end(SOURCE, instance())] {
+        assert!(matches!(next_block(&pair.original(), end, false), Ok(Next::Withheld)));
+        assert!(matches!(next_block(&pair.original(), end, true), Ok(Next::Block(_))));
+    }
 }
