@@ -8,7 +8,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::state::{Record, Standing, Version};
-use narun_ledger::states::{StateRow, StepAttempt};
+use narun_ledger::states::StateRow;
 
 use crate::Engine;
 use crate::blobs::demand::Use;
@@ -54,6 +54,14 @@ impl History {
             Some(_) => Self { number, ..Self::default() },
             None => Self { versions, unsaved: with(Standing::Unsaved), staged, number },
         }
+    }
+
+    /// The blobs of the unsaved versions that the current version makes unnecessary: those of the same file, and
+    /// `own`, which the attempt that wrote the current version has left.
+    pub(super) fn saved(&self, own: Option<BlobHash>) -> BTreeSet<BlobHash> {
+        let current = self.versions.first().map(|version| version.content.digest);
+        let unsaved = self.unsaved.iter().map(|version| &version.content);
+        unsaved.filter(|one| Some(one.blob) == own || Some(one.digest) == current).map(|one| one.blob).collect()
     }
 
     fn all(&self) -> impl Iterator<Item = &Version> {
@@ -166,10 +174,9 @@ impl Engine {
         all.filter(|(_, record)| is_wanted(record)).map(|(id, _)| id).collect()
     }
 
-    /// Refuses to let a tool work with a state that lacks the changes of another step. It would create them again.
-    pub(super) fn check_saved(&self, name: &ServiceName, step: Option<StepAttempt>) -> Result<(), Refusal> {
-        let mut unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
-        match unsaved.find(|version| version.job != step.map(|step| step.job)) {
+    /// Refuses to let a tool work with a state that lacks the changes of a step. It would create them again.
+    pub(super) fn check_saved(&self, name: &ServiceName) -> Result<(), Refusal> {
+        match self.states.of.get(name).and_then(|history| history.unsaved.first()) {
             Some(version) => {
                 let text = format!("the state `{name}` is out of date: {}", unsaved_message(version));
                 Err(Refusal::new(RefusalCode::Conflict, text).hint(unsaved_hint(name)))
@@ -192,4 +199,38 @@ fn unsaved_message(version: &Version) -> String {
 
 fn unsaved_hint(name: &ServiceName) -> String {
     format!("compare `narun state pull {name}` with `--unsaved`, and store the right one with `narun state push`")
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::ids::{NodeKey, RunId, SecretName};
+    use narun_core::time::Wall;
+    use narun_crdt::state::{KEY_AREA, StateContent};
+
+    use super::*;
+
+    fn hash(text: &str) -> BlobHash {
+        BlobHash::of(text.as_bytes())
+    }
+
+    /// All versions are from one job.
+    fn version(blob: &str, file: &str) -> Version {
+        let (blob, digest, key) = (hash(blob), hash(file), SecretName::internal(KEY_AREA, "key"));
+        let lineage = String::new();
+        let content = StateContent { blob, blob_size: 1, key, digest, size: 1, serial: 1, lineage, resources: None };
+        let (author, job) = (NodeKey([1; 32]), Some(RunId([1; 16])));
+        Version { number: 1, content, author, by: String::new(), at: Wall(0), job }
+    }
+
+    fn with_two_unsaved(current: &str) -> History {
+        let unsaved = vec![version("second blob", "second"), version("first blob", "first")];
+        History { versions: vec![version("current blob", current)], unsaved, ..History::default() }
+    }
+
+    #[test]
+    fn the_write_of_a_retry_keeps_the_unsaved_version_of_an_earlier_attempt() {
+        assert_eq!(with_two_unsaved("third").saved(None), BTreeSet::new());
+        assert_eq!(with_two_unsaved("third").saved(Some(hash("second blob"))), BTreeSet::from([hash("second blob")]));
+        assert_eq!(with_two_unsaved("first").saved(None), BTreeSet::from([hash("first blob")]));
+    }
 }

@@ -14,7 +14,7 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::certificate::task::Sealed;
@@ -158,6 +158,9 @@ pub(crate) struct States {
     postponed: BTreeMap<u64, (Mono, Asking)>,
     /// The writes that wait for copies.
     copying: BTreeMap<u64, Copying>,
+    /// The blob of the unsaved version of each attempt on this node. Only that attempt continues the version: a retry
+    /// of its job starts from the current version. After a restart, only a write of the same file settles it.
+    unsaved_of: BTreeMap<RunId, BlobHash>,
 }
 
 #[derive(Debug)]
@@ -223,7 +226,7 @@ impl Engine {
             StateRequest::PutKey(_, sealed) => return self.put_state_key(id, sealed, out).map(|()| None),
             StateRequest::Write(name, write) => Asking::Write(name, write, step),
             StateRequest::Lock { name, id, operation, by } => {
-                self.check_saved(&name, step)?;
+                self.check_saved(&name)?;
                 let lock = StateLock { id, operation, by, at: self.now.wall, step };
                 Asking::Change { name, change: StateChange::Lock(lock), tries: 1 }
             }
@@ -310,7 +313,7 @@ impl Engine {
                 self.finish_write(id, name, (number, true), (lock.is_some(), step), out);
                 Ok(None)
             }
-            (outcome, Some(version)) => self.fail_write(name, *version, outcome, out).map(Some),
+            (outcome, Some(version)) => self.fail_write(name, *version, step, outcome, out).map(Some),
             (outcome, None) => outcome.map(Some),
         }
     }

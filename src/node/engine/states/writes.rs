@@ -88,14 +88,14 @@ impl Engine {
             }
             Some(_) if force => None,
             Some(_) => {
-                let saved = if content.is_none() { self.check_saved(&name, step) } else { Ok(()) };
+                let saved = if content.is_none() { self.check_saved(&name) } else { Ok(()) };
                 let follows = current.map_or(Ok(()), |current| check_successor(&name, current, content.as_ref()));
                 saved.and(follows).err().map(Err)
             }
         };
         let (number, author, at, job) = (last + 1, self.me, self.now.wall, step.map(|step| step.job));
         match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
-            (Some(version), Some(objection)) => return self.fail_write(&name, version, objection, out).map(Some),
+            (Some(version), Some(objection)) => return self.fail_write(&name, version, step, objection, out).map(Some),
             (None, Some(objection)) => return objection.map(Some),
             (Some(version), None) => {
                 self.record_version(&name, version.clone(), Standing::Staged, out);
@@ -127,7 +127,7 @@ impl Engine {
             } else {
                 let text = format!("only {have} of {wanted} nodes have stored the state `{name}` in time");
                 let refusal = Refusal::new(RefusalCode::TimedOut, text).hint("`narun status` shows their problems");
-                let failed = self.fail_write(&name, version, Err(refusal), out);
+                let failed = self.fail_write(&name, version, step, Err(refusal), out);
                 out.reply(id, failed.map(|response| Response::States(Box::new(response))));
             }
         }
@@ -149,7 +149,9 @@ impl Engine {
         (has_lock, step): (bool, Option<StepAttempt>),
         out: &mut Out,
     ) {
-        let is_settled = |unsaved: &Version| step.map_or(!has_lock, |step| unsaved.job == Some(step.job));
+        let own = step.and_then(|step| self.states.unsaved_of.remove(&step.attempt));
+        let saved = self.states.of.get(name).map(|history| history.saved(own)).unwrap_or_default();
+        let is_settled = |unsaved: &Version| (step.is_none() && !has_lock) || saved.contains(&unsaved.content.blob);
         self.discard_unsaved(name, is_settled, out);
         self.respond_when_stored(id, DocKey::state(name), StateResponse::Written { number, changed }, out);
     }
@@ -159,16 +161,19 @@ impl Engine {
         &mut self,
         name: &ServiceName,
         version: Version,
+        step: Option<StepAttempt>,
         objection: Result<StateResponse, Refusal>,
         out: &mut Out,
     ) -> Result<StateResponse, Refusal> {
         let mut unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
         let is_repeated =
             unsaved.any(|known| known.job == version.job && known.content.digest == version.content.digest);
-        if version.job.is_some() && !is_repeated {
-            let (job, blob) = (version.job, version.content.blob);
+        if let Some(step) = step.filter(|_| !is_repeated) {
+            let blob = version.content.blob;
+            self.states.unsaved_of.retain(|_, blob| self.states.everywhere.contains(blob));
+            let earlier = self.states.unsaved_of.insert(step.attempt, blob).filter(|earlier| *earlier != blob);
             self.record_version(name, version, Standing::Unsaved, out);
-            self.discard_unsaved(name, |earlier| earlier.job == job && earlier.content.blob != blob, out);
+            self.discard_unsaved(name, |unsaved| Some(unsaved.content.blob) == earlier, out);
         }
         objection
     }
