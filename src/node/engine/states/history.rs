@@ -64,6 +64,22 @@ impl History {
         unsaved.filter(|one| Some(one.blob) == own || Some(one.digest) == current).map(|one| one.blob).collect()
     }
 
+    /// The blobs of the unsaved versions that a write without a lock discards. `file` is its digest, or `None` for a
+    /// deletion. Imports and tools also write without a lock, so losing an unsaved version needs `force`.
+    pub(super) fn discarded_by_push(
+        &self,
+        name: &ServiceName,
+        file: Option<BlobHash>,
+        force: bool,
+    ) -> Result<BTreeSet<BlobHash>, Refusal> {
+        match self.unsaved.first() {
+            // `saved` selects that version once it is current. The user may not have seen the others yet.
+            _ if self.unsaved.iter().any(|version| Some(version.content.digest) == file) => Ok(BTreeSet::new()),
+            Some(newest) if !force => Err(out_of_date(name, newest)),
+            _ => Ok(self.unsaved.iter().map(|version| version.content.blob).collect()),
+        }
+    }
+
     fn all(&self) -> impl Iterator<Item = &Version> {
         self.versions.iter().chain(&self.unsaved).chain(&self.staged)
     }
@@ -176,13 +192,8 @@ impl Engine {
 
     /// Refuses to let a tool work with a state that lacks the changes of a step. It would create them again.
     pub(super) fn check_saved(&self, name: &ServiceName) -> Result<(), Refusal> {
-        match self.states.of.get(name).and_then(|history| history.unsaved.first()) {
-            Some(version) => {
-                let text = format!("the state `{name}` is out of date: {}", unsaved_message(version));
-                Err(Refusal::new(RefusalCode::Conflict, text).hint(unsaved_hint(name)))
-            }
-            None => Ok(()),
-        }
+        let newest = self.states.of.get(name).and_then(|history| history.unsaved.first());
+        newest.map_or(Ok(()), |version| Err(out_of_date(name, version)))
     }
 
     pub(crate) fn unsaved_states(&self) -> impl Iterator<Item = Problem> {
@@ -193,12 +204,20 @@ impl Engine {
     }
 }
 
+fn out_of_date(name: &ServiceName, unsaved: &Version) -> Refusal {
+    let text = format!("the state `{name}` is out of date: {}", unsaved_message(unsaved));
+    Refusal::new(RefusalCode::Conflict, text).hint(unsaved_hint(name))
+}
+
 fn unsaved_message(version: &Version) -> String {
     format!("{} could not save its changes at {}", version.by, version.at)
 }
 
 fn unsaved_hint(name: &ServiceName) -> String {
-    format!("compare `narun state pull {name}` with `--unsaved`, and store the right one with `narun state push`")
+    format!(
+        "compare `narun state pull {name}` with `--unsaved`, and store the right one with `narun state push`; any \
+         file but the unsaved version needs `--force`"
+    )
 }
 
 #[cfg(test)]
@@ -232,5 +251,19 @@ mod tests {
         assert_eq!(with_two_unsaved("third").saved(None), BTreeSet::new());
         assert_eq!(with_two_unsaved("third").saved(Some(hash("second blob"))), BTreeSet::from([hash("second blob")]));
         assert_eq!(with_two_unsaved("first").saved(None), BTreeSet::from([hash("first blob")]));
+    }
+
+    #[test]
+    fn a_write_without_a_lock_loses_unsaved_versions_only_by_force() {
+        let (name, history) = (ServiceName::new("prod").unwrap(), with_two_unsaved("current"));
+        let push = |file, force| history.discarded_by_push(&name, Some(hash(file)), force).map_err(|it| it.code);
+        for file in ["current", "other"] {
+            assert_eq!(push(file, false), Err(RefusalCode::Conflict));
+            assert_eq!(push(file, true), Ok(BTreeSet::from([hash("first blob"), hash("second blob")])));
+        }
+        for force in [false, true] {
+            assert_eq!(push("second", force), Ok(BTreeSet::new()));
+        }
+        assert!(History::default().discarded_by_push(&name, Some(hash("other")), false).unwrap().is_empty());
     }
 }

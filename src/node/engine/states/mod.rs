@@ -80,7 +80,8 @@ pub struct Write {
     pub content: Option<StateContent>,
     /// The ID of the lock that the writer holds.
     pub lock: Option<String>,
-    /// Whether to accept another lineage or an older serial, or to delete a state that has resources.
+    /// Whether to accept another lineage or an older serial, to discard unsaved versions, or to delete a
+    /// state that has resources.
     pub force: bool,
     pub by: String,
 }
@@ -174,7 +175,15 @@ enum Asking {
         name: ServiceName,
         change: StateChange,
         tries: u32,
+        /// The blobs of the unsaved versions that a write discards if it succeeds.
+        discards: BTreeSet<BlobHash>,
     },
+}
+
+impl Asking {
+    fn change(name: ServiceName, change: StateChange, discards: BTreeSet<BlobHash>) -> Self {
+        Self::Change { name, change, tries: 1, discards }
+    }
 }
 
 impl States {
@@ -228,9 +237,9 @@ impl Engine {
             StateRequest::Lock { name, id, operation, by } => {
                 self.check_saved(&name)?;
                 let lock = StateLock { id, operation, by, at: self.now.wall, step };
-                Asking::Change { name, change: StateChange::Lock(lock), tries: 1 }
+                Asking::change(name, StateChange::Lock(lock), BTreeSet::new())
             }
-            StateRequest::Unlock(name, lock) => Asking::Change { name, change: StateChange::Unlock(lock), tries: 1 },
+            StateRequest::Unlock(name, lock) => Asking::change(name, StateChange::Unlock(lock), BTreeSet::new()),
         };
         self.ask_about_state(id, asking, out);
         Ok(None)
@@ -271,17 +280,19 @@ impl Engine {
                 let row = rows.map(|rows| rows.get(&name).cloned().unwrap_or_default());
                 self.begin_write(id, name, (write, step), row.as_ref(), out)
             }
-            Asking::Change { name, change, tries } if answer == Answer::Unknown && tries < TRIES_MAX => {
-                return self.ask_about_state(id, Asking::Change { name, change, tries: tries + 1 }, out);
+            Asking::Change { name, change, tries, discards } if answer == Answer::Unknown && tries < TRIES_MAX => {
+                return self.ask_about_state(id, Asking::Change { name, change, tries: tries + 1, discards }, out);
             }
-            Asking::Change { name, change, tries }
+            Asking::Change { name, change, tries, discards }
                 if answer == Answer::NotAllowed && tries < TRIES_BEFORE_UPGRADE_MAX =>
             {
-                let again = Asking::Change { name, change, tries: tries + 1 };
+                let again = Asking::Change { name, change, tries: tries + 1, discards };
                 self.states.postponed.insert(id, (self.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
                 return;
             }
-            Asking::Change { name, change, .. } => self.state_changed_in_ledger(id, &name, change, answer, out),
+            Asking::Change { name, change, discards, .. } => {
+                self.state_changed_in_ledger(id, &name, change, discards, answer, out)
+            }
         };
         if let Some(response) = response.transpose() {
             out.reply(id, response.map(|response| Response::States(Box::new(response))));
@@ -293,6 +304,7 @@ impl Engine {
         id: u64,
         name: &ServiceName,
         change: StateChange,
+        discards: BTreeSet<BlobHash>,
         answer: Answer,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {
@@ -307,10 +319,10 @@ impl Engine {
             }
             _ => Err(unavailable()),
         };
-        let StateChange::Write { number, version, lock, step } = change else { return outcome.map(Some) };
+        let StateChange::Write { number, version, step, .. } = change else { return outcome.map(Some) };
         match (outcome, version) {
             (Ok(StateResponse::Done), _) => {
-                self.finish_write(id, name, (number, true), (lock.is_some(), step), out);
+                self.finish_write(id, name, (number, true), (discards, step), out);
                 Ok(None)
             }
             (outcome, Some(version)) => self.fail_write(name, *version, step, outcome, out).map(Some),

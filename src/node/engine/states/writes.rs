@@ -7,9 +7,10 @@
 //! No version is current before other nodes have its blob, so a node may be lost at any point. If the write of a step
 //! fails, its version is kept as *unsaved*, because the step's own files are removed with it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::catalog::{DocKey, DocState};
@@ -37,6 +38,7 @@ pub(super) struct Copying {
     version: Version,
     lock: Option<String>,
     step: Option<StepAttempt>,
+    discards: BTreeSet<BlobHash>,
     pub(super) until: Mono,
 }
 
@@ -70,8 +72,12 @@ impl Engine {
         let last = row.map_or(0, |row| row.number).max(history.number);
         let current = history.versions.first().map(|version| &version.content);
         let Write { content, lock, force, by } = write;
+        let discards = match lock.is_none() && step.is_none() {
+            true => history.discarded_by_push(&name, content.as_ref().map(|content| content.digest), force)?,
+            false => BTreeSet::new(),
+        };
         if row.is_some() && current.zip(content.as_ref()).is_some_and(|(current, new)| current.digest == new.digest) {
-            self.finish_write(id, &name, (last, false), (lock.is_some(), step), out);
+            self.finish_write(id, &name, (last, false), (discards, step), out);
             return Ok(None);
         }
         let objection = match row {
@@ -100,11 +106,11 @@ impl Engine {
             (Some(version), None) => {
                 self.record_version(&name, version.clone(), Standing::Staged, out);
                 let until = self.now.mono + COPIED_WITHIN;
-                self.states.copying.insert(id, Copying { name, version, lock, step, until });
+                self.states.copying.insert(id, Copying { name, version, lock, step, discards, until });
             }
             (None, None) => {
                 let change = StateChange::Write { number, version: None, lock, step };
-                self.ask_about_state(id, Asking::Change { name, change, tries: 1 }, out);
+                self.ask_about_state(id, Asking::change(name, change, discards), out);
             }
         }
         Ok(None)
@@ -119,11 +125,13 @@ impl Engine {
             if !is_copied && self.now.mono < copying.until {
                 continue;
             }
-            let Some(Copying { name, version, lock, step, .. }) = self.states.copying.remove(&id) else { continue };
+            let Some(Copying { name, version, lock, step, discards, .. }) = self.states.copying.remove(&id) else {
+                continue;
+            };
             if is_copied {
                 let change =
                     StateChange::Write { number: version.number, version: Some(Box::new(version)), lock, step };
-                self.ask_about_state(id, Asking::Change { name, change, tries: 1 }, out);
+                self.ask_about_state(id, Asking::change(name, change, discards), out);
             } else {
                 let text = format!("only {have} of {wanted} nodes have stored the state `{name}` in time");
                 let refusal = Refusal::new(RefusalCode::TimedOut, text).hint("`narun status` shows their problems");
@@ -140,19 +148,18 @@ impl Engine {
         members.filter(|member| self.is_up(&member.key) && has_space(&member.key)).count().clamp(1, COPIES)
     }
 
-    /// Responds to a write whose content is current. A push, which has no lock, settles all unsaved versions.
+    /// Responds to a write whose content is current. Discards the unsaved versions that it settles.
     pub(super) fn finish_write(
         &mut self,
         id: u64,
         name: &ServiceName,
         (number, changed): (u64, bool),
-        (has_lock, step): (bool, Option<StepAttempt>),
+        (mut discards, step): (BTreeSet<BlobHash>, Option<StepAttempt>),
         out: &mut Out,
     ) {
         let own = step.and_then(|step| self.states.unsaved_of.remove(&step.attempt));
-        let saved = self.states.of.get(name).map(|history| history.saved(own)).unwrap_or_default();
-        let is_settled = |unsaved: &Version| (step.is_none() && !has_lock) || saved.contains(&unsaved.content.blob);
-        self.discard_unsaved(name, is_settled, out);
+        discards.extend(self.states.of.get(name).into_iter().flat_map(|history| history.saved(own)));
+        self.discard_unsaved(name, |unsaved| discards.contains(&unsaved.content.blob), out);
         self.respond_when_stored(id, DocKey::state(name), StateResponse::Written { number, changed }, out);
     }
 
