@@ -163,7 +163,7 @@ fn json_has_the_documented_keys_and_tables_their_columns() {
             &["service", "list"][..],
             "SERVICE TAG MODE CRON_SCHEDULE NODE NODE_STATUS NODE_PLATFORM DESIRED RUNNING INSTANCE_IDS",
         ),
-        (&["node", "list"], "NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE"),
+        (&["node", "list"], "NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE CPU MEMORY DISK LOAD"),
         (&["image", "list"], "OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY"),
     ] {
         let table = node.ok(words);
