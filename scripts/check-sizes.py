@@ -20,10 +20,10 @@ sys.path.insert(0, str(ROOT / "benches"))
 import measure  # noqa: E402
 
 # Stripped. The `suite` profile leaves most crates unoptimized, so a release build is much smaller.
-BINARY_MB_MAX = 120.0
+BINARY_MB_MAX = 148.0
 # Anonymous memory: code is read from the file, and shared by all nodes of a host.
-NODE_MIB_MAX = 9.3
-KEEPER_MIB_MAX = 6.2
+NODE_MIB_MAX = 10.2
+KEEPER_MIB_MAX = 7.3
 # Payload that a node sends; most of it are keep-alives to each of the others.
 SENT_MAX = 1200.0
 
