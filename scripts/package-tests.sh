@@ -8,4 +8,4 @@ cd "$(dirname "$0")/.."
 packages=${CARGO_TARGET_DIR:-target}/package
 lintian --allow-root --fail-on error "$packages"/*.deb
 # An emulated machine starts processes fifty times slower.
-exec scripts/vm.sh run -s -m 3072 -t 900 -p "$packages" -p tests/set-version.sh -- tests/packages.sh "$(readlink -f "$packages")"
+exec scripts/vm.sh run -s -m 3072 -t 1500 -p "$packages" -p tests/set-version.sh -- tests/packages.sh "$(readlink -f "$packages")"
