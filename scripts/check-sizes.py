@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
-"""Holds a narun binary against budgets that do not depend on how busy the machine is: its size, and the memory and traffic of idle nodes.
+"""Checks a narun binary against budgets that do not depend on load: its size, and the memory and traffic of idle nodes.
 
-Run it as root in a network of its own, with a program that is built like CI's: `unshare --net scripts/check-sizes.py target/suite/narun`. A
-change may raise a budget, and says why. Figures of the release build stand in docs/reference/benchmarks.md.
+Run it as root in its own network namespace, with CI's build: `unshare --net scripts/check-sizes.py target/suite/narun`.
+A change that raises a budget must say why. docs/reference/benchmarks.md has the figures of the release build.
 """
 
 import argparse
-import re
 import statistics
 import subprocess
 import sys
@@ -17,7 +16,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "benches"))
 
-import measure  # noqa: E402
+from host import memory, payload_bytes  # noqa: E402
+from nodes import Cluster  # noqa: E402
 
 # Stripped. The `suite` profile leaves most crates unoptimized, so a release build is much smaller.
 BINARY_MB_MAX = 148.0
@@ -32,40 +32,17 @@ NODES = 10
 SETTLE_S = 15
 SPAN_S = 20
 
-# What the kernel counts besides payload: the headers of IPv4, and of TCP with timestamps.
-HEADERS = 20 + 32
-
-
-def anonymous_mib(pid: int) -> float:
-    """Memory that belongs to the process alone, and to no file."""
-    found = re.search(r"^Pss_Anon:\s+(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
-    assert found, "the kernel says nothing of anonymous memory"
-    return int(found[1]) / 1024
-
-
-def counter(protocol: str, name: str) -> int:
-    """One of the kernel's counters for this network namespace."""
-    names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line.startswith(f"{protocol}:"))
-    return int(values[names.index(name)])
-
-
-def bytes_sent() -> int:
-    """Payload that was sent within this network namespace."""
-    lines = [line.split() for line in Path("/proc/net/netstat").read_text().splitlines() if line.startswith("IpExt:")]
-    octets = int(lines[1][lines[0].index("OutOctets")])
-    return octets - HEADERS * counter("Ip", "OutRequests")
-
 
 def idle(narun: Path, folder: Path) -> tuple[float, float, float]:
-    """Memory of a node and of a keeper, and bytes that a node sends in a second."""
-    with measure.Cluster(narun, folder, NODES) as nodes:
+    """The anonymous memory of a node and of a keeper in MiB, and the bytes that a node sends per second."""
+    with Cluster(narun, folder, NODES) as cluster:
         time.sleep(SETTLE_S)
-        sent, began = bytes_sent(), time.monotonic()
+        sent, began = payload_bytes(), time.monotonic()
         time.sleep(SPAN_S)
-        rate = (bytes_sent() - sent) / (time.monotonic() - began) / NODES
-        keepers = [keeper for node in nodes if (keeper := node.keeper())]
-        node_mib = statistics.median(anonymous_mib(node.process.pid) for node in nodes)
-        return node_mib, statistics.median(map(anonymous_mib, keepers)), rate
+        rate = (payload_bytes() - sent) / (time.monotonic() - began) / NODES
+        node = statistics.median(memory([node.process.pid], "Pss_Anon") for node in cluster.nodes)
+        keeper = statistics.median(memory([node.keeper()], "Pss_Anon") for node in cluster.nodes)
+        return node / 2**20, keeper / 2**20, rate
 
 
 def stripped_mb(narun: Path, folder: Path) -> float:

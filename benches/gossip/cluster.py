@@ -136,9 +136,6 @@ class Node:
         """Nothing is answered any more, though every connection stands."""
         os.kill(self.process.pid, signal.SIGSTOP)
 
-    def resume(self):
-        os.kill(self.process.pid, signal.SIGCONT)
-
     def hang_up(self):
         for line in self.lines.values():
             line.close()
@@ -175,18 +172,6 @@ class Cluster:
 
     async def change(self, origin, number):
         """Makes the change `number` at one node, and gives back for each node after how many seconds it showed there."""
-        raise NotImplementedError
-
-    async def bid_leave(self, node):
-        """Asks a node to leave the cluster and to end."""
-        raise NotImplementedError
-
-    async def mark(self):
-        """A moment for `declared_dead`."""
-        raise NotImplementedError
-
-    async def declared_dead(self, mark, names):
-        """Which node declared which of these dead since the mark, by its own word; also where that was taken back."""
         raise NotImplementedError
 
     # What all do alike.
@@ -241,21 +226,6 @@ class Cluster:
             except GivenUp as trouble:
                 raise GivenUp(f"{trouble}; it sees {dict(Counter(states.values()))}") from None
 
-    def without(self, gone):
-        return [node for node in self.nodes if node is not gone]
-
-    def pick(self, count=1):
-        """Some nodes at random, but none of those that let others in."""
-        return self.random.sample(self.nodes[min(MAKERS, self.size - 1):], count)
-
-    async def leave(self, node):
-        """Takes a node out of the cluster, and waits until all others know."""
-        self.nodes.remove(node)
-        await self.bid_leave(node)
-
-        async def ended():
-            return node.process.poll() is not None
-
-        await wait_until(f"{node.name} has left and ended", ended)
-        node.hang_up()
-        await self.agree()
+    def pick(self):
+        """A random node, but none of those that admit others."""
+        return self.random.choice(self.nodes[MAKERS:])

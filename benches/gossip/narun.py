@@ -5,10 +5,9 @@ import json
 import os
 import subprocess
 import time
-from datetime import datetime
 from pathlib import Path
 
-from cluster import MAKERS, WAIT_MAX_S, Cluster, GivenUp, Line, Node, wait_until
+from gossip.cluster import MAKERS, WAIT_MAX_S, Cluster, GivenUp, Line, Node, wait_until
 
 # Below the range from which the kernel takes ports for outgoing connections.
 PORT_BASE = 10_000
@@ -85,8 +84,6 @@ class NarunNode(Node):
 
 
 class Narun(Cluster):
-    title = "narun"
-
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.tickets, self.revisions = {}, {}
@@ -100,12 +97,12 @@ class Narun(Cluster):
         node.spawn(command, environment | {"NARUN_LOG": "warn"})
 
     def found(self, node):
-        self.launch(node, "start", "--name", node.name)
+        self.launch(node, "start", "--name", node.name, "--http", "off")
 
     def join(self, node):
         # Their makers' doors in turn, once there are makers.
         maker = self.nodes[node.number % MAKERS if node.number > MAKERS else 0]
-        self.launch(node, "join", self.ticket(maker), "--name", node.name)
+        self.launch(node, "join", self.ticket(maker), "--name", node.name, "--http", "off")
 
     def ticket(self, maker):
         """A maker's ticket, good for all who will ever join there."""
@@ -169,19 +166,3 @@ class Narun(Cluster):
         if revised["revision"] != revision:
             raise GivenUp(f"{verb} of probe-{spec} at {origin.name}: {revised} instead of revision {revision}")
         return [at - began for at in await asyncio.gather(*watches)]
-
-    async def bid_leave(self, node):
-        await node.request("POST", "/v1/leave")
-
-    async def mark(self):
-        return time.time()
-
-    async def declared_dead(self, mark, names):
-        pairs = set()
-        for node in self.nodes:
-            for member in await node.members():
-                # The moment is kept through suspicion; it is another one only after the node was taken for dead.
-                since = datetime.fromisoformat(member["since"].replace("Z", "+00:00")).timestamp()
-                if member["name"] in names and (member["status"] == "down" or since > mark):
-                    pairs.add((node.name, member["name"]))
-        return pairs

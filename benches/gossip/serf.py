@@ -2,18 +2,16 @@
 
 import asyncio
 import os
-import re
 import struct
 import time
 
-from cluster import MAKERS, WAIT_MAX_S, Cluster, GivenUp, Line, Node
+from gossip.cluster import MAKERS, WAIT_MAX_S, Cluster, GivenUp, Line, Node
 
 # Below the range from which the kernel takes ports for outgoing connections.
 GOSSIP_PORT_BASE, RPC_PORT_BASE = 20_000, 25_000
 
 STATES = {"failed": "dead", "left": "gone"}
 EVENT = "bench"
-FAILED = re.compile(rb"EventMemberFailed: (\S+)")
 
 
 def pack(value):
@@ -150,8 +148,6 @@ def states_in(body):
 
 
 class Serf(Cluster):
-    title = "Serf"
-
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.awaited = {}
@@ -194,18 +190,3 @@ class Serf(Cluster):
         await origin.request("event", {"Name": EVENT, "Payload": payload, "Coalesce": False})
         moments = await asyncio.wait_for(asyncio.gather(*self.awaited.values()), WAIT_MAX_S)
         return [at - began for at in moments]
-
-    async def bid_leave(self, node):
-        await node.request("leave")
-
-    async def mark(self):
-        return {node.name: node.log.stat().st_size for node in self.nodes}
-
-    async def declared_dead(self, mark, names):
-        pairs = set()
-        for node in self.nodes:
-            with open(node.log, "rb") as log:
-                log.seek(mark[node.name])
-                failed = {name.decode() for name in FAILED.findall(log.read())}
-            pairs |= {(node.name, name) for name in failed & names}
-        return pairs

@@ -1,21 +1,14 @@
-// The page as somebody has it who looks at it: how soon it can be used, how old a line is when it stands there, how a long list scrolls.
+// Measures the time until the web UI is usable, and the age of a log line when it is displayed. Prints one JSON array
+// for each: its name, and the samples in milliseconds. sections/ui.py runs this file.
 
 import { command, done, go, more, nodes, open } from "../../tests/page/browser.mjs";
 
-const STARTS = 20;
-const LINES = 600;
-
 const [node] = nodes;
-const say = (what, figures) => console.log(JSON.stringify({ what, ...figures }));
-const at = (values, part) =>
-  Math.round(
-    10 * [...values].sort((one, other) => one - other)[Math.min(values.length - 1, Math.floor(part * values.length))],
-  ) / 10;
 
 // A new browser each time, without anything in its cache, until it shows the services.
 const page = await open(node);
 const starts = [];
-for (let number = 0; number < STARTS; number += 1) {
+for (let number = 0; number < more.starts; number += 1) {
   const link = new URL((await command(node, "ui", "--no-open")).trim());
   const context = await page.context().browser().newContext();
   const fresh = await context.newPage();
@@ -36,7 +29,7 @@ for (let number = 0; number < STARTS; number += 1) {
   starts.push(await (await fresh.waitForFunction(() => globalThis.usable)).jsonValue());
   await context.close();
 }
-say("page usable, cold", { starts: STARTS, p50_ms: at(starts, 0.5), max_ms: at(starts, 1) });
+console.log(JSON.stringify(["usable", starts]));
 
 // Lines that say when they were printed, on another node.
 await go(page, "services/clock");
@@ -64,41 +57,7 @@ const ages = await page.evaluate(
         watcher.observe(log, { childList: true });
       }, 10);
     }),
-  LINES,
+  more.lines,
 );
-say("age of a line from another node on the page", {
-  lines: ages.length,
-  p50_ms: at(ages, 0.5),
-  p99_ms: at(ages, 0.99),
-  max_ms: at(ages, 1),
-});
-
-// From the first to the last job, as fast as a hand scrolls.
-await go(page, "jobs");
-await page.locator("#jobs tbody tr").first().waitFor();
-const frames = await page.evaluate(
-  (jobs) =>
-    new Promise((resolve) => {
-      const times = [];
-      let last = performance.now();
-      const step = (now) => {
-        times.push(now - last);
-        last = now;
-        scrollBy(0, 120);
-        const isAtEnd = scrollY + innerHeight >= document.documentElement.scrollHeight - 2;
-        const rows = Number(document.querySelector("#jobs")?.getAttribute("aria-rowcount"));
-        if (isAtEnd && rows > jobs) resolve(times.slice(1));
-        else requestAnimationFrame(step);
-      };
-      requestAnimationFrame(step);
-    }),
-  more.jobs,
-);
-const seconds = frames.reduce((sum, time) => sum + time, 0) / 1000;
-say("a list of jobs scrolls", {
-  jobs: more.jobs,
-  frames_a_second: Math.round(frames.length / seconds),
-  p99_ms: at(frames, 0.99),
-  max_ms: at(frames, 1),
-});
+console.log(JSON.stringify(["log_age", ages]));
 await done();

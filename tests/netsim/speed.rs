@@ -1,4 +1,4 @@
-//! Measures the simulator's speed on one fixed world with a steady workload and no faults. `benches/run.sh` runs it.
+//! Measures the simulator's speed on one fixed world with a steady workload and no faults.
 
 use std::time::Duration;
 

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Measures narun and its peers, and writes docs/reference/benchmarks.md and its chart. Needs root, an otherwise idle
+# machine, about 20 minutes on two cores, and 25 GiB in TMPDIR. `--help` lists the options and the sections.
+#
+#   benches/all.sh                  all sections
+#   benches/all.sh jobs nomad       these sections again; the page keeps the other results of the same binary
+#   benches/all.sh --smoke          tests the benchmarks with tiny sizes, and does not write to docs/
+#
+# NARUN names the binary to measure; without it, the `dist` profile is built first. NETSIM names the simulator's test
+# program; without it, scripts/test.sh builds the program.
+
+set -euo pipefail
+[[ -z ${NARUN-} ]] || NARUN=$(realpath -e "$NARUN")
+[[ -z ${NETSIM-} ]] || NETSIM=$(realpath -e "$NETSIM")
+cd "$(dirname "$0")/.."
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# Peers from conda-forge and PyPI are installed below the target directory.
+export PATH=$target/restic/bin:$target/nomad/bin:$PATH:/usr/sbin
+export PYTHONPATH=$PWD/benches:$target/bench-python PYTHONDONTWRITEBYTECODE=1
+exec /usr/bin/python3 benches/run.py --target "$target" "$@"
