@@ -1,5 +1,6 @@
 //! Adapters between the API, the network and the node's shells. Wiring.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -126,6 +127,10 @@ impl Network for Links {
         // `members` is sorted by key.
         self.streams.keep(|node| members.binary_search_by(|member| member.key.cmp(node)).is_ok());
         self.sender.members(members.iter().map(|member| Peer::clone(member)).collect());
+    }
+
+    fn keep(&mut self, members: Option<BTreeSet<NodeKey>>) {
+        self.sender.keep(members);
     }
 
     fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>) {

@@ -9,6 +9,9 @@
 //! that does not know the ID requests the update (Leitão, Pereira, Rodrigues: Epidemic broadcast trees, 2007, the
 //! source of the announcements). Anti-entropy (`sync`) repairs any remaining gaps.
 //!
+//! If the cluster is not a full mesh, a node has only a few peers and *floods*: it forwards each new update to all peers
+//! that have not sent it. Of a large update it forwards only the ID.
+//!
 //! Measured by `tests/netsim/spread.rs` with 300 nodes, links of 0.2 to 80 ms and 1% message loss: two splits take 130
 //! ms (p99) with 1.0 duplicates per delivery, and miss no node. The alternatives were prototyped on the same network
 //! model: one split took 160 to 200 ms with 0.2 duplicates; pushing to 6 and then 3 random members took 346 ms with 2.1
@@ -82,6 +85,11 @@ pub struct Dissemination {
     names: BTreeSet<UpdateId>,
     names_due: Option<Mono>,
     asked: BTreeMap<UpdateId, Asked>,
+    is_flooding: bool,
+    /// The updates to flood at the next tick, in the order of their arrival.
+    unforwarded: Vec<UpdateId>,
+    /// The members that are known to have each of those updates.
+    senders: BTreeMap<UpdateId, BTreeSet<NodeKey>>,
 }
 
 #[derive(Debug)]
@@ -107,7 +115,15 @@ impl Dissemination {
             names: BTreeSet::new(),
             names_due: None,
             asked: BTreeMap::new(),
+            is_flooding: false,
+            unforwarded: Vec::new(),
+            senders: BTreeMap::new(),
         }
+    }
+
+    /// Sets whether updates are flooded, because the peers are only a few of the members.
+    pub fn set_flooding(&mut self, is_flooding: bool) {
+        self.is_flooding = is_flooding;
     }
 
     /// Broadcasts an update that originates on this node. With `acknowledge`, sends it to every connected member, and
@@ -120,9 +136,10 @@ impl Dissemination {
         news: Vec<u8>,
         acknowledge: bool,
     ) -> (UpdateId, Outbox) {
-        let id = self.receive(now, &news);
+        // The caller decides when a flooded update may be sent, so a tick must not forward it.
+        let id = if self.is_flooding { self.store(&news) } else { self.receive(now, &news) };
         let mut outbox = Outbox::new();
-        if acknowledge {
+        if acknowledge || self.is_flooding {
             outbox.extend(peers.iter().map(|peer| (*peer, Message::Update { news: news.clone(), acknowledge })));
         } else {
             // In a small cluster the second round would take the same paths as the first.
@@ -148,13 +165,33 @@ impl Dissemination {
     }
 
     /// Accepts a validated update: caches it for requests and schedules the announcement of its ID.
+    /// When flooding, schedules the update for the next tick instead.
     pub fn receive(&mut self, now: Mono, news: &[u8]) -> UpdateId {
+        let id = self.store(news);
+        if self.is_flooding {
+            self.unforwarded.push(id);
+            self.senders.entry(id).or_default();
+        } else {
+            self.names.insert(id);
+            self.names_due.get_or_insert(now + NAMES_DELAY);
+        }
+        id
+    }
+
+    /// Records that a member has sent an update, so that it is not flooded back to that member.
+    pub fn sent_by(&mut self, from: NodeKey, news: &[u8]) {
+        if !self.senders.is_empty()
+            && let Some(senders) = self.senders.get_mut(&UpdateId::of(news))
+        {
+            senders.insert(from);
+        }
+    }
+
+    fn store(&mut self, news: &[u8]) -> UpdateId {
         let id = UpdateId::of(news);
         self.asked.remove(&id);
         self.see(id);
         self.keep(id, news);
-        self.names.insert(id);
-        self.names_due.get_or_insert(now + NAMES_DELAY);
         id
     }
 
@@ -172,6 +209,7 @@ impl Dissemination {
         let mut outbox = Outbox::new();
         if let Some(left) = self.seen.get_mut(&id)
             && *left > 0
+            && !self.is_flooding
             && self.kept.contains_key(&id)
         {
             *left -= 1;
@@ -220,9 +258,17 @@ impl Dissemination {
         kept.map(|news| Message::Update { news: news.clone(), acknowledge: false }).collect()
     }
 
-    /// Sends the announcements that are due, and retries requests that timed out.
+    /// Floods new updates, sends the announcements that are due, and retries requests that timed out.
     pub fn tick(&mut self, now: Mono, peers: &BTreeSet<NodeKey>) -> Outbox {
         let mut outbox = Outbox::new();
+        for id in std::mem::take(&mut self.unforwarded) {
+            let (Some(senders), Some(news)) = (self.senders.remove(&id), self.kept.get(&id)) else { continue };
+            let message = match news.len() <= SMALL_BYTES {
+                true => Message::Update { news: news.clone(), acknowledge: false },
+                false => Message::Heard(vec![id]),
+            };
+            outbox.extend(peers.difference(&senders).map(|peer| (*peer, message.clone())));
+        }
         if self.names_due.is_some_and(|due| due <= now) {
             self.names_due = None;
             let names: Vec<UpdateId> = std::mem::take(&mut self.names).into_iter().collect();

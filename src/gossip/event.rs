@@ -10,6 +10,8 @@ pub enum NetworkEvent {
     Connected(NodeKey),
     /// The last connection to this member broke. This is evidence, not proof, that the member is down.
     Broken(NodeKey),
+    /// A member that this node does not keep connected could not be dialled for a stream.
+    Unreachable(NodeKey),
     /// This node dialled a member successfully.
     Reached {
         node: NodeKey,

@@ -4,6 +4,9 @@
 //! immediately; `sync` repairs what the broadcast missed. Shells: `transport`, the only module that uses sockets, and
 //! `join`, the join protocol for non-members.
 //!
+//! The steps below describe a full mesh. In a cluster of more than 16 members, a node stays connected only to its
+//! `neighbors`, probes only them, and floods suspicions and updates through them (`docs/design/network.md`).
+//!
 //! # Membership
 //!
 //! Signed admissions and removals in the catalog (`crdt/trust`) determine who is a *member*; gossip never changes that.
@@ -47,6 +50,8 @@ pub mod message;
 pub mod dissemination;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod membership;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod neighbors;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod sync;
 

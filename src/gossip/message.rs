@@ -231,6 +231,27 @@ pub enum Message {
         #[n(1)]
         error: Option<String>,
     },
+    /// Checks that a peer is alive, if the cluster is not a full mesh. The response is [`Message::Probed`].
+    #[n(16)]
+    Probe {
+        /// Whether the sender regards the receiver as its neighbor, and so needs its gossip.
+        #[n(0)]
+        is_neighbor: bool,
+    },
+    #[n(17)]
+    Probed,
+    /// A checksum of the members' states. If the receiver's differs, it responds with all [`Message::States`].
+    #[n(18)]
+    Digest(#[n(0)] u64),
+    /// The sender's beliefs about members.
+    #[n(19)]
+    States {
+        #[n(0)]
+        states: Vec<(NodeKey, Believed)>,
+        /// Members that some node believes dead, each with the boot ID that it must replace if it is alive.
+        #[n(1)]
+        renew: Vec<(NodeKey, u64)>,
+    },
 }
 
 /// A tombstone, at the version that was purged.

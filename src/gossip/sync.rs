@@ -77,11 +77,16 @@ impl Rounds {
         if let Some(roots) = self.early.remove(&peer) {
             return Some(roots);
         }
+        self.hurry(now, peer);
+        None
+    }
+
+    /// Schedules a round with a peer soon.
+    pub fn hurry(&mut self, now: Mono, peer: NodeKey) {
         if !self.met.contains(&peer) {
             self.met.push_back(peer);
         }
         self.next = self.next.min(self.begun.map_or(now, |begun| (begun + ROUND_PAUSE).max(now)));
-        None
     }
 
     /// Returns the peer to start a round with, if a round is due and any peer is connected.

@@ -6,8 +6,9 @@
 //! (`direct`).
 //!
 //! One task ([`mesh`]) owns the swarm, the members and their connections; everything else sends it requests through
-//! channels. It maintains a connection to each member, redialling with backoff, with one gossip stream in each
-//! direction. A member counts as *connected* only after it has sent its greeting on that stream, because the dialler
+//! channels. It maintains a connection to each member that the engine keeps, redialling with backoff, and dials other
+//! members on demand. A connection has one gossip stream in each direction.
+//! A member counts as *connected* only after it has sent its greeting on that stream, because the dialler
 //! completes a handshake before the listener has decided whether to accept it.
 //!
 //! The transport never decides who is a member. `Network::members` sets the
@@ -69,7 +70,7 @@ pub use greeting::PROCESS_PROOF_MAX;
 pub use greeting::samples as greeting_samples;
 pub use greeting::understands as understands_greeting;
 pub use incoming::{INCOMING_MAX, Incoming};
-pub use mesh::CONNECTIONS_OF_ONE_MAX;
+pub use mesh::{CONNECTIONS_OF_ONE_MAX, IDLE_CHECK_EVERY};
 pub use origin::{HANDSHAKES_FROM_ONE, HANDSHAKES_FROM_ONE_MAX, NON_MEMBERS_FROM_ONE_MAX, ORIGINS_MAX};
 pub use pace::{BYTES, MESSAGES, PRESSING_MAX};
 pub use rate::Rate;
@@ -229,7 +230,7 @@ pub struct Notices {
     pub newer: BTreeSet<NodeKey>,
     /// Set if another live process with this node's key is connected to a member, which makes this process a duplicate.
     pub displaced: Option<Displaced>,
-    /// Members that are not connected, with the failure at each of their addresses.
+    /// Kept members that are not connected, with the failure at each of their addresses.
     pub unreachable: BTreeMap<NodeKey, Vec<AddressFailure>>,
     /// The last address that this node dialled successfully, as given and as resolved.
     pub worked: Vec<String>,
@@ -268,6 +269,7 @@ struct Shared {
     listen: SocketAddr,
     commands: mpsc::Sender<Command>,
     members: watch::Sender<Vec<Peer>>,
+    kept: watch::Sender<Option<BTreeSet<NodeKey>>>,
     acceptors: Arc<Acceptors>,
     outboxes: Outboxes,
     notices: watch::Receiver<Notices>,
@@ -318,6 +320,7 @@ impl Transport {
         let outboxes = Outboxes::default();
         let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
         let (members, members_seen) = watch::channel(Vec::new());
+        let (kept, kept_seen) = watch::channel(None);
         let (notices, notices_seen) = watch::channel(Notices::default());
         let process_id = ProcessId::draw().map_err(|error| TransportError::Setup(error.to_string()))?;
         let (diverter, direct) = direct::Diverter::new(identity);
@@ -333,6 +336,7 @@ impl Transport {
             direct,
             commands: commands_taken,
             members: members_seen,
+            kept: kept_seen,
             inputs,
             acceptors: acceptors.clone(),
             outboxes: outboxes.clone(),
@@ -347,6 +351,7 @@ impl Transport {
                 listen,
                 commands,
                 members,
+                kept,
                 acceptors,
                 outboxes,
                 notices,
@@ -505,6 +510,11 @@ impl TransportSender {
             Some(Err(mpsc::error::TrySendError::Full(_))) => count(&tally.messages_overflowed),
             Some(Err(mpsc::error::TrySendError::Closed(_))) | None => count(&tally.messages_unconnected),
         }
+    }
+
+    /// See `Network::keep`.
+    pub fn keep(&mut self, members: Option<BTreeSet<NodeKey>>) {
+        self.shared.kept.send_replace(members);
     }
 
     /// See `Network::members`.

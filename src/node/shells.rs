@@ -29,6 +29,9 @@ pub trait Network {
     fn send(&mut self, to: NodeKey, bytes: Vec<u8>);
     /// Sets the members. All other nodes are rejected and disconnected.
     fn members(&mut self, members: Vec<Arc<Peer>>);
+    /// Sets the members to stay connected to; `None` means all. Any other member is dialed when a stream is opened, and
+    /// is disconnected when its streams are idle.
+    fn keep(&mut self, members: Option<BTreeSet<NodeKey>>);
     /// Asks a member's join server why it treats this node as a non-member, and presents these statements. Any response
     /// arrives as a `NetworkEvent`.
     fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>);

@@ -10,12 +10,16 @@ use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 use narun_gossip::dissemination::{Dissemination, Outbox};
 use narun_gossip::message::Message;
+use narun_gossip::neighbors::Rings;
 
 use crate::host::key_of;
 use crate::random::{self, Stream};
 
-/// The largest cluster that a full mesh is designed for.
-const NODES: usize = 300;
+/// The largest cluster that a full mesh is designed for. It is one while a member is older than 0.13.0.
+const NODES_IN_FULL_MESH: usize = 300;
+
+/// The largest cluster that neighbors are designed for.
+const NODES_WITH_NEIGHBORS: usize = 1_000;
 
 /// The number of changes, each made at a random node.
 const CHANGES: usize = 150;
@@ -60,13 +64,19 @@ struct Net {
 }
 
 impl Net {
-    fn new(count: usize, seed: u64) -> Self {
+    fn new(count: usize, is_full_mesh: bool, seed: u64) -> Self {
         let mut stream = random::stream(seed, "spread");
         let keys: Vec<NodeKey> = (0..count).map(|n| key_of(&format!("n{n}"))).collect();
-        let others = |me: &NodeKey| keys.iter().filter(|key| *key != me).copied().collect();
+        let members: BTreeSet<NodeKey> = keys.iter().copied().collect();
+        let others = |me: &NodeKey| Rings::new(*me, &members).neighbors(|_| !is_full_mesh);
+        let node = |key: &NodeKey| {
+            let mut node = Dissemination::new(*key);
+            node.set_flooding(!is_full_mesh);
+            node
+        };
         Self {
             numbers: keys.iter().enumerate().map(|(number, key)| (*key, number)).collect(),
-            nodes: keys.iter().map(|key| Dissemination::new(*key)).collect(),
+            nodes: keys.iter().map(node).collect(),
             peers: keys.iter().map(others).collect(),
             links: (0..count).map(|_| (0..count).map(|_| stream.random_range(LINK_US)).collect()).collect(),
             events: BTreeMap::new(),
@@ -123,7 +133,9 @@ impl Net {
                         self.copies += 1;
                         reached.entry(node).or_insert(due - begun);
                     }
-                    self.take(now, node, from, message)
+                    let mut outbox = self.take(now, node, from, message);
+                    outbox.extend(self.nodes[node].tick(now, &self.peers[node]));
+                    outbox
                 }
             };
             self.send(node, outbox);
@@ -140,6 +152,7 @@ impl Net {
                 if it.is_new(&news) {
                     it.receive(now, &news);
                 }
+                it.sent_by(from, &news);
                 Outbox::new()
             }
             Message::Relay { news, stretch } => {
@@ -157,16 +170,25 @@ impl Net {
 
 #[test]
 fn updates_are_everywhere_in_a_blink() {
-    let mut net = Net::new(NODES, 1);
+    measure(NODES_IN_FULL_MESH, true);
+}
+
+#[test]
+fn flooded_updates_reach_a_thousand_nodes_in_time() {
+    measure(NODES_WITH_NEIGHBORS, false);
+}
+
+fn measure(nodes: usize, is_full_mesh: bool) {
+    let mut net = Net::new(nodes, is_full_mesh, 1);
     let mut times: Vec<u64> = (0..CHANGES).flat_map(|number| net.change(number)).collect();
     times.sort_unstable();
-    let wanted = CHANGES * (NODES - 1);
+    let wanted = CHANGES * (nodes - 1);
     let in_time = times.iter().filter(|us| **us <= PATIENCE.as_micros() as u64).count();
     let at = |per_mille: usize| Duration::from_micros(times[(times.len() - 1) * per_mille / 1_000]);
     let delivered = times.len() as f64;
     let duplicates = (net.copies as f64 - delivered) / delivered;
     eprintln!(
-        "{CHANGES} changes at random ones of {NODES} nodes: p50 {} ms, p99 {} ms, p99.9 {} ms, last {} ms; {in_time} of {wanted} \
+        "{CHANGES} changes at random ones of {nodes} nodes: p50 {} ms, p99 {} ms, p99.9 {} ms, last {} ms; {in_time} of {wanted} \
          delivered within {} s; a delivery costs {duplicates:.2} duplicates, {:.1} messages, {:.0} bytes (a change is {CHANGE_LEN})",
         at(500).as_millis(),
         at(990).as_millis(),

@@ -50,10 +50,10 @@ impl Links {
         self.standing.insert(key);
     }
 
-    /// Records that the last connection to a member broke.
-    pub(super) fn break_off(&mut self, now: Mono, key: NodeKey) {
+    /// Records that the last connection to a member closed. That is evidence only if it `was_kept`.
+    pub(super) fn break_off(&mut self, now: Mono, key: NodeKey, was_kept: bool) {
         self.questions.remove(&key);
-        if self.standing.remove(&key) {
+        if self.standing.remove(&key) && was_kept {
             self.broken.insert(key, now);
         }
     }

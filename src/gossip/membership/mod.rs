@@ -18,6 +18,7 @@
 //!   report that the member is down. So a node that was paused and reports all members dead is not believed. foca does
 //!   not record who accused whom, so Lifeguard's shortening of the timeout by the number of accusers is omitted; direct
 //!   queries replace it.
+//! - **Neighbors** (`overlay`, `probes`, `reports`): in a large cluster, probes and gossip use only a few connections.
 //! - **Members only.** Updates about non-members are dropped, and a packet's sender must be the peer of the connection.
 //!
 //! A higher incarnation refutes a suspicion. foca never revokes a death, so a death is refuted by a *renewed identity*,
@@ -30,7 +31,10 @@
 mod health;
 mod inquiry;
 mod links;
+mod overlay;
 mod packet;
+mod probes;
+mod reports;
 
 #[cfg(test)]
 mod tests;
@@ -53,6 +57,7 @@ use health::{Health, LATE};
 use inquiry::Inquiry;
 use links::Links;
 use packet::{Packet, SwimId};
+use reports::Sparse;
 
 /// Interval between probes. A silent failure is first probed after half of this on average, in a cluster of any size.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
@@ -89,6 +94,10 @@ const TRANSMISSIONS_MAX: u8 = 6;
 /// How often a random member is asked for part of its member list, to repair what gossip missed. Any more often, and
 /// this would be most of an idle member's traffic.
 const REPAIR_PERIOD: Duration = Duration::from_secs(30);
+
+/// How many suspended timers of one kind are kept. Only one is valid, and a node does not renew its identity this often
+/// within the period of a timer.
+const PARKED_OF_ONE_MAX: usize = 16;
 
 /// A member's SWIM state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
@@ -161,6 +170,10 @@ pub struct Membership {
     suspects: BTreeMap<NodeKey, Mono>,
     links: Links,
     inquiry: Inquiry,
+    /// `None` in a full mesh.
+    sparse: Option<Sparse>,
+    /// foca's periodic timers, which are suspended unless the cluster is a full mesh. Oldest first.
+    parked: Vec<Timer<SwimId>>,
     health: Health,
     /// When to gossip the pending changes.
     gossip_at: Option<Mono>,
@@ -247,6 +260,8 @@ impl Membership {
             suspects: BTreeMap::new(),
             links: Links::default(),
             inquiry: Inquiry::default(),
+            sparse: None,
+            parked: Vec::new(),
             health: Health::default(),
             gossip_at: None,
             promised: None,
@@ -274,6 +289,9 @@ impl Membership {
         }
         self.members = members;
         self.members.remove(&self.me);
+        if let Some(sparse) = &mut self.sparse {
+            sparse.members_changed(now);
+        }
         for key in gone {
             self.links.forget(&key);
             self.suspects.remove(&key);
@@ -295,6 +313,10 @@ impl Membership {
             return;
         }
         self.links.connect(key);
+        if let Some(sparse) = &mut self.sparse {
+            sparse.overlay.look();
+            sparse.probes.forget(&key);
+        }
         self.inquiry.begin(now);
         match self.believed.get(&key).map(|believed| believed.liveness) {
             Some(Liveness::Suspect | Liveness::Down) => self.links.question(now, key, None),
@@ -309,7 +331,10 @@ impl Membership {
 
     /// Records that the last connection to a member broke.
     pub fn break_off(&mut self, now: Mono, key: NodeKey) {
-        self.links.break_off(now, key);
+        self.links.break_off(now, key, self.peers().is_none_or(|peers| peers.contains(&key)));
+        if let Some(sparse) = &mut self.sparse {
+            sparse.overlay.look();
+        }
     }
 
     /// Handles a SWIM packet. Returns false if the packet is malformed or names a different sender. Ignores packets
@@ -383,6 +408,7 @@ impl Membership {
             let (_, timer) = self.timers.pop_first().expect("it was looked at just now");
             self.fire(now, timer);
         }
+        self.tick_among_neighbors(now);
         for (key, said) in self.links.take_questions(now) {
             let known = self.believed.get(&key).copied();
             let unheard = Believed { boot_id: 0, incarnation: 0, liveness: Liveness::Down };
@@ -394,8 +420,7 @@ impl Membership {
             self.hello(key, Some(worst));
         }
         self.inquire(now);
-        if self.gossip_at.is_some_and(|at| at <= now) {
-            self.gossip_at = None;
+        if self.gossip_at.take_if(|at| *at <= now).is_some() && self.sparse.is_none() {
             let _ = with_foca!(self, now, BTreeSet::new(), |foca, runtime| foca.gossip(&mut runtime));
         }
         self.promised = self.next_deadline();
@@ -416,7 +441,8 @@ impl Membership {
         let timer = self.timers.first_key_value().map(|((due, _), _)| *due);
         let suspect = self.suspects.values().min().copied();
         let others = [self.links.next_deadline(), self.inquiry.next_deadline(), self.gossip_at];
-        others.into_iter().chain([timer, suspect]).flatten().min()
+        let sparse = self.sparse.as_ref().map(Sparse::next_deadline);
+        others.into_iter().chain([timer, suspect, sparse]).flatten().min()
     }
 
     /// The state of every member that this node has heard of, under its latest known identity.
@@ -438,7 +464,8 @@ impl Membership {
         let is_known = |key: &NodeKey| {
             self.believed.get(key).is_some_and(|known| known.liveness != Liveness::Suspect || self.links.stands(key))
         };
-        let all_known = self.members.iter().all(is_known);
+        // Neighbors exchange all states when they connect.
+        let all_known = self.sparse.is_some() || self.members.iter().all(is_known);
         let is_well = |key: &&NodeKey| {
             self.links.stands(key) && self.believed.get(*key).is_some_and(|known| known.liveness == Liveness::Alive)
         };
@@ -472,6 +499,9 @@ impl Membership {
             return None;
         }
         let known = self.believed.get(&key).copied().filter(|known| known.boot_id == update.id().boot_id);
+        if known.is_some() && self.dispute(now, key, update.state()) {
+            return None;
+        }
         let Some(known) = known.filter(|known| known.liveness != Liveness::Down) else { return Some(update) };
         if update.state() != State::Down || !self.links.stands(&key) {
             return Some(update);
@@ -510,7 +540,10 @@ impl Membership {
             let believed = Believed { boot_id, incarnation, liveness: packet::liveness(member.state()) };
             let before = self.believed.insert(key, believed);
             self.changed = true;
-            self.gossip_at.get_or_insert(now + GOSSIP_DELAY);
+            match &mut self.sparse {
+                Some(sparse) => sparse.changed(now, key, before, &believed),
+                None => self.gossip_at = self.gossip_at.or(Some(now + GOSSIP_DELAY)),
+            }
             match believed.liveness {
                 Liveness::Alive => {
                     self.suspects.remove(&key);
@@ -559,15 +592,29 @@ impl Membership {
     }
 
     fn apply(&mut self, now: Mono, member: Member<SwimId>) {
-        let touched = BTreeSet::from([NodeKey(member.id().key)]);
+        self.apply_all(now, vec![member]);
+    }
+
+    fn apply_all(&mut self, now: Mono, members: Vec<Member<SwimId>>) {
+        let touched = members.iter().map(|member| NodeKey(member.id().key)).collect();
+        let gossips = self.sparse.is_none();
         // Applying fails only if encoding a few numbers fails, which cannot be handled here.
         let _ = with_foca!(self, now, touched, |foca, runtime| {
-            foca.apply_many(std::iter::once(member), true, &mut runtime)
+            foca.apply_many(members.into_iter(), gossips, &mut runtime)
         });
     }
 
     fn fire(&mut self, now: Mono, timer: Timer<SwimId>) {
         let ends = matches!(timer, Timer::ProbeRandomMember(_));
+        if self.sparse.is_some() && (ends || matches!(timer, Timer::PeriodicAnnounce(_) | Timer::PeriodicGossip(_))) {
+            // A renewed identity starts new timers. foca ignores the old ones, which may expire later than those.
+            let kind = std::mem::discriminant(&timer);
+            let mut same = self.parked.iter().enumerate().filter(|(_, parked)| std::mem::discriminant(*parked) == kind);
+            if let Some((oldest, _)) = same.next().filter(|_| same.count() + 1 >= PARKED_OF_ONE_MAX) {
+                self.parked.remove(oldest);
+            }
+            return self.parked.push(timer);
+        }
         let probe = if ends { self.probe.take() } else { None };
         let missed = probe.filter(|probe| !probe.answered).map(|probe| probe.target);
         // foca returns an error for an obsolete timer, which is harmless.
@@ -615,6 +662,9 @@ impl Membership {
             *due = (*due).max(earliest);
         }
         self.links.postpone(now);
+        if let Some(sparse) = &mut self.sparse {
+            sparse.postpone(earliest);
+        }
     }
 
     /// Reads this node's incarnation from a packet, the only place where foca exposes it.

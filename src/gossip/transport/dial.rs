@@ -86,6 +86,13 @@ impl Dial {
         }
     }
 
+    /// Cancels the next attempt. An attempt in progress continues.
+    pub(super) fn rest(&mut self) {
+        if let State::Waiting(_) = self.state {
+            self.state = State::Idle;
+        }
+    }
+
     /// Records the result of resolving the addresses.
     pub(super) fn resolved(&mut self, now: Instant, found: Vec<(String, SocketAddr)>, failures: Vec<AddressFailure>) {
         if let State::Resolving = self.state {

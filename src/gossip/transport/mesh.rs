@@ -1,19 +1,21 @@
-//! The task that owns the swarm, and maintains a connection and a gossip link to each member. Shell.
+//! The task that owns the swarm, and maintains a connection and a gossip link to each kept member. Shell.
 //!
 //! Input: commands, member lists, libp2p events and the results of its subtasks. Output: the node's inputs, and inbound
 //! streams for their acceptors. The subtasks (a lookup, a greeting, a link's reader or writer) are in one `JoinSet` and
 //! stop with this task.
 //!
 //! This module handles members and dialling; [`links`] handles connections and links, and [`bulk`] the second
-//! connection for large streams. A *link* is the gossip stream that this node opened to a member, once the member has
+//! connection for large streams; [`on_demand`] handles the members that are not kept.
+//! A *link* is the gossip stream that this node opened to a member, once the member has
 //! sent its greeting. On any failure of a link, its connection is closed and everything starts from scratch, so there
 //! is only one recovery path and it is exercised daily.
 
 mod bulk;
 mod direct_streams;
 mod links;
+mod on_demand;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -45,6 +47,8 @@ use super::slots::Slots;
 use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, TransportError, direct, listen};
 use crate::event::NetworkEvent;
 
+pub use on_demand::IDLE_CHECK_EVERY;
+
 /// Maximum number of streams waiting for a connection to one member. They wait for at most one dial, so more than this
 /// means that a caller is opening streams in a loop.
 const WAITING_MAX: usize = 64;
@@ -74,6 +78,8 @@ pub(super) struct Ends {
     pub(super) direct: direct::Accepted,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) members: watch::Receiver<Vec<Peer>>,
+    /// The members to stay connected to. `None` means all.
+    pub(super) kept: watch::Receiver<Option<BTreeSet<NodeKey>>>,
     /// None for a transport that opens no gossip.
     pub(super) inputs: Option<EventSender<NetworkEvent>>,
     pub(super) acceptors: Arc<Acceptors>,
@@ -92,6 +98,8 @@ pub(super) struct Mesh {
     tasks: JoinSet<Done>,
     rest: Arc<Rest>,
     names: Names,
+    /// When to search for idle connections. `None` while all members are kept.
+    idle_check_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -119,6 +127,10 @@ struct Member {
     /// Whether the member was last reported to the engine as connected.
     connected: bool,
     waiting: Vec<OpenRequest>,
+    /// Whether the member is dialled even if no stream waits.
+    is_kept: bool,
+    /// Whether the member has connected, or was still kept, since the last search for idle connections.
+    was_used: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -204,6 +216,7 @@ enum Done {
 enum Happened {
     Command(Option<Command>),
     Members(Vec<Peer>),
+    Kept,
     Swarm(SwarmEvent<Arrival>),
     Direct(NodeKey, direct::Connection),
     Done(Result<Done, JoinError>),
@@ -214,7 +227,8 @@ enum Happened {
 impl Mesh {
     pub(super) fn new(ends: Ends) -> Self {
         let (members, news, readers) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
-        Self { ends, members, news, readers, tasks: JoinSet::new(), rest: Arc::default(), names: Names::default() }
+        let (tasks, rest, names) = (JoinSet::new(), Arc::default(), Names::default());
+        Self { ends, members, news, readers, tasks, rest, names, idle_check_at: None }
     }
 
     /// Runs until it receives `Stop` or all command senders are dropped.
@@ -232,6 +246,7 @@ impl Mesh {
                 Happened::Command(Some(Command::Stop { done })) => break Some(done),
                 Happened::Command(None) => break None,
                 Happened::Members(members) => self.set_members(members),
+                Happened::Kept => self.apply_kept(),
                 Happened::Swarm(event) => self.on_swarm(event),
                 Happened::Direct(from, connection) => self.on_direct_accepted(from, connection),
                 Happened::Done(Ok(done)) => self.on_done(done),
@@ -254,7 +269,7 @@ impl Mesh {
 
     async fn next(&mut self) -> Happened {
         let deadline = self.deadline();
-        let Ends { swarm, direct, commands, members, inputs, .. } = &mut self.ends;
+        let Ends { swarm, direct, commands, members, kept, inputs, .. } = &mut self.ends;
         let news = &mut self.news;
         let tell = async {
             match inputs {
@@ -265,6 +280,7 @@ impl Mesh {
         tokio::select! {
             command = commands.recv() => Happened::Command(command),
             Ok(()) = members.changed() => Happened::Members(members.borrow_and_update().clone()),
+            Ok(()) = kept.changed() => Happened::Kept,
             event = swarm.select_next_some() => Happened::Swarm(event),
             Some((from, connection)) = direct.recv() => Happened::Direct(from, connection),
             Some(done) = self.tasks.join_next() => Happened::Done(done),
@@ -283,7 +299,7 @@ impl Mesh {
         let dials = self.members.values().filter_map(|member| member.dial.deadline());
         let non_members = self.ends.swarm.behaviour().deadline();
         let bulk = self.members.values().filter_map(|member| member.bulk.deadline());
-        dials.chain(non_members).chain(bulk).min().unwrap_or_else(|| Instant::now() + REST)
+        dials.chain(non_members).chain(bulk).chain(self.idle_check_at).min().unwrap_or_else(|| Instant::now() + REST)
     }
 
     fn on_time(&mut self) {
@@ -292,6 +308,7 @@ impl Mesh {
             self.ends.swarm.close_connection(connection);
         }
         self.look_after_bulk(now);
+        self.close_idle(now);
     }
 
     fn outboxes(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeKey, mpsc::Sender<Vec<u8>>>> {
@@ -331,6 +348,7 @@ impl Mesh {
                 }
             }
         }
+        self.apply_kept();
         for (connection, peer) in promoted {
             self.on_established(peer, connection);
         }
@@ -400,6 +418,9 @@ impl Mesh {
             if !member.connections.is_empty() {
                 continue;
             }
+            if !member.is_kept && member.waiting.is_empty() {
+                member.dial.rest();
+            }
             if member.dial.begin(now) {
                 let (key, addresses, names) = (*key, member.addresses.clone(), self.names.clone());
                 let once = self.ends.inputs.is_none();
@@ -421,8 +442,15 @@ impl Mesh {
                     member.dial.failed(connection, dial_cause(&error, &self.ends.identity.key()), false);
                 }
             }
-            if let Some(failures) = member.give_up_if_exhausted(*key, now) {
+            let is_needed = !member.waiting.is_empty();
+            let Some(failures) = member.give_up_if_exhausted(*key, now) else { continue };
+            if member.is_kept {
                 self.ends.notices.send_if_modified(|notices| notices.cannot_reach(*key, failures));
+                continue;
+            }
+            member.dial.rest();
+            if is_needed {
+                self.news.push_back(NetworkEvent::Unreachable(*key));
             }
         }
     }
@@ -464,6 +492,8 @@ impl Member {
             slots_out: Slots::default(),
             connected: false,
             waiting: Vec::new(),
+            is_kept: true,
+            was_used: false,
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -46,9 +47,18 @@ pub(super) struct Slot {
     _permit: Arc<OwnedSemaphorePermit>,
     /// Marks the stream's connection as in use, if that is tracked.
     _in_use: Option<Arc<()>>,
+    /// Shared by all slots of the member, except those of the link.
+    was_used: Option<Arc<AtomicBool>>,
 }
 
 impl Slot {
+    /// Records that the stream is being used.
+    pub(super) fn touch(&self) {
+        if let Some(was_used) = &self.was_used {
+            was_used.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Attaches the usage marker of the stream's connection.
     pub(super) fn on(self, in_use: Option<Arc<()>>) -> Self {
         Self { _in_use: in_use, ..self }
@@ -57,14 +67,28 @@ impl Slot {
 
 /// The slots of one member in one direction.
 #[derive(Debug, Default)]
-pub(super) struct Slots(BTreeMap<Protocol, Arc<Semaphore>>);
+pub(super) struct Slots {
+    places: BTreeMap<Protocol, Arc<Semaphore>>,
+    was_used: Arc<AtomicBool>,
+}
 
 impl Slots {
     /// Takes a slot, if one is free.
     pub(super) fn take(&mut self, protocol: Protocol) -> Option<Slot> {
-        let places = self.0.entry(protocol).or_insert_with(|| Arc::new(Semaphore::new(slots_of(protocol))));
+        let places = self.places.entry(protocol).or_insert_with(|| Arc::new(Semaphore::new(slots_of(protocol))));
         let permit = places.clone().try_acquire_owned().ok()?;
-        Some(Slot { _permit: Arc::new(permit), _in_use: None })
+        let was_used = (protocol != Protocol::Gossip).then(|| self.was_used.clone());
+        let slot = Slot { _permit: Arc::new(permit), _in_use: None, was_used };
+        slot.touch();
+        Some(slot)
+    }
+
+    /// Whether a stream is open, or was used since the last call. The link does not count. Neither do the unused streams
+    /// of the ledger, which keeps them open for reuse.
+    pub(super) fn take_used(&mut self) -> bool {
+        let mut places = self.places.iter().filter(|(it, _)| !matches!(it, Protocol::Gossip | Protocol::Ledger));
+        let is_open = places.any(|(protocol, places)| places.available_permits() < slots_of(*protocol));
+        self.was_used.swap(false, Ordering::Relaxed) || is_open
     }
 }
 
@@ -84,6 +108,22 @@ mod tests {
         assert!(slots.take(Protocol::Sessions).is_none());
         drop(other_half);
         assert!(slots.take(Protocol::Sessions).is_some());
+    }
+
+    #[test]
+    fn open_streams_count_as_use_except_the_link_and_unused_streams_of_the_ledger() {
+        let mut slots = Slots::default();
+        let link = slots.take(Protocol::Gossip).unwrap();
+        link.touch();
+        assert!(!slots.take_used());
+        let pooled = slots.take(Protocol::Ledger).unwrap();
+        assert_eq!([slots.take_used(), slots.take_used()], [true, false]);
+        pooled.touch();
+        assert_eq!([slots.take_used(), slots.take_used()], [true, false]);
+        let followed = slots.take(Protocol::Logs);
+        assert_eq!([slots.take_used(), slots.take_used()], [true, true]);
+        drop(followed);
+        assert!(!slots.take_used());
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub struct StreamReader {
 pub struct StreamWriter {
     bytes: Compat<futures::io::WriteHalf<Carrier>>,
     end: End,
-    _slot: Option<Slot>,
+    slot: Option<Slot>,
 }
 
 /// Signals that a stream's connection was closed. yamux does not wake the tasks waiting on a stream when this side
@@ -111,7 +111,7 @@ impl Stream {
         let (reader, writer) = futures::AsyncReadExt::split(self.bytes.into_inner());
         let end = End::new(self.end.closed.clone(), self.end.is_abrupt);
         let reader = StreamReader { bytes: reader.compat(), end, _slot: self.slot.clone() };
-        (reader, StreamWriter { bytes: writer.compat_write(), end: self.end, _slot: self.slot })
+        (reader, StreamWriter { bytes: writer.compat_write(), end: self.end, slot: self.slot })
     }
 }
 
@@ -140,7 +140,8 @@ macro_rules! forward_write {
     ($name:ty) => {
         impl AsyncWrite for $name {
             fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-                let Self { bytes, end, .. } = &mut *self;
+                let Self { bytes, end, slot, .. } = &mut *self;
+                slot.iter().for_each(Slot::touch);
                 end.or(cx, |cx| Pin::new(bytes).poll_write(cx, buffer))
             }
 

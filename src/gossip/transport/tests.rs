@@ -2,6 +2,7 @@
 
 mod copies;
 mod limits;
+mod on_demand;
 mod paths;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

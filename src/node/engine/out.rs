@@ -45,6 +45,15 @@ impl Out {
         self.gated.push(Effect::Send { to, bytes: message.encode() });
     }
 
+    /// Removes the messages to some recipients, and returns them.
+    pub(crate) fn take_sends(&mut self, is_meant: impl Fn(&NodeKey) -> bool) -> Vec<(NodeKey, Vec<u8>)> {
+        let is_taken = |effect: &mut Effect| matches!(effect, Effect::Send { to, .. } if is_meant(to));
+        let taken = self.now.extract_if(.., is_taken).chain(self.gated.extract_if(.., is_taken));
+        taken
+            .filter_map(|effect| if let Effect::Send { to, bytes } = effect { Some((to, bytes)) } else { None })
+            .collect()
+    }
+
     /// Writes a row.
     pub(crate) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.changes.push(Change { table, key: key.to_vec(), value: Some(value) });

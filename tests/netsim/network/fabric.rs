@@ -1,5 +1,6 @@
 //! The shared state of the network: attached nodes, cut links and open connections.
 
+mod on_demand;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,8 @@ struct State {
     ports: BTreeMap<NodeKey, Port>,
     wires: BTreeMap<(NodeKey, NodeKey), Wire>,
     pairs: BTreeMap<(NodeKey, NodeKey), Pair>,
+    /// The hosts that accept no inbound connections.
+    unlisted: BTreeSet<NodeKey>,
     connections: u64,
     pauses: u64,
     sent: u64,
@@ -90,6 +93,10 @@ struct Port {
     /// Serves ledger requests, once attached.
     ledger: Option<Ledger>,
     members: BTreeMap<NodeKey, Arc<Peer>>,
+    /// The members that the node stays connected to. `None` means all.
+    kept: Option<BTreeSet<NodeKey>>,
+    /// Whether a task closes the node's idle connections.
+    closes_idle: bool,
     /// The ID of the current pause, if the process is paused.
     paused: Option<u64>,
 }
@@ -99,6 +106,8 @@ struct Port {
 struct Pair {
     connection: Option<u64>,
     dialling: bool,
+    /// When the connection was last opened, kept or used for a request.
+    used_at: Option<Instant>,
 }
 
 /// The address of a host that has never moved.
@@ -131,6 +140,7 @@ impl Fabric {
             ports: BTreeMap::new(),
             wires,
             pairs,
+            unlisted: BTreeSet::new(),
             connections: 0,
             pauses: 0,
             sent: 0,
@@ -149,9 +159,9 @@ impl Fabric {
 
     /// Attaches a new node process. It accepts no connections until it sets its member list.
     pub(crate) fn attach(&self, key: NodeKey, inputs: mpsc::Sender<Input>, server: NodeHandle, life: Arc<NodeProcess>) {
-        self.lock()
-            .ports
-            .insert(key, Port { inputs, server, life, ledger: None, members: BTreeMap::new(), paused: None });
+        let members = BTreeMap::new();
+        let port = Port { inputs, server, life, ledger: None, members, kept: None, closes_idle: false, paused: None };
+        self.lock().ports.insert(key, port);
     }
 
     /// Detaches a node.
@@ -391,10 +401,11 @@ impl Fabric {
         self.lock().weather
     }
 
-    /// Whether two nodes are connected and bytes pass in both directions.
+    /// Whether bytes pass in both directions between two nodes, on their connection or on one that `a` dials on demand.
     pub(crate) fn passes(&self, a: NodeKey, b: NodeKey) -> bool {
         let mut state = self.lock();
-        state.pair(a, b).connection.is_some() && !state.wire(a, b).cut && !state.wire(b, a).cut
+        let is_open = state.pair(a, b).connection.is_some() || (!state.keeps(a, b) && state.can_dial(a, b));
+        is_open && !state.wire(a, b).cut && !state.wire(b, a).cut
     }
 
     /// The number of messages sent, and the elapsed seconds.
@@ -481,6 +492,7 @@ impl Fabric {
         state.connections += 1;
         let connection = state.connections;
         state.pair(a, b).connection = Some(connection);
+        state.pair(a, b).used_at = Some(Instant::now());
         for (from, to) in [(a, b), (b, a)] {
             if let Some(stale) = state.wire(from, to).shown {
                 self.tell_broken(state, from, to, stale);
@@ -559,6 +571,7 @@ impl Fabric {
         let (what, from, bytes): (_, _, &[u8]) = match &event {
             NetworkEvent::Connected(from) => ("connected", from, &[]),
             NetworkEvent::Broken(from) => ("broken", from, &[]),
+            NetworkEvent::Unreachable(from) => ("unreachable", from, &[]),
             NetworkEvent::ShutOut(from) => ("not let in", from, &[]),
             NetworkEvent::Reached { node, .. } => ("reached", node, &[]),
             NetworkEvent::Moved(_) => unreachable!("a host's own addresses do not come over the network"),
@@ -625,7 +638,7 @@ impl State {
         let wants = |from: NodeKey, to: NodeKey| lives(from).is_some_and(|port| port.members.contains_key(&to));
         // A node does not listen until it has set its member list.
         let up = lives(other).is_some_and(|port| !port.members.is_empty());
-        let shut = up && wants(one, other) && !wants(other, one);
+        let shut = up && wants(one, other) && self.keeps(one, other) && !wants(other, one);
         shut && !self.wire(one, other).cut && !self.wire(other, one).cut
     }
 
@@ -636,15 +649,20 @@ impl State {
         (!known.is_empty()).then(|| known.contains(&self.addresses[&other]))
     }
 
-    /// Whether both nodes are up and consider each other members, one knows the other's address, and the link is
-    /// intact.
+    /// Whether one of two nodes keeps the other and can dial it.
     fn can_connect(&mut self, a: NodeKey, b: NodeKey) -> bool {
+        (self.keeps(a, b) && self.can_dial(a, b)) || (self.keeps(b, a) && self.can_dial(b, a))
+    }
+
+    /// Whether both nodes are up, unconnected and consider each other members, `a` knows the address of `b`, and the
+    /// link is intact.
+    fn can_dial(&mut self, a: NodeKey, b: NodeKey) -> bool {
         let admits = |one: NodeKey, other: NodeKey| {
             let takes =
                 |port: &Port| port.paused.is_none() && !port.life.is_over() && port.members.contains_key(&other);
             self.ports.get(&one).is_some_and(takes)
         };
-        let both = admits(a, b) && admits(b, a) && (self.finds(a, b) != Some(false) || self.finds(b, a) != Some(false));
+        let both = admits(a, b) && admits(b, a) && self.finds(a, b) != Some(false) && !self.unlisted.contains(&b);
         both && self.pair(a, b).connection.is_none() && !self.wire(a, b).cut && !self.wire(b, a).cut
     }
 }

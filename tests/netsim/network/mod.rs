@@ -11,6 +11,7 @@ mod fabric;
 pub(crate) mod tests;
 mod wire;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use narun_core::ids::NodeKey;
@@ -73,6 +74,10 @@ fn word(bytes: &[u8]) -> &'static str {
         Ok(11) => "forgotten",
         Ok(12) => "hello",
         Ok(13) => "news to pass on",
+        Ok(16) => "probe",
+        Ok(17) => "probed",
+        Ok(18) => "digest",
+        Ok(19) => "states",
         Ok(_) => "a message of a kind without a word",
         Err(_) => "what nobody can read",
     }
@@ -104,6 +109,14 @@ impl Network for SimNetwork {
             let bytes: Vec<u8> = members.iter().flat_map(|peer| peer.key.0).collect();
             self.trace.record(&self.host, &format!("members {}", members.len()), &bytes);
             self.fabric.members(self.key, members.into_iter().map(|peer| (peer.key, peer)).collect());
+        }
+    }
+
+    fn keep(&mut self, members: Option<BTreeSet<NodeKey>>) {
+        if self.life.acts() {
+            let bytes: Vec<u8> = members.iter().flatten().flat_map(|key| key.0).collect();
+            self.trace.record(&self.host, &format!("keeps {:?}", members.as_ref().map(BTreeSet::len)), &bytes);
+            self.fabric.keep(self.key, members);
         }
     }
 

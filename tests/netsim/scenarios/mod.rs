@@ -12,6 +12,7 @@ mod failures;
 mod histories;
 mod hosts;
 mod later_versions;
+mod neighbors;
 mod numbers;
 mod partitions;
 mod placement;

@@ -46,7 +46,7 @@ pub(super) fn large<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode
 }
 
 /// Waits up to `limit` until `holds` succeeds. Returns the elapsed time.
-async fn until(
+pub(super) async fn until(
     world: &mut World,
     limit: Duration,
     what: &str,
@@ -60,7 +60,7 @@ async fn until(
     begun.elapsed()
 }
 
-async fn rests(world: &mut World) -> Duration {
+pub(super) async fn rests(world: &mut World) -> Duration {
     until(world, REST, "at rest", |world| invariants::at_rest(world, &[])).await
 }
 

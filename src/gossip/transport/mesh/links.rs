@@ -74,6 +74,7 @@ impl Mesh {
         }
         member.connections.insert(connection, None);
         member.latest = Some((connection, Instant::now()));
+        member.was_used = true;
         let reached_at = member.dial.reached(connection);
         let waiting = std::mem::take(&mut member.waiting);
         // Open no link beside a join request: if the peer regards this node as a non-member, it would close the
@@ -141,7 +142,10 @@ impl Mesh {
         if other.is_none() {
             member.direct = Default::default();
             if std::mem::take(&mut member.connected) {
-                tracing::info!(peer = %key.short(), cause, "disconnected");
+                match member.is_kept {
+                    true => tracing::info!(peer = %key.short(), cause, "disconnected"),
+                    false => tracing::debug!(peer = %key.short(), cause, "disconnected"),
+                }
                 self.news.push_back(NetworkEvent::Broken(key));
             }
             // The peer notices at the same time, so the lower key dials first, as for the first connection.
@@ -275,7 +279,7 @@ impl Mesh {
         }
     }
 
-    fn close_those(&mut self, key: NodeKey, cause: &str, which: impl Fn(ConnectionId) -> bool) {
+    pub(super) fn close_those(&mut self, key: NodeKey, cause: &str, which: impl Fn(ConnectionId) -> bool) {
         let Some(member) = self.members.get(&key) else { return };
         // Close the link's connection last; otherwise the link would move to a connection that is about to be closed.
         let (mut closing, link): (Vec<_>, Vec<_>) =
@@ -324,7 +328,10 @@ impl Mesh {
         member.dial.greeted();
         self.ends.notices.send_if_modified(|notices| notices.newer.remove(&key));
         if !std::mem::replace(&mut member.connected, true) {
-            tracing::info!(peer = %key.short(), "connected");
+            match member.is_kept {
+                true => tracing::info!(peer = %key.short(), "connected"),
+                false => tracing::debug!(peer = %key.short(), "connected"),
+            }
             self.news.push_back(NetworkEvent::Connected(key));
         }
         let (sender, outbox) = mpsc::channel(OUTBOX_MAX);

@@ -40,7 +40,7 @@ impl Engine {
         let (now, me) = (self.now.mono, self.me);
         let peers = Peers {
             holders: self.blob_holders(),
-            connected: self.cluster.connected().clone(),
+            connected: self.cluster.reachable().clone(),
             handing_over: self.handing_over(),
             is_caught_up: self.caught_up,
         };
@@ -143,7 +143,7 @@ impl Engine {
         for (hash, need) in &mut needs {
             need.to_unpack |= self.keeps_state_blob(hash);
             need.holders.extend(self.known.holders(hash));
-            need.holders.retain(|node| self.cluster.connected().contains(node));
+            need.holders.retain(|node| self.cluster.reachable().contains(node));
         }
         needs
     }

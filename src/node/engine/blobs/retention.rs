@@ -91,7 +91,7 @@ impl Engine {
         let is_informed = self.knows_references() && self.instances.is_known();
         let is_safe_elsewhere = |hash: &BlobHash| {
             let holds = |node: &NodeKey| {
-                self.cluster.connected().contains(node) && self.known.holders(hash).any(|holder| holder == node)
+                self.cluster.reachable().contains(node) && self.known.holders(hash).any(|holder| holder == node)
             };
             // All nodes rank the replica nodes the same way, so two nodes never rely on each other.
             let replica_nodes = replica_nodes(hash, &nodes);

@@ -80,6 +80,11 @@ impl Acks {
         self.waiting.iter().any(|waiting| waiting.request == request)
     }
 
+    /// The highest number of other nodes that any write waits for.
+    pub(crate) fn most_wanted(&self) -> Option<usize> {
+        self.waiting.iter().map(|waiting| waiting.wanted.saturating_sub(1) as usize).max()
+    }
+
     /// Returns the members to ask again, each with the update to acknowledge.
     pub(crate) fn ask_again(&mut self, now: Mono, connected: &BTreeSet<NodeKey>) -> Vec<(NodeKey, UpdateId)> {
         let mut asked = Vec::new();

@@ -33,6 +33,13 @@ pub(crate) struct Absence {
     over: Option<Mono>,
 }
 
+impl Absence {
+    /// Whether this node has yet to synchronise with every member, for which it needs a full mesh.
+    pub(crate) fn is_returning(&self, now: Mono) -> bool {
+        self.was_away && self.over.is_none_or(|over| over > now)
+    }
+}
+
 impl Engine {
     /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
     pub(crate) fn look_back_at_last_boot(&mut self) {

@@ -1,4 +1,4 @@
-//! Detects missing or flapping connections between members that are up. Pure.
+//! Detects missing or flapping connections to the members that are up and that this node keeps. Pure.
 //!
 //! Gossip routes around a missing connection, so nothing seems wrong until a user reads a log or a node restarts. Each
 //! node reports its bad connections ([`Links`]), and every node shows all reports.
@@ -102,7 +102,7 @@ impl LinkWatch {
         self.missing.retain(|key, _| cluster.is_member(key) && !cluster.connected().contains(key));
         let mut links = Links::default();
         for key in cluster.members().keys().filter(|key| *key != me) {
-            if !is_up(cluster, key) {
+            if !is_up(cluster, key) || !cluster.keeps(key) {
                 self.missing.remove(key);
             } else if !cluster.connected().contains(key) {
                 let reported_at = *self.missing.entry(*key).or_insert(now) + MISSING_AFTER;

@@ -4,6 +4,7 @@ pub(crate) mod absence;
 #[cfg(test)]
 mod absence_tests;
 pub(crate) mod addresses;
+mod connections;
 pub mod departed;
 pub(crate) mod handover;
 pub(crate) mod links;
@@ -65,6 +66,7 @@ pub struct Cluster {
     started: Mono,
     members: BTreeMap<NodeKey, Admission>,
     connected: BTreeSet<NodeKey>,
+    connections: connections::Connections,
     seen: BTreeMap<NodeKey, Seen>,
     /// When a member's availability next changes through time alone.
     due: Option<Mono>,
@@ -78,6 +80,7 @@ impl Cluster {
             started: now.mono,
             members: BTreeMap::new(),
             connected: BTreeSet::new(),
+            connections: connections::Connections::default(),
             seen: BTreeMap::new(),
             due: None,
         }
@@ -181,6 +184,17 @@ impl Cluster {
     /// The members with an open connection.
     pub fn connected(&self) -> &BTreeSet<NodeKey> {
         &self.connected
+    }
+
+    /// The members that a message or a stream can be expected to reach. In a large cluster most of them are not
+    /// connected, and are dialed on demand.
+    pub fn reachable(&self) -> &BTreeSet<NodeKey> {
+        self.connections.reachable.as_ref().unwrap_or(&self.connected)
+    }
+
+    /// Whether this node tries to stay connected to a member.
+    fn keeps(&self, key: &NodeKey) -> bool {
+        self.connections.kept.as_ref().is_none_or(|kept| kept.contains(key))
     }
 
     /// Whether other members may still report soon: this node has just started and is not the only member.

@@ -53,13 +53,12 @@ impl Engine {
                 self.look_back();
                 self.cluster.connect(key);
                 // Binaries without a reachable holder may have become available.
-                self.dirty.copies = true;
+                self.dirty.copies |= self.membership.peers().is_none();
                 if self.cluster.connected().contains(&key) {
                     self.links.connected(self.now.mono, key);
                     self.membership.connect(self.now.mono, key);
-                    // Answer a sync round that the peer has already started; otherwise this node starts one.
-                    if let Some(Roots { catalog, roster }) = self.rounds.connected(self.now.mono, key) {
-                        answer(key, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
+                    if self.membership.peers().is_none() {
+                        self.start_syncing(key, out);
                     }
                 }
             }
@@ -70,6 +69,8 @@ impl Engine {
                 self.links.broken(self.now.mono, &key, self.cluster.boot(&key));
                 self.membership.break_off(self.now.mono, key);
             }
+            // If the member stays up and unconnected, this node reports that, and the member dials this node.
+            NetworkEvent::Unreachable(key) => self.cluster.connections.hold(self.now.mono, key),
             NetworkEvent::ShutOut(key) => self.shut_out_by(key, out),
             NetworkEvent::MembershipProof(statements) => self.receive_membership_proof(&statements, out),
             NetworkEvent::Message { from, bytes } => {
@@ -107,6 +108,10 @@ impl Engine {
                 }
                 self.membership.receive_hello(self.now.mono, from, boot_id, incarnation, you);
             }
+            Message::Probe { is_neighbor } => self.membership.receive_probe(self.now.mono, from, is_neighbor),
+            Message::Probed => self.membership.receive_probed(from),
+            Message::Digest(digest) => self.membership.receive_digest(from, digest),
+            Message::States { states, renew } => self.membership.receive_states(self.now.mono, &states, &renew),
             Message::Update { news, acknowledge } => self.receive_update(from, &news, acknowledge, out),
             Message::Relay { news, stretch } => self.relay_update(from, &news, &stretch, out),
             Message::Heard(names) => {
@@ -125,7 +130,7 @@ impl Engine {
                     self.catch_up();
                 }
                 self.compare_for_departure(from, catalog, out);
-                if !self.cluster.connected().contains(&from) {
+                if self.membership.peers().is_none() && !self.cluster.connected().contains(&from) {
                     // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });
                 } else if self.rounds.goes_on(self.now.mono, self.me, from) {
@@ -178,6 +183,7 @@ impl Engine {
             }
             self.dissemination.receive(self.now.mono, bytes);
         }
+        self.dissemination.sent_by(from, bytes);
         if acknowledge {
             self.acknowledge_update(from, bytes, out);
         }
@@ -208,12 +214,20 @@ impl Engine {
     }
 
     fn receive_repair(&mut self, from: NodeKey, documents: &[DocDelta], records: &[Signed], more: bool, out: &mut Out) {
+        let roots = |engine: &Self| (engine.catalog.tree().root(), engine.roster.tree().root());
+        let before = self.membership.peers().map(|_| roots(self));
         // Documents first: they may admit members whose records are in the same message.
         for delta in documents {
             self.take_document(from, delta, out);
         }
         for signed in records {
             self.take_record(from, signed, out);
+        }
+        if before.is_some_and(|before| before != roots(self)) {
+            // The other peers probably lack the same, and are not connected to the sender.
+            for peer in self.membership.peers().into_iter().flatten().filter(|peer| **peer != from) {
+                self.rounds.hurry(self.now.mono, *peer);
+            }
         }
         if more {
             out.send(from, &sync::roots(&self.catalog, &self.roster));
@@ -397,8 +411,8 @@ impl Engine {
         let record = minicbor::decode(&signed.body).expect("it was encoded just now");
         self.record_known(&record);
         let news = Update::Record(signed).encode();
-        let connected = self.cluster.connected();
-        let (_, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, false);
+        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
+        let (_, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, false);
         for (to, message) in outbox {
             out.send(to, &message);
         }
@@ -418,7 +432,7 @@ impl Engine {
         }
     }
 
-    fn has_members_without(&self, feature: Feature) -> bool {
+    pub(super) fn has_members_without(&self, feature: Feature) -> bool {
         let facts = self.cluster.members().keys().filter_map(|key| self.known.facts(key));
         facts.into_iter().any(|facts| !feature.is_in(&facts.version))
     }
@@ -430,8 +444,8 @@ impl Engine {
         out: &mut Out,
     ) -> narun_gossip::message::UpdateId {
         let news = Update::Document(delta).encode();
-        let connected = self.cluster.connected();
-        let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, acknowledge);
+        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
+        let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, acknowledge);
         for (to, message) in outbox {
             out.send_when_durable(to, &message);
         }
@@ -524,6 +538,7 @@ impl Engine {
 
     /// Sends the members and their addresses to the transport if they have changed.
     pub(crate) fn settle_peers(&mut self, out: &mut Out) {
+        self.review_mesh();
         // Both lists are sorted by key. Unchanged entries are shared, not copied; in a wave of joins that is nearly all
         // of them.
         let mut before = self.peers.iter().peekable();

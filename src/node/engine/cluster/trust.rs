@@ -323,10 +323,10 @@ impl Engine {
         }
         let name = self.config.name.clone();
         let delta = self.write_removal(self.me, &name, out);
-        // Sent once, to all members: a member that has received it accepts nothing more from this node.
+        // Sent once, to all peers: a member that has received it accepts nothing more from this node.
         let news = Update::Document(delta).encode();
-        let connected = self.cluster.connected();
-        let (news, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, true);
+        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
+        let (news, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, true);
         for (to, message) in outbox {
             out.send_when_durable(to, &message);
         }

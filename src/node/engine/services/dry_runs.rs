@@ -126,7 +126,7 @@ impl Engine {
 
     fn can_try(&self, node: &NodeKey) -> bool {
         let is_new = self.known.facts(node).is_some_and(|facts| Feature::RemoteChecks.is_in(&facts.version));
-        is_new && self.cluster.connected().contains(node)
+        is_new && self.cluster.reachable().contains(node)
     }
 
     /// The nodes that would run a service if this were its current revision. If that depends on which host programs

@@ -42,8 +42,9 @@ impl Fabric {
         request: Vec<u8>,
     ) -> Result<oneshot::Receiver<Vec<u8>>, Broken> {
         let mut state = self.lock();
-        let connection = if state.wires.contains_key(&(from, to)) { state.pair(from, to).connection } else { None };
-        let Some(connection) = connection else { return Err(Broken::Unreached("there is no connection".into())) };
+        let Some((connection, handshake)) = self.connect_on_demand(&mut state, from, to) else {
+            return Err(Broken::Unreached("there is no connection".into()));
+        };
         let doubled = state.mode == Mode::Datagrams && {
             let Weather { doubled_per_mille, .. } = state.weather;
             state.stream.random_range(0..1_000) < doubled_per_mille
@@ -51,9 +52,10 @@ impl Fabric {
         drop(state);
         let (answer, answered) = oneshot::channel();
         if doubled {
-            tokio::spawn(self.clone().deliver_request(from, to, connection, request.clone(), oneshot::channel().0));
+            let (request, unheard) = (request.clone(), oneshot::channel().0);
+            tokio::spawn(self.clone().deliver_request(from, to, (connection, handshake), request, unheard));
         }
-        tokio::spawn(self.clone().deliver_request(from, to, connection, request, answer));
+        tokio::spawn(self.clone().deliver_request(from, to, (connection, handshake), request, answer));
         Ok(answered)
     }
 
@@ -61,10 +63,13 @@ impl Fabric {
         self,
         from: NodeKey,
         to: NodeKey,
-        connection: u64,
+        (connection, handshake): (u64, Duration),
         request: Vec<u8>,
         answer: oneshot::Sender<Vec<u8>>,
     ) {
+        if !handshake.is_zero() {
+            tokio::time::sleep(handshake).await;
+        }
         if !self.pass(from, to, connection).await {
             return;
         }
