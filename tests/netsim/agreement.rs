@@ -207,7 +207,7 @@ impl Wire for SimWire {
                 return Err(Broken::Unreached("the process has ended".into()));
             }
             trace.record(&host, &format!("to {}: {channel:?}", fabric.name(&to)), &request);
-            let answer = fabric.request(key, to, request)?;
+            let answer = fabric.request(key, to, request).map_err(|_| Broken::Down("there is no connection".into()))?;
             match timeout(within, answer).await {
                 Ok(Ok(answer)) => Ok(answer),
                 Ok(Err(_)) => Err(Broken::Lost("the connection broke".into())),

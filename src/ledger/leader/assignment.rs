@@ -141,6 +141,10 @@ impl Choice<'_> {
             return None;
         }
         let holder = self.machine.holder(lease);
+        // The cursor, not the lease, keeps a slot from running twice, so a cron lease may move while its session is open.
+        if matches!(lease, LeaseKey::Cron(_)) && holder.is_some_and(|holder| self.renewals.is_silent(holder)) {
+            return self.successor(wanted).map(Some);
+        }
         let best = wanted.nodes.iter().find_map(|node| self.fit(node, holder));
         let is_well = match (lease, holder, best) {
             (_, holder, Some(best)) if holder == Some(best) => true,
@@ -156,6 +160,16 @@ impl Choice<'_> {
             (_, None, None) => true,
         };
         (!is_well).then_some(best)
+    }
+
+    /// The session that takes over from a silent holder: that of the next candidate, once its clock is known. A later
+    /// candidate may lack the binary, and would lose the lease again at the next round.
+    fn successor(&self, wanted: &Wanted) -> Option<SessionId> {
+        let is_present = |session| self.renewals.is_here(session) && !self.renewals.is_silent(session);
+        let is_next = |node: &&NodeKey| {
+            self.machine.session_of(node).is_some_and(is_present) && self.clocks.of(node) != ClockStatus::Off
+        };
+        self.fit(wanted.nodes.iter().find(is_next)?, None)
     }
 
     /// The session of a node, if it may hold leases. A node whose clock is unknown keeps its leases and gets no new

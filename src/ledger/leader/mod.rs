@@ -97,6 +97,14 @@ impl Leader {
         }
     }
 
+    /// Records that the previous leader fell silent. Its cron leases move unless it renews its session first. The session
+    /// keeps its full [`SESSION_TTL`], and with it the node's singletons and runs.
+    pub fn note_silent(&mut self, node: &NodeKey, machine: &Machine) {
+        if let Some(session) = machine.session_of(node) {
+            self.renewals.note_silent(session);
+        }
+    }
+
     /// The ledger time for a new command: the time of the last command before this leader, plus the time elapsed since.
     pub fn stamp(&self, now: Mono, machine: &Machine) -> LedgerTime {
         let (began, base) = self.base;

@@ -32,6 +32,14 @@ struct Renewal {
     renewed: Mono,
     /// When closing the session was last proposed.
     closing: Option<Mono>,
+    /// Whether the node fell silent as the previous leader, and has not renewed since.
+    is_silent: bool,
+}
+
+impl Renewal {
+    fn at(renewed: Mono) -> Self {
+        Self { renewed, closing: None, is_silent: false }
+    }
 }
 
 impl Renewals {
@@ -44,9 +52,9 @@ impl Renewals {
 
     /// Returns false if closing the session has been proposed.
     pub(super) fn renew(&mut self, session: SessionId, now: Mono) -> bool {
-        let renewal = self.sessions.entry(session).or_insert(Renewal { renewed: now, closing: None });
+        let renewal = self.sessions.entry(session).or_insert(Renewal::at(now));
         if renewal.closing.is_none() {
-            renewal.renewed = now;
+            *renewal = Renewal::at(now);
         }
         renewal.closing.is_none()
     }
@@ -65,7 +73,7 @@ impl Renewals {
             self.followed = Some(machine.sessions_changed());
             self.sessions.retain(|session, _| machine.session(*session).is_some());
             for (session, _) in machine.sessions() {
-                self.sessions.entry(session).or_insert(Renewal { renewed: now, closing: None });
+                self.sessions.entry(session).or_insert(Renewal::at(now));
             }
         }
     }
@@ -82,6 +90,16 @@ impl Renewals {
     /// Whether a session is open and not being closed.
     pub(super) fn is_here(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_some_and(|renewal| renewal.closing.is_none())
+    }
+
+    /// See [`super::Leader::note_silent`].
+    pub(super) fn note_silent(&mut self, session: SessionId) {
+        self.sessions.entry(session).and_modify(|renewal| renewal.is_silent = true);
+    }
+
+    /// Whether the session's node fell silent as the previous leader, and has not renewed since.
+    pub(super) fn is_silent(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|renewal| renewal.is_silent && renewal.closing.is_none())
     }
 
     /// The number of sessions being closed.

@@ -208,6 +208,48 @@ fn a_new_leader_gives_everybody_a_full_ttl() {
     assert!(cluster.machine.session_of(&node(2)).is_none());
 }
 
+/// Five nodes, of which node 2 held all leases and led until it fell silent.
+fn after_a_silent_leader() -> Cluster {
+    let mut cluster = Cluster::of(5);
+    cluster.want(cron("tick"), &[2, 3, 4]);
+    cluster.want(singleton("only"), &[2, 3, 4]);
+    cluster.live(2 * SECOND);
+    cluster.leader = Leader::begin(cluster.now.mono, &cluster.machine);
+    cluster.leader.note_silent(&node(2), &cluster.machine);
+    cluster
+}
+
+#[test]
+fn a_silent_leader_loses_its_cron_leases_at_once_and_its_singletons_after_a_full_ttl() {
+    let mut cluster = after_a_silent_leader();
+    cluster.up.remove(&2);
+    cluster.round();
+    assert_eq!(cluster.holder(&cron("tick")), Some(node(3)));
+    cluster.live(SESSION_TTL);
+    assert_eq!(cluster.holder(&singleton("only")), Some(node(2)));
+    cluster.live(3 * ROUND);
+    assert_eq!(cluster.holder(&singleton("only")), Some(node(3)));
+}
+
+#[test]
+fn a_silent_leader_that_renews_keeps_its_leases() {
+    let mut cluster = after_a_silent_leader();
+    cluster.proposed.clear();
+    cluster.live(2 * SESSION_TTL);
+    assert_eq!(cluster.proposed, []);
+}
+
+#[test]
+fn the_lease_of_a_silent_leader_waits_for_the_next_candidate() {
+    let mut cluster = after_a_silent_leader();
+    cluster.up.retain(|number, _| ![2, 3].contains(number));
+    cluster.live(2 * ROUND);
+    assert_eq!(cluster.holder(&cron("tick")), Some(node(2)));
+    cluster.up.insert(3, 0);
+    cluster.round();
+    assert_eq!(cluster.holder(&cron("tick")), Some(node(3)));
+}
+
 #[test]
 fn a_leader_that_stood_still_blames_nobody() {
     let mut cluster = Cluster::of(2);

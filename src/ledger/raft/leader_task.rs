@@ -154,7 +154,10 @@ impl LeaderTask {
         let applied = self.machines.applied();
         // A leader knows all committed entries only after it has applied the first one of its own term.
         if applied.last.is_some_and(|last| *last.leader_id == term) {
-            let leader = Leader::begin((self.clock)().mono, &applied.machine);
+            let mut leader = Leader::begin((self.clock)().mono, &applied.machine);
+            if let Some(previous) = self.server.take_silent_leader() {
+                leader.note_silent(&previous, &applied.machine);
+            }
             *leadership = Some(Leadership { term, leader, round: Vec::new(), resigned: None });
         }
     }

@@ -7,8 +7,9 @@
 //! One request never causes two proposals. If a command may have been proposed and no result arrives, the response is
 //! [`Answer::Unknown`], and the requesting node reads the ledger to learn the outcome.
 //!
-//! Tasks: openraft's own; `leader_task`, which ends with [`Running`]; `rollback`, which checks this node's disk; and
-//! one for each voter change (`voter_changes`). All of them draw their random numbers in a [`runtime::scope`].
+//! Tasks: openraft's own; `leader_task`, which ends with [`Running`]; `rollback`, which checks this node's disk;
+//! `succession`, which replaces a leader that is down; and one for each voter change (`voter_changes`). All of them draw
+//! their random numbers in a [`runtime::scope`].
 
 mod forms;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub mod runtime;
 mod serve;
 pub mod store;
 pub mod streams;
+mod succession;
 pub mod types;
 mod validate;
 mod voter_changes;
@@ -56,6 +58,7 @@ use routes::{Routes, Tried};
 use runtime::scope;
 use serve::RaftServer;
 use store::{Log, MachineStore};
+use succession::Succession;
 use types::TypeConfig;
 use wire::{QUESTION_LEN_MAX, Request, Response};
 
@@ -147,6 +150,8 @@ struct Shared {
     members: watch::Sender<Arc<[Candidate]>>,
     status: watch::Receiver<LedgerStatus>,
     routes: Mutex<Routes>,
+    /// See [`Succession::down`].
+    leader_down: watch::Sender<Option<NodeKey>>,
 }
 
 /// The running ledger. It must be stopped explicitly: dropping it leaves openraft running.
@@ -208,6 +213,9 @@ impl Ledger {
         };
         check.begin();
         runtime::spawn(scope(seed ^ 1, check.run()));
+        let (leader_down, down) = watch::channel(None);
+        let succession = Succession { own, raft: raft.clone(), server: server.clone(), guard: guard.clone(), down };
+        runtime::spawn(scope(seed ^ 2, succession.run(end.clone())));
         let task = LeaderTask {
             own,
             raft: raft.clone(),
@@ -237,6 +245,7 @@ impl Ledger {
             members,
             status: stands,
             routes: Mutex::default(),
+            leader_down,
         };
         Ok((Self { shared: Arc::new(shared) }, running))
     }
@@ -437,7 +446,7 @@ impl Shared {
                     Ok(Answer::NotAllowed) => Answer::NotLeader { leader: Some(leader) },
                     Ok(answer) => answer,
                     Err(Broken::Lost(_)) if matches!(question, Question::Propose(_)) => Answer::Unknown,
-                    Err(Broken::Lost(_) | Broken::Unreached(_)) => Answer::NotLeader { leader: None },
+                    Err(Broken::Lost(_) | Broken::Unreached(_) | Broken::Down(_)) => Answer::NotLeader { leader: None },
                 }
             }
             Err(AskLeader(leader)) => Answer::NotLeader { leader },
@@ -536,8 +545,11 @@ impl Shared {
         };
         let within = within.min(deadline.saturating_duration_since(Instant::now()));
         let request = wire::encode(&Request::Ask { question: question.clone(), by });
-        let response = self.wire.ask(to, Channel::Question, request, within).await?;
-        match wire::decode(&response) {
+        let response = self.wire.ask(to, Channel::Question, request, within).await;
+        if matches!(response, Err(Broken::Down(_))) && self.leader() == Some(to) {
+            self.leader_down.send_replace(Some(to));
+        }
+        match wire::decode(&response?) {
             Ok(Response::Answered(answer)) => Ok(answer),
             Ok(Response::Refused(cause)) => Err(Broken::Unreached(cause)),
             Ok(other) => Err(Broken::Lost(format!("unexpected response to a request: {other:?}"))),

@@ -64,6 +64,10 @@ pub enum Broken {
     /// The node has not received the request.
     #[error("unreachable: {0}")]
     Unreached(String),
+    /// The node has not received the request, because it has no connection and accepts none. Unlike a timeout, this is
+    /// not caused by load.
+    #[error("unreachable: {0}")]
+    Down(String),
     /// The node may have received the request.
     #[error("no response: {0}")]
     Lost(String),
@@ -109,7 +113,7 @@ impl Link {
         }
         let answer = self.wire.ask(self.to, channel, encode(request), within).await;
         let answer = answer.map_err(|broken| match broken {
-            Broken::Unreached(_) => Failure::Unreachable(Unreachable::new(&broken)),
+            Broken::Unreached(_) | Broken::Down(_) => Failure::Unreachable(Unreachable::new(&broken)),
             Broken::Lost(_) => Failure::Network(NetworkError::new(&broken)),
         })?;
         match decode(&answer).map_err(wrong)? {

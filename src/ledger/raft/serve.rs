@@ -19,7 +19,7 @@ use super::Clock;
 use super::forms::{Form, Unreadable};
 use super::rollback::RollbackGuard;
 use super::store::{MachineStore, Position};
-use super::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::types::{ELECTION_MIN, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::validate::{Reason, read_append, read_part, read_vote};
 use super::wire::{Append, Appended, Part, Request, Response, VoteWanted};
 use crate::machine::Machine;
@@ -39,6 +39,8 @@ pub(super) struct RaftServer {
 struct Heard {
     at: Instant,
     wall: Wall,
+    /// `None` once this node has succeeded that leader.
+    leader: Option<NodeKey>,
 }
 
 /// After this long without contact there is no leader: a majority would have elected a new one by then.
@@ -72,9 +74,22 @@ impl RaftServer {
         self.heard().map(|heard| heard.wall)
     }
 
+    /// The last contact with a leader. `None` if there was none since this process started.
+    pub(super) fn last_contact(&self) -> Option<Instant> {
+        self.heard().map(|heard| heard.at)
+    }
+
+    /// Called when this node starts to lead. Returns the previous leader if it fell silent, and not if it transferred
+    /// its leadership.
+    pub(super) fn take_silent_leader(&self) -> Option<NodeKey> {
+        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = heard.as_mut()?;
+        heard.leader.take().filter(|_| heard.at.elapsed() >= ELECTION_MIN)
+    }
+
     /// Records that Raft has accepted a leader's message.
-    fn hear(&self) {
-        let heard = Heard { at: Instant::now(), wall: (self.clock)().wall };
+    fn hear(&self, leader: NodeKey) {
+        let heard = Heard { at: Instant::now(), wall: (self.clock)().wall, leader: Some(leader) };
         *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(heard);
     }
 
@@ -125,7 +140,7 @@ impl RaftServer {
             AppendEntriesResponse::Conflict => Appended::Conflict,
             AppendEntriesResponse::HigherVote(vote) => return Ok(Response::Appended(Appended::Deposed(vote.form()))),
         };
-        self.hear();
+        self.hear(leader);
         self.guard.note_leader(leader, Position { term, last: committed });
         Ok(Response::Appended(appended))
     }
@@ -155,7 +170,7 @@ impl RaftServer {
         Machine::decode(&snapshot).map_err(|error| error.to_string())?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
         let installed = installed.map_err(|error| error.to_string())?;
-        self.hear();
+        self.hear(from);
         Ok(Response::Installed(installed.vote.form()))
     }
 

@@ -108,7 +108,10 @@ impl StreamPool {
             let place = self.space.acquire().await.map_err(|error| unreached(&error))?;
             let stream = match self.take() {
                 Some(stream) => stream,
-                None => self.open(transport, to).await.map_err(|error| unreached(&error))?,
+                None => self.open(transport, to).await.map_err(|error| match error {
+                    OpenError::Unreachable { .. } => Broken::Down(error.to_string()),
+                    _ => unreached(&error),
+                })?,
             };
             Ok((place, stream))
         };

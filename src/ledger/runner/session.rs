@@ -20,6 +20,10 @@ const SURE_FOR: Duration = SESSION_TTL.saturating_sub(Duration::from_millis(500)
 /// Delay before retrying a request that found no leader: about the duration of an election.
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(250);
 
+/// A renewal that took this long probably waited for an election. The next one is sent after [`ASK_AGAIN`], by when the
+/// new leader has moved the leases of the old one.
+const SLOW_RENEWAL: Duration = Duration::from_millis(200);
+
 #[derive(Debug)]
 pub(super) struct SessionRenewal {
     boot_id: u64,
@@ -136,7 +140,13 @@ impl Runner {
                 self.session.answered = self.session.rounds;
                 self.session.renewed = Some(asked);
                 self.take_update(asked, *update);
-                if self.session.is_hurried { Duration::ZERO } else { RENEW_EVERY }
+                if self.session.is_hurried {
+                    Duration::ZERO
+                } else if now.mono.since(asked) >= SLOW_RENEWAL {
+                    ASK_AGAIN
+                } else {
+                    RENEW_EVERY
+                }
             }
             Answer::NoSession => {
                 self.session.id = None;

@@ -142,7 +142,7 @@ impl Fabric {
             (state.endpoints.get(&to).cloned(), state.lives.get(&to).copied().unwrap_or_default())
         };
         let Some(Endpoint { ledger, gate }) = endpoint else {
-            return Some(Err(Broken::Unreached("nobody is there".into())));
+            return Some(Err(Broken::Down("nobody is there".into())));
         };
         let answer = tokio::spawn(behind(gate, async move { ledger.serve(from, &request).await })).await;
         let answer = match answer {

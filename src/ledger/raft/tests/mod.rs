@@ -403,6 +403,26 @@ async fn a_voter_that_was_away_is_sent_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_is_down_is_replaced_when_its_lease_ends_and_no_sooner() {
+    for seed in 20..26 {
+        seeded(seed, async {
+            let mut cluster = TestCluster::new(5, seed).await;
+            let old = cluster.until_voters(5).await;
+            let others: Vec<usize> = (0..5).filter(|number| *number != old).collect();
+            // The last entry is also the last message from the leader.
+            cluster.open_all().await;
+            let term = cluster.status(old).term;
+            cluster.crash(old).await;
+            let took = cluster.until("another leads", ELECTED_WITHIN, |it| it.leader_of(&others).is_some()).await;
+            assert!(took > ELECTION_MAX - SECOND / 20, "seed {seed}: elected after {took:?}, within the lease");
+            assert!(took < ELECTION_MAX + ELECTION_MIN, "seed {seed}: elected after {took:?}");
+            assert_eq!(cluster.status(others[0]).term, term + 1, "seed {seed}: the vote was split");
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_session_has_its_full_time_under_a_new_leader() {
     seeded(8, async {
         let mut cluster = TestCluster::new(3, 8).await;

@@ -10,7 +10,13 @@ use crate::operations::Operation;
 /// The maximum delay of the next slot after the holder is lost.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
-/// The maximum delay if the holder is also the leader.
+/// The maximum delay if the holder is also the leader, and falls silent.
+const SILENT_LEADER_LATE_MAX: Duration = Duration::from_millis(3_000);
+
+/// The maximum delay if the holder is also the leader, and its process dies, which closes its connections.
+const KILLED_LEADER_LATE_MAX: Duration = Duration::from_millis(2_000);
+
+/// The maximum delay if the leader is lost together with other nodes.
 const LEADER_LATE_MAX: Duration = Duration::from_secs(6);
 
 /// Enough specs that every node holds a lease.
@@ -54,7 +60,12 @@ async fn take_over(mut world: World, blow: Blow, leads: bool) {
     world.run_for(Duration::from_secs(20)).await;
     let (worst, none) = lateness(&world, &name, from, from + Duration::from_secs(15));
     eprintln!("the holder {blow:?}, leading: {leads}: the latest run is {worst:?} late, {none} slots without one");
-    assert!(worst <= if leads { LEADER_LATE_MAX } else { LATE_MAX }, "{worst:?}");
+    let late_max = match (leads, blow) {
+        (false, _) => LATE_MAX,
+        (true, Blow::ProcessDies) => KILLED_LEADER_LATE_MAX,
+        (true, Blow::Dies | Blow::IsPaused | Blow::IsCutOff) => SILENT_LEADER_LATE_MAX,
+    };
+    assert!(worst <= late_max, "{worst:?}");
     // One slot may have been claimed but not started.
     assert!(none <= 1, "{none} slots without a run");
     world.heal(&[]).await;
@@ -92,6 +103,28 @@ fn the_holder_is_cut_off_and_another_fires_its_slots() {
 fn the_holder_that_leads_dies_and_another_fires_its_slots() {
     let name = "the_holder_that_leads_dies_and_another_fires_its_slots";
     scenario_with_ledger(name, 5, |world| take_over(world, Blow::Dies, true));
+}
+
+#[test]
+fn the_process_of_the_holder_that_leads_dies_and_another_fires_its_slots() {
+    let name = "the_process_of_the_holder_that_leads_dies_and_another_fires_its_slots";
+    scenario_with_ledger(name, 5, |world| take_over(world, Blow::ProcessDies, true));
+}
+
+#[test]
+fn a_leader_that_stalls_for_a_second_is_not_replaced() {
+    scenario_with_ledger("a_leader_that_stalls_for_a_second_is_not_replaced", 5, async |mut world| {
+        let old = leader(&world).expect("one leads");
+        let term = standing(&world, old).term;
+        for _ in 0..5 {
+            // Together with the gap between two heartbeats, this outlasts the leader's lease.
+            world.stall(old, true);
+            world.run_for(Duration::from_secs(1)).await;
+            world.stall(old, false);
+            world.run_for(Duration::from_millis(2_070)).await;
+        }
+        assert_eq!((leader(&world), standing(&world, old).term), (Some(old), term));
+    });
 }
 
 #[test]
