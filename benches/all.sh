@@ -6,8 +6,9 @@
 #   benches/all.sh jobs nomad       these sections again; the page keeps the other results of the same binary
 #   benches/all.sh --smoke          tests the benchmarks with tiny sizes, and does not write to docs/
 #
-# NARUN names the binary to measure; without it, the `dist` profile is built first. NETSIM names the simulator's test
-# program; without it, scripts/test.sh builds the program.
+# NARUN names the binary to measure; without it, the `dist` profile is built first. PROFILE names the binary's Cargo
+# profile for the page; the default is the name of its directory. NETSIM names the simulator's test program; without it,
+# scripts/test.sh builds the program.
 
 set -euo pipefail
 [[ -z ${NARUN-} ]] || NARUN=$(realpath -e "$NARUN")

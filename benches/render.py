@@ -7,7 +7,7 @@ The template has these placeholders:
     {{KEY vs PEER: LABEL}}   the same, and a bar in the chart
     {{KEY to BASELINE}}      the same cells for a lower bound, which does not count as a loss
     {{losses}}               the table rows in which a peer is better
-    {{peers}} {{version}} {{commit}} {{machine}}
+    {{peers}} {{version}} {{commit}} {{profile}} {{machine}}
 """
 
 import json

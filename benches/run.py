@@ -165,7 +165,7 @@ def measure(names: list[str], narun: Path, scratch: Path, results: Path, is_smok
     # A build that finishes during the run must not change the binary.
     shutil.copy(narun, scratch / "narun")
     output("cc", "-O2", "-static", "-o", scratch / "stamp", ROOT / "benches/programs/stamp.c")
-    context = describe(scratch / "narun")
+    context = describe(scratch / "narun") | {"profile": os.environ.get("PROFILE") or narun.parent.name}
     for name, found in render.contexts(results).items():
         if name not in names and not render.is_same_run(found, context):
             sys.exit(f"{results} has results of another binary or machine; run all sections, or remove the directory")
