@@ -31,6 +31,11 @@ pub(crate) fn hash_of(path: &Path) -> io::Result<BlobHash> {
 /// Syncs a file and durably renames it.
 pub(crate) fn install(open: &File, from: &Path, to: &Path) -> Result<(), BlobError> {
     open.sync_all().map_err(|cause| file("sync", from, cause))?;
+    rename_durably(from, to)
+}
+
+/// Durably renames a file that is already synced.
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> Result<(), BlobError> {
     fs::rename(from, to).map_err(|cause| file("create", to, cause))?;
     sync_folder(to.parent().expect("the path is inside the data directory"))
 }

@@ -193,6 +193,8 @@ impl Exchange {
         loop {
             self.store.remove_parts(PART_KEPT_FOR).await;
             tokio::time::sleep(TIDY_EVERY).await;
+            // The engine requests an executable as soon as its blob is stored, unless the service was deleted.
+            self.store.in_thread(|store| store.early_copies().clear()).await;
             self.report_missing().await;
             self.check_suspects().await;
         }

@@ -1,7 +1,8 @@
 //! Verified executables: `bin/<hash>`, mode 0555. Shell.
 //!
-//! An executable is written to a temporary file, hashed and renamed. It may run before it is synced because its blob is
-//! durable: the node rehashes all executables at startup and recreates those damaged by a power failure.
+//! An executable is written to a temporary file, hashed and renamed, unless its fetch has left an `early_copy`. It may
+//! run before it is synced because its blob is durable: the node rehashes all executables at startup and recreates
+//! those damaged by a power failure.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -17,7 +18,7 @@ use crate::store::{BlobError, BlobStore, file};
 use crate::write_back::{TRICKLED_LEN_MAX, Trickle};
 
 /// Executable by all, writable by none.
-const MODE: u32 = 0o555;
+pub(crate) const MODE: u32 = 0o555;
 
 /// The result of verifying the executables at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -44,6 +45,9 @@ impl BlobStore {
             return unpacked;
         }
         let target = self.layout().executable(hash);
+        if self.in_thread(move |store| store.install_early_copy(&own)).await {
+            return Ok(target);
+        }
         if check(&target, hash).await? == Found::Sound {
             self.executables().insert(*hash);
             return Ok(target);
@@ -80,7 +84,11 @@ impl BlobStore {
     pub async fn remove_executable(&self, hash: BlobHash) -> Result<(), BlobError> {
         self.executables().remove(&hash);
         let path = self.layout().executable(&hash);
-        self.in_thread(move |store| if is_folder(&path) { store.remove_unpacked(&path) } else { remove(&path) }).await
+        self.in_thread(move |store| {
+            store.early_copies().remove(&hash);
+            if is_folder(&path) { store.remove_unpacked(&path) } else { remove(&path) }
+        })
+        .await
     }
 
     /// Returns the executables that were removed externally since the last call. Blocks.

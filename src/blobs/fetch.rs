@@ -111,6 +111,10 @@ impl Fetch<'_> {
         let part = self.exchange.store.open_part(manifest).await?;
         let missing = part.missing_len();
         self.exchange.share(&part);
+        let urgency = self.orders.borrow().urgency;
+        if urgency == Urgency::ToRun {
+            part.copy_early().await;
+        }
         self.download(&part).await?;
         part.finish().await?;
         tracing::info!(blob = %hash.short(), size, moved = missing, ms = began.elapsed().as_millis(), "fetched");

@@ -6,7 +6,7 @@
 //!
 //! On disk: `store` holds complete blobs, `part` holds those still arriving, and `reuse` fills a part from similar
 //! blobs. `import` stores uploads, `executable` creates verified executables, and `migrate` converts 0.4.0 stores.
-//! `write_back` keeps these writes from saturating the disk.
+//! `early_copy` writes an executable while its blob arrives. `write_back` keeps these writes from saturating the disk.
 //!
 //! Between hosts: `exchange` owns all transfers of a node, `fetch` and `provide` are their two sides, and `streaming`
 //! serves 0.4.0 nodes. `shell` connects all of this to the runtime.
@@ -36,6 +36,7 @@ pub mod pipe;
 
 mod container;
 mod disk;
+mod early_copy;
 mod import;
 mod migrate;
 mod provide;

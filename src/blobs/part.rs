@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use narun_core::ids::BlobHash;
 
 use crate::disk::{self, blocking};
+use crate::early_copy::EarlyCopy;
 use crate::manifest::{Manifest, piece_count, piece_range};
 use crate::reuse::Reusable;
 use crate::store::{BlobError, BlobStore, PARTS, file, locked};
@@ -58,6 +59,7 @@ pub struct Part {
     /// The blobs that data was reused from.
     bases: Vec<BlobHash>,
     write_back: WriteBack,
+    early_copy: Mutex<Option<EarlyCopy>>,
 }
 
 /// The result of accepting a portion.
@@ -170,10 +172,19 @@ impl Part {
                 *open = Weak::new();
                 part.store.commit(&part.file, &part.path, &part.manifest)?;
             }
+            if let Some(copy) = locked(&part.early_copy).take() {
+                copy.finish(&part.store, &part.manifest);
+            }
             let hash = part.manifest.hash();
             part.store.has(&hash).then_some(true).ok_or(BlobError::Missing(hash))
         })
         .await
+    }
+
+    /// Also writes the blob's executable from now on, if that is worthwhile.
+    pub(crate) async fn copy_early(self: &Arc<Self>) {
+        let part = self.clone();
+        blocking(move || *locked(&part.early_copy) = EarlyCopy::begin(&part.store, part.manifest.size())).await;
     }
 
     pub(crate) fn missing_len(&self) -> usize {
@@ -211,7 +222,9 @@ impl Part {
         let file = file.map_err(|cause| store.write_error(&path, cause))?;
         let reusable = Reusable::find(store, &manifest);
         let ((here, gaps), bases, write_back) = (Default::default(), reusable.bases(), WriteBack::of(&path));
-        let part = Self { store: store.clone(), manifest, file, path, claim, here, gaps, bases, write_back };
+        let early_copy = Mutex::default();
+        let part =
+            Self { store: store.clone(), manifest, file, path, claim, here, gaps, bases, write_back, early_copy };
         for piece in 0..piece_count(size) {
             if (written > 0 || size == 0) && part.manifest.verifies(piece, &part.read(piece)?) {
                 part.here.send_modify(|here| here.insert(piece));
@@ -264,6 +277,7 @@ impl Part {
         if is_right {
             self.write(piece, bytes)?;
             self.here.send_modify(|here| here.insert(piece));
+            locked(&self.early_copy).take_if(|copy| copy.write(piece, self.range(piece).start, bytes).is_err());
         }
         Ok(is_right)
     }

@@ -14,6 +14,8 @@ pub enum Urgency {
     Repair,
     /// A program or a user is waiting for the blob.
     Awaited,
+    /// Like `Awaited`, and this node is about to run the blob, so the fetch also writes the executable.
+    ToRun,
 }
 
 /// What is removed from a node.

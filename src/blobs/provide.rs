@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use narun_core::ids::{BlobHash, NodeKey};
 
@@ -17,7 +17,7 @@ use crate::frames::{self, frame, invalid};
 use crate::manifest::piece_range;
 use crate::part::read_onto;
 use crate::store::{BlobStore, locked};
-use crate::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
+use crate::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome, is_offer_urgent};
 use crate::throttle::TAKER_STALL_MAX;
 
 /// Number of requests handled concurrently: the next pieces are read from disk while one is sent.
@@ -142,8 +142,10 @@ impl<'a> Provider<'a> {
     /// Waits until a new offer is worth a separate message. A seed's offer only shrinks.
     async fn has_more_than(&self, offered: &PieceSet) {
         if let Role::Peer(here) = &self.role {
-            sleep(OFFER_EVERY).await;
-            if here.clone().wait_for(|here| here != offered).await.is_ok() {
+            let mut here = here.clone();
+            // Either result means that the wait is over.
+            drop(timeout(OFFER_EVERY, here.wait_for(|here| is_offer_urgent(self.size, offered, here))).await);
+            if here.wait_for(|here| here != offered).await.is_ok() {
                 return;
             }
         }

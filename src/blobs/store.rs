@@ -7,7 +7,7 @@
 //! | `whole/` | complete blobs; a file is moved here after every byte is verified and synced |
 //! | `parts/` | blobs that are arriving, or whose transfer was interrupted |
 //! | `manifests/`, `trees/` | derived from the content, and rebuilt if missing |
-//! | `temp/` | imports whose hash is not known yet; emptied at startup |
+//! | `temp/` | imports whose hash is not known yet, and early copies; emptied at startup |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::sys::statvfs::statvfs;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 use narun_core::ids::BlobHash;
 use narun_core::layout::Layout;
@@ -103,14 +103,16 @@ struct Inner {
     deriving: Mutex<()>,
     parts: OpenParts,
     executables: Mutex<BTreeSet<BlobHash>>,
+    early_copies: Mutex<BTreeMap<BlobHash, TempPath>>,
     suspects: Mutex<BTreeSet<BlobHash>>,
 }
 
 impl BlobStore {
     /// Opens or creates the store of a data directory.
     pub async fn open(layout: &Layout) -> Result<Self, BlobError> {
-        let (whole, changing, deriving, parts, executables, suspects) = Default::default();
-        let inner = Inner { layout: layout.clone(), whole, changing, deriving, parts, executables, suspects };
+        let (whole, changing, deriving, parts, executables, early_copies, suspects) = Default::default();
+        let inner =
+            Inner { layout: layout.clone(), whole, changing, deriving, parts, executables, early_copies, suspects };
         let this = Self { inner: Arc::new(inner) };
         this.in_thread(Self::load).await?;
         Ok(this)
@@ -247,7 +249,7 @@ impl BlobStore {
         if piece_count(size) > 1 {
             self.cache(&self.path(MANIFESTS, &hash, size), &manifest.encode());
         }
-        disk::install(open, path, &self.path(WHOLE, &hash, size))?;
+        disk::rename_durably(path, &self.path(WHOLE, &hash, size))?;
         locked(&self.inner.whole).insert(hash, size);
         Ok(())
     }
@@ -277,6 +279,11 @@ impl BlobStore {
     /// The executables that were reported as ready.
     pub(crate) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.executables)
+    }
+
+    /// The finished early copies that are not installed yet. Removing an entry removes its file.
+    pub(crate) fn early_copies(&self) -> MutexGuard<'_, BTreeMap<BlobHash, TempPath>> {
+        locked(&self.inner.early_copies)
     }
 
     /// Blobs that may have supplied corrupt data to a similar blob and have not been hashed since.

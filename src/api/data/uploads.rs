@@ -3,7 +3,7 @@
 //! The client sends the manifest, and the node responds with the missing parts. The client sends those and gets the
 //! same kind of response. After an interruption the client resends the manifest; parts that had arrived are kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use tokio_util::io::StreamReader;
 use narun_blobs::frames;
 use narun_blobs::manifest::{MANIFEST_LEN_MAX, Manifest};
 use narun_blobs::part::{Part, Verdict};
+use narun_blobs::store::BlobError;
 use narun_blobs::swarm::Portion;
 use narun_client::wire::stores::{Missing, Upload};
 use narun_core::ids::BlobHash;
@@ -36,6 +37,9 @@ pub(super) const PIECE_WITHIN: Duration = Duration::from_secs(600);
 
 /// Maximum number of uploads waiting for content. Each holds a file and a manifest.
 const WAITING_MAX: usize = 256;
+
+/// How many pieces of one upload are verified and written while the next one is read.
+const PIECES_AT_ONCE: usize = 4;
 
 /// What arrives on this node before a revision refers to it.
 #[derive(Default)]
@@ -92,20 +96,31 @@ pub(crate) async fn content(
 }
 
 async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Result<(), Refusal> {
-    loop {
-        let next = tokio::time::timeout(PIECE_WITHIN, next_portion(part, reader))
-            .await
-            .unwrap_or_else(|late| Err(late.into()));
-        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload was interrupted: {error}")))?
-        else {
-            return Ok(());
-        };
-        let verdict =
-            part.accept(portion, bytes).await.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
-        if verdict == Verdict::Wrong {
-            return Err(Refusal::new(RefusalCode::Conflict, "the file changed while it was being uploaded")
-                .hint("try again when the file is completely written"));
+    let mut accepting = VecDeque::new();
+    let ended = loop {
+        let next = tokio::time::timeout(PIECE_WITHIN, next_portion(part, reader)).await;
+        match next.unwrap_or_else(|late| Err(late.into())) {
+            Ok(Some((portion, bytes))) => accepting.push_back(part.accept(portion, bytes)),
+            Ok(None) => break Ok(()),
+            Err(error) => break Err(invalid(format!("the upload was interrupted: {error}"))),
         }
+        if accepting.len() >= PIECES_AT_ONCE
+            && let Some(oldest) = accepting.pop_front()
+        {
+            check(oldest.await)?;
+        }
+    };
+    for piece in accepting {
+        check(piece.await)?;
+    }
+    ended
+}
+
+fn check(accepted: Result<Verdict, BlobError>) -> Result<(), Refusal> {
+    match accepted.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))? {
+        Verdict::Stored | Verdict::Unclear => Ok(()),
+        Verdict::Wrong => Err(Refusal::new(RefusalCode::Conflict, "the file changed while it was being uploaded")
+            .hint("try again when the file is completely written")),
     }
 }
 

@@ -132,6 +132,38 @@ impl Node {
     }
 }
 
+#[tokio::test]
+async fn a_fetch_for_a_program_writes_its_executable_from_fetched_and_reused_pieces() {
+    let [holder, taker] = members([Trick::None, Trick::None]).await;
+    let earlier = noise(2 * MIB, 1);
+    let bytes = [&earlier[..], &noise(MIB + 7, 2)].concat();
+    taker.holds(&earlier).await;
+    let hash = holder.holds(&bytes).await;
+    taker.exchange.fetch(hash, bytes.len() as u64, vec![holder.key], Urgency::ToRun).await.unwrap();
+    let copy = taker.store().early_copies()[&hash].to_path_buf();
+    assert!(fs::read(&copy).unwrap() == bytes, "other bytes");
+    assert!(!taker.store().layout().executable(&hash).exists());
+
+    let executable = taker.store().make_executable(&hash).await.unwrap();
+    assert!(fs::read(executable).unwrap() == bytes && !copy.exists());
+    let verified = taker.store().verify_executables().await.unwrap();
+    assert_eq!((verified.sound, verified.remade), (vec![hash], vec![]));
+}
+
+#[tokio::test]
+async fn an_early_copy_is_made_only_for_a_program_and_is_removed_with_its_blob() {
+    let [holder, taker] = members([Trick::None, Trick::None]).await;
+    let bytes = noise(2 * MIB, 1);
+    let hash = holder.holds(&bytes).await;
+    for (urgency, copies) in [(Urgency::Awaited, 0), (Urgency::ToRun, 1)] {
+        taker.exchange.fetch(hash, bytes.len() as u64, vec![holder.key], urgency).await.unwrap();
+        let temporary_files = || fs::read_dir(taker.store().folder("temp")).unwrap().count();
+        assert_eq!(temporary_files(), copies);
+        taker.store().remove(hash).await.unwrap();
+        assert_eq!(temporary_files(), 0);
+    }
+}
+
 /// Proxies the stream of a correct provider and injects the fault.
 async fn play(
     trick: Trick,

@@ -9,14 +9,12 @@
 
 mod download;
 mod message;
+mod offers;
 mod piece_set;
 mod seeding;
 
 pub use download::{Action, Download, Event, Fault, Outcome, STALL_MAX, TICK};
 pub use message::{Portion, Reply, Request, Welcome};
+pub use offers::{OFFER_EVERY, is_offer_urgent};
 pub use piece_set::PieceSet;
 pub use seeding::Seeding;
-
-/// Minimum interval between a peer's offers that are not attached to a piece. A message costs as much CPU time as 16
-/// KiB of data.
-pub const OFFER_EVERY: std::time::Duration = std::time::Duration::from_millis(30);

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use narun_blobs::manifest::{piece_count, piece_len};
-use narun_blobs::swarm::{Action, Download, Event, Fault, OFFER_EVERY, Outcome, PieceSet, Seeding, TICK, Welcome};
+use narun_blobs::swarm::{
+    Action, Download, Event, Fault, OFFER_EVERY, Outcome, PieceSet, Seeding, TICK, Welcome, is_offer_urgent,
+};
 use narun_core::ids::NodeKey;
 
 use super::links::{Route, Tree};
@@ -180,7 +182,9 @@ impl Transfer {
                 stream.answer(host, now, taker, request, self.size);
                 stream.offer(host, now, taker);
             }
-            if stream.is_of_seed == Some(false) && now >= stream.offered.0 + OFFER_EVERY {
+            if stream.is_of_seed == Some(false)
+                && (now >= stream.offered.0 + OFFER_EVERY || is_offer_urgent(self.size, &stream.offered.1, &host.here))
+            {
                 stream.offer(host, now, taker);
             }
         }

@@ -486,11 +486,12 @@ impl Fetch {
 
     fn ask(&mut self, hash: &BlobHash, need: &Need) -> Effect {
         self.asked.extend(&need.holders);
+        let is_executable = need.to_run && need.parts.is_empty();
         Effect::Fetch {
             hash: *hash,
             size: need.size,
             from: need.holders.iter().copied().collect(),
-            urgency: self.urgency,
+            urgency: if is_executable { Urgency::ToRun } else { self.urgency },
         }
     }
 }
@@ -499,7 +500,7 @@ impl Fetch {
 mod tests {
     use rand::SeedableRng;
 
-    use super::Urgency::{Awaited, Repair};
+    use super::Urgency::{Awaited, Repair, ToRun};
     use super::*;
 
     #[test]
@@ -539,7 +540,7 @@ mod tests {
         assert_eq!(fetched(None, &needs, true), [(4, Awaited)], "a deploy");
         assert_eq!(fetched(Some(BlobEvent::FetchFailed(blob(2), String::new())), &needs, true), [(1, Repair)]);
         needs.insert(blob(1), Need { to_run: true, ..need(2) });
-        assert_eq!(fetched(None, &needs, true), [(1, Awaited), (3, Repair)]);
+        assert_eq!(fetched(None, &needs, true), [(1, ToRun), (3, Repair)]);
         assert_eq!(fetched(None, &needs, true), []);
     }
 }
