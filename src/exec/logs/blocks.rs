@@ -70,6 +70,10 @@ impl Block {
         !self.compressed.is_empty()
     }
 
+    pub fn compressed_len(&self) -> usize {
+        self.compressed.len()
+    }
+
     /// The encoded frames.
     pub(super) fn frames(&self) -> io::Result<Vec<u8>> {
         match self.has_output() {

@@ -46,8 +46,9 @@ impl Files {
     pub(super) fn read(&self, node: NodeKey, range: RangeInclusive<u64>) -> impl Iterator<Item = Entry> {
         (range.start() / PER_FILE..=range.end() / PER_FILE).rev().flat_map(move |file| {
             let bytes = fs::read(self.path(&node, file)).unwrap_or_default();
-            let entries = bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
-            let entries = entries.filter(|entry: &Entry| range.contains(&entry.number));
+            let is_wanted = |line: &&[u8]| number_of(line).is_some_and(|number| range.contains(&number));
+            let lines = bytes.split(|byte| *byte == b'\n').filter(is_wanted);
+            let entries = lines.filter_map(|line| serde_json::from_slice::<Entry>(line).ok());
             entries.map(|entry| (entry.number, entry)).collect::<BTreeMap<_, _>>().into_values().rev()
         })
     }

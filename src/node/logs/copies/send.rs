@@ -1,23 +1,23 @@
 //! Keeps one holder's copies of this node's logs current. Shell.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::ids::{InstanceId, NodeKey, job_digits};
 use narun_core::time::Wall;
 use narun_engine::view::View;
 use narun_exec::logs::blocks::Block;
 use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::Position;
 
-use super::rules::{Policy, copies_unredacted, policy};
-use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step};
+use super::rules::{Budget, Policy, copies_unredacted, policy};
+use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step, is_full_batch};
 use super::{Copies, FRAME_WITHIN, blocking, receive};
 use crate::host_watch::ProblemSlot;
 use crate::logs::changes::Changes;
@@ -51,7 +51,13 @@ impl Upload {
     }
 
     pub(super) async fn send(&mut self, step: Step) -> io::Result<()> {
-        timeout(FRAME_WITHIN, self.0.write_all(&encode(&step))).await?
+        self.send_all([step]).await
+    }
+
+    /// Sends steps in one write.
+    async fn send_all(&mut self, steps: impl IntoIterator<Item = Step>) -> io::Result<()> {
+        let frames: Vec<Vec<u8>> = steps.into_iter().map(|step| encode(&step)).collect();
+        timeout(FRAME_WITHIN, self.0.write_all(&frames.concat())).await?
     }
 
     /// Where the holder's copies of some logs end. Fails if an earlier step has failed.
@@ -173,52 +179,98 @@ impl Sender {
         }
         let behind: Vec<InstanceId> = self.behind.iter().cloned().collect();
         for instances in behind.chunks(LOGS_PER_FRAME) {
-            let mut current = Vec::new();
-            for (instance, end) in instances.iter().zip(upload.ends(instances).await?) {
-                let sent = self.send_log(&mut upload, instance, end, view).await?;
-                current.extend(sent.map(|has_ended| (instance, has_ended)));
-            }
+            let ends = instances.iter().cloned().zip(upload.ends(instances).await?);
+            let current = self.send_logs(&mut upload, ends, view).await?;
             upload.confirm().await?;
             for (instance, has_ended) in current {
-                self.behind.remove(instance);
+                self.behind.remove(&instance);
                 if has_ended {
-                    changes.retire(instance);
+                    changes.retire(&instance);
                 }
             }
         }
         Ok(())
     }
 
-    /// Sends the frames after `end`. Returns `None` if some remain, and otherwise whether the log's run has exited.
-    async fn send_log(
+    /// Sends the frames after each log's end. Returns the logs whose copies are then current, and for each whether its
+    /// run has exited.
+    async fn send_logs(
         &self,
         upload: &mut Upload,
-        instance: &InstanceId,
-        mut end: Option<Position>,
+        ends: impl Iterator<Item = (InstanceId, Option<Position>)>,
         view: &View,
-    ) -> io::Result<Option<bool>> {
-        let budget = match policy(view, &instance.service) {
-            Policy::Copied(budget) => Some(budget),
-            Policy::Deleted if end.is_some() => None,
-            Policy::Deleted | Policy::Off => return Ok(Some(false)),
-        };
-        let copies_unredacted = copies_unredacted(view, &instance.service);
-        for _ in 0..BLOCKS_PER_ROUND_MAX {
-            let dir = self.copies.0.layout.log_dir(instance);
-            let block = match blocking(move || next_block(&dir, end, copies_unredacted)).await {
-                Ok(Next::Block(block)) => block,
-                Ok(Next::End) => return Ok(Some(end.is_some_and(|end| end.has_ended))),
-                Ok(Next::Withheld) => return Ok(Some(true)),
-                // One unreadable log must not hold up the others.
-                Err(error) => {
-                    tracing::debug!(%instance, %error, "cannot read a log in order to copy it");
-                    return Ok(None);
+    ) -> io::Result<Vec<(InstanceId, bool)>> {
+        let mut reading = Reading::default();
+        for (instance, end) in ends {
+            let budget = match policy(view, &instance.service) {
+                Policy::Copied(budget) => Some(budget),
+                Policy::Deleted if end.is_some() => None,
+                Policy::Deleted | Policy::Off => {
+                    reading.current.push((instance, false));
+                    continue;
                 }
             };
-            let after = end.replace(block.end);
-            upload.send(Step::Append(Append { instance: instance.clone(), after, block, budget })).await?;
+            let (dir, unredacted) =
+                (self.copies.0.layout.log_dir(&instance), copies_unredacted(view, &instance.service));
+            reading.logs.push_back(Unread { instance, dir, end, budget, copies_unredacted: unredacted, blocks: 0 });
         }
-        Ok(None)
+        while !reading.logs.is_empty() {
+            let appends;
+            (appends, reading) = blocking(move || (reading.next_batch(), reading)).await;
+            upload.send_all(appends.into_iter().map(Step::Append)).await?;
+        }
+        Ok(reading.current)
+    }
+}
+
+/// The logs of a round.
+#[derive(Default)]
+struct Reading {
+    logs: VecDeque<Unread>,
+    /// The logs that were read to their end, and whether their run has exited.
+    current: Vec<(InstanceId, bool)>,
+}
+
+/// A log that may have frames after `end`.
+struct Unread {
+    instance: InstanceId,
+    dir: PathBuf,
+    end: Option<Position>,
+    budget: Option<Budget>,
+    copies_unredacted: bool,
+    /// How many blocks were read in this round.
+    blocks: usize,
+}
+
+impl Reading {
+    /// Blocks on the disk.
+    fn next_batch(&mut self) -> Vec<Append> {
+        let mut appends = Vec::new();
+        while !is_full_batch(&appends)
+            && let Some(mut log) = self.logs.pop_front()
+        {
+            match next_block(&log.dir, log.end, log.copies_unredacted) {
+                Ok(Next::Block(block)) => {
+                    // The log of a job has one run, so nothing follows its exit.
+                    let is_last = block.end.has_ended && job_digits(&log.instance.service).is_some();
+                    let after = log.end.replace(block.end);
+                    appends.push(Append { instance: log.instance.clone(), after, block, budget: log.budget });
+                    log.blocks += 1;
+                    if is_last {
+                        self.current.push((log.instance, true));
+                    } else if log.blocks < BLOCKS_PER_ROUND_MAX {
+                        self.logs.push_front(log);
+                    }
+                }
+                Ok(Next::End) => self.current.push((log.instance, log.end.is_some_and(|end| end.has_ended))),
+                Ok(Next::Withheld) => self.current.push((log.instance, true)),
+                // One unreadable log must not hold up the others.
+                Err(error) => {
+                    tracing::debug!(instance = %log.instance, %error, "cannot read a log in order to copy it")
+                }
+            }
+        }
+        appends
     }
 }
 

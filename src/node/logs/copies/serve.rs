@@ -16,7 +16,7 @@ use narun_exec::logs::events::events;
 use narun_sys::cause::why;
 
 use super::store::{Group, dir_of};
-use super::wire::{LOGS_PER_FRAME, Listed, Reply, Request, Step};
+use super::wire::{Append, LOGS_PER_FRAME, Listed, Reply, Request, Step, is_full_batch};
 use super::{Copies, read, receive};
 use crate::logs::serve::{StreamError, send_items};
 use crate::logs::wire::{Question, encode};
@@ -75,8 +75,13 @@ impl Copies {
             Some(at) => self.with_store(move |store| store.mark_gone(source, at)).await.map(drop),
             None => Ok(()),
         };
-        let mut jobs_budget = None;
-        while let Ok(step) = receive::<Step>(stream).await {
+        let (mut jobs_budget, mut appends) = (None, Vec::new());
+        loop {
+            let step = receive::<Step>(stream).await;
+            if !appends.is_empty() && (is_full_batch(&appends) || !matches!(step, Ok(Step::Append(_)))) {
+                result = self.append(source, std::mem::take(&mut appends)).await;
+            }
+            let Ok(step) = step else { return Ok(()) };
             match step {
                 Step::Ends(instances) => {
                     // The sum over all jobs takes too long to compute for each block.
@@ -92,18 +97,24 @@ impl Copies {
                 }
                 _ if result.is_err() => {}
                 Step::Append(append) => {
-                    let (group, budget) = (Group::Service(append.instance.service.clone()), append.budget);
-                    jobs_budget = budget.and_then(|budget| budget.jobs).or(jobs_budget);
-                    let stored = self.with_store(move |store| {
-                        store.append(source, append)?;
-                        budget.map_or(Ok(()), |budget| store.trim(&group, budget.own))
-                    });
-                    result = stored.await;
+                    jobs_budget = append.budget.and_then(|budget| budget.jobs).or(jobs_budget);
+                    appends.push(append);
                 }
                 Step::Remove(instance) => result = self.with_store(move |store| store.remove(source, instance)).await,
             }
         }
-        Ok(())
+    }
+
+    /// Stores blocks up to the first that fails.
+    async fn append(&self, source: NodeKey, appends: Vec<Append>) -> io::Result<()> {
+        self.with_store(move |store| {
+            appends.into_iter().try_for_each(|append| {
+                let (group, budget) = (Group::Service(append.instance.service.clone()), append.budget);
+                store.append(source, append)?;
+                budget.map_or(Ok(()), |budget| store.trim(&group, budget.own))
+            })
+        })
+        .await
     }
 
     /// Refuses further blocks while the disk is nearly full, so that copies never take the space that the node needs.

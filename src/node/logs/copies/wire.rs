@@ -11,6 +11,15 @@ use super::rules::Budget;
 /// The maximum number of logs in one frame of a listing or of positions. They take a tenth of the limit of a frame.
 pub(super) const LOGS_PER_FRAME: usize = 512;
 
+/// The number of blocks, and of their bytes, that complete a batch. A batch is read or written in one call on a blocking
+/// thread, because the call costs more than the block of a short job.
+const BATCH_BLOCKS: usize = 64;
+const BATCH_LEN: usize = 64 << 10;
+
+pub(super) fn is_full_batch(appends: &[Append]) -> bool {
+    appends.len() >= BATCH_BLOCKS || appends.iter().map(|it| it.block.compressed_len()).sum::<usize>() >= BATCH_LEN
+}
+
 /// A request to a node that holds copies. A *source* is the node that wrote the original.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Request {
