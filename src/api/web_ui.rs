@@ -71,22 +71,26 @@ files![
     "jobs.js" JS,
     "live.js" JS,
     "main.js" JS,
+    "modules.js" JS,
     "nodes.js" JS,
     "notifications.js" JS,
     "now.js" JS,
     "output.js" JS,
     "palette.js" JS,
     "parts.js" JS,
+    "problems.js" JS,
     "rebalance.js" JS,
     "transfers.js" JS,
     "snapshots.js" JS,
     "revisions.js" JS,
     "routes.js" JS,
     "run.js" JS,
+    "schedule.js" JS,
     "schedules.js" JS,
     "service.js" JS,
     "services.js" JS,
     "settings.js" JS,
+    "start.js" JS,
     "states.js" JS,
     "status.js" JS,
     "style.css" CSS,
@@ -147,10 +151,34 @@ pub(crate) async fn file(Path(name): Path<String>, asked: HeaderMap) -> Result<R
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     /// Size budget of the compressed web UI, in bytes.
-    const SIZE_MAX: usize = 125_000;
+    const SIZE_MAX: usize = 130_000;
+
+    /// Size budget of the compressed modules that the start page waits for, in bytes.
+    const START_SIZE_MAX: usize = 38_000;
+
+    /// A module that is imported but not preloaded costs a round trip, and one that is only preloaded costs its bytes.
+    #[test]
+    fn the_start_page_preloads_exactly_the_modules_that_it_imports() {
+        let file = |name: &str| FILES.iter().find(|file| file.name == name).unwrap();
+        let modules_after = |name: &str, prefix: &'static str| {
+            let rests = std::str::from_utf8(file(name).content).unwrap().split(prefix).skip(1);
+            rests.filter_map(|rest| rest.split('"').next()).filter(|name| name.ends_with(".js"))
+        };
+        let (mut imported, mut next) = (BTreeSet::new(), vec!["main.js"]);
+        while let Some(name) = next.pop() {
+            if imported.insert(name) {
+                next.extend(modules_after(name, " from \"./"));
+            }
+        }
+        assert_eq!(modules_after("index.html", "\"ui/").collect::<BTreeSet<_>>(), imported);
+        let size: usize = imported.iter().map(|name| file(name).packed().gzip.len()).sum();
+        assert!(size < START_SIZE_MAX, "{size} bytes");
+    }
 
     #[test]
     fn the_whole_page_is_there_and_small() {

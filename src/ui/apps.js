@@ -1,12 +1,10 @@
 // Apps: the list, and the state of an app and its parts.
 
 import { named } from "./api.js";
-import { detail } from "./app.js";
 import { h } from "./dom.js";
 import { lookIf } from "./live.js";
 import { SEVERITY, health, mark, table, told, waiting } from "./parts.js";
-import { summaryCell } from "./revisions.js";
-import { services } from "./services.js";
+import { services, summaryCell } from "./services.js";
 import { count } from "./words.js";
 
 /**
@@ -96,5 +94,3 @@ export function page() {
     ],
   };
 }
-
-export { detail };

@@ -30,6 +30,9 @@ const PAUSE_FACTOR = 4;
 /** The shortest pause after an error. */
 const AGAIN_AFTER = 2_000;
 
+/** The delay of the first request for an extra. A list has one for each row, and sending them would delay its paint. */
+const EXTRA_AFTER = 100;
+
 /** How many events are kept. */
 const EVENTS_MAX = 1_000;
 
@@ -140,7 +143,8 @@ export function look(path, interest) {
   if (!live) {
     live = new Live(path, interest ?? {});
     all.set(path, live);
-    live.ask();
+    if (interest?.isExtra) live.later(EXTRA_AFTER);
+    else live.ask();
   } else if (!live.isSeen) {
     live.isSeen = true;
     live.ask();

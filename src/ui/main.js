@@ -1,34 +1,47 @@
 // The page begins here: who has signed in, which part is shown, and when it is drawn.
 
-import * as access from "./access.js";
-import { call, hasSession, signedOut, signIn, signOut } from "./api.js";
+import { signedOut, signIn, signOut } from "./api.js";
 import * as apps from "./apps.js";
-import { deploy } from "./deploy.js";
 import { act, dialogs, sayings } from "./dialogs.js";
 import { h, render } from "./dom.js";
 import * as events from "./events.js";
-import * as files from "./files.js";
-import { field, line } from "./forms.js";
-import * as jobs from "./jobs.js";
 import { forget, isWaiting, link, listen, onChange, redraw, settle } from "./live.js";
-import * as nodes from "./nodes.js";
+import { deploy, isLoading, loadAll, loaded, placeholder, using } from "./modules.js";
 import * as now from "./now.js";
-import { palette } from "./palette.js";
 import { mayAffect, mayOpen, me, scope, sections, told } from "./parts.js";
 import * as schedules from "./schedules.js";
 import * as services from "./services.js";
-import * as settings from "./settings.js";
+import { opened, openSession } from "./start.js";
 import { status } from "./status.js";
-import * as workflows from "./workflows.js";
 
 /**
  * @typedef {{ title: string, content: import("./dom.js").Given[], end?: () => void, drop?: false | ((files: File[]) => unknown) }} Page
  * `drop`: handles dropped files instead of the deploy dialog; false if the view accepts none
- * @typedef {{ page: () => Page, detail?: (name: string, more: string) => Page }} Part
+ * @typedef {{ page?: () => Page, detail?: (name: string, more: string) => Page }} Part
+ * @typedef {import("./modules.js").Name} Name
  */
 
-/** @type {Record<string, Part>} */
-const PARTS = { "": now, services, apps, schedules, workflows, jobs, nodes, files, events, settings, access };
+/**
+ * The module of each section, and that of its details if it is another. A name stands for a module that is loaded later.
+ *
+ * @type {Record<string, [Part | Name, Name?]>}
+ */
+const PARTS = {
+  "": [now],
+  services: [services, "service"],
+  apps: [apps, "app"],
+  schedules: [schedules, "schedule"],
+  workflows: ["workflows"],
+  jobs: ["jobs"],
+  nodes: ["nodes"],
+  files: ["files"],
+  events: [events],
+  settings: ["settings"],
+  access: ["access"],
+};
+
+/** The time between the first drawing and loading the remaining modules, which would delay its paint, in milliseconds. */
+const LOAD_AFTER = 300;
 
 /** Times on the page are as of now: it is drawn this often even if nothing has changed, in milliseconds. */
 const DRAW_EVERY = 5_000;
@@ -57,6 +70,10 @@ let isPressed = false;
 /** When the pointer has moved over something that can be pressed: that does not run away for a moment. */
 let aimedAt = -Infinity;
 let whyOut = "";
+/** Whether the user has navigated to a view whose heading has not been focused yet. */
+let isArriving = false;
+/** @type {number | undefined} */
+let loading;
 /** @type {() => void} */
 let stopListening = () => {};
 
@@ -69,6 +86,24 @@ function place() {
   const first = !isAllowed && !name && sections()[0];
   if (first) return { part: first.section, name, more, isAllowed: true };
   return { part, name: decoded(name), more, isAllowed };
+}
+
+/** @param {{ part: string, name: string, more: string }} place @returns {Page} */
+function view({ part, name, more }) {
+  const [list, details = list] = PARTS[part];
+  const wanted = name ? details : list;
+  const module = /** @type {Part | undefined} */ (typeof wanted === "string" ? loaded(wanted) : wanted);
+  const page = name && module?.detail ? module.detail(name, more) : module?.page?.();
+  return page ?? { title: name || part, content: [placeholder(/** @type {Name} */ (wanted))] };
+}
+
+/** Moves the focus to the heading of a new view, so that a screen reader announces it. */
+function arrive() {
+  const title = isArriving && main.querySelector("h1");
+  if (!title) return;
+  isArriving = false;
+  title.setAttribute("tabindex", "-1");
+  title.focus({ preventScroll: true });
 }
 
 /** Shown instead of a view that the session may not open. @returns {Page} */
@@ -99,14 +134,14 @@ function draw() {
   if (!me.session) {
     render(header, [h("b", null, "narun")]);
     render(main, signInPage());
+    loading ??= setTimeout(loadAll, LOAD_AFTER);
     return;
   }
   const { part, name, more, isAllowed } = place();
-  const { page, detail } = PARTS[part];
-  const next = !isAllowed ? unavailable() : name && detail ? detail(name, more) : page();
+  const next = isAllowed ? view({ part, name, more }) : unavailable();
   // The first drawing is of everything: each takes time that the answers need.
   const isBeginning = !shown && performance.now() - enteredAt < BEGINS_WITHIN;
-  if (isBeginning && isWaiting()) {
+  if (isBeginning && (isWaiting() || isLoading())) {
     settle();
     setTimeout(soon, BEGINS_WITHIN);
     return;
@@ -118,7 +153,9 @@ function draw() {
   render(main, [!link.isOpen && link.wasOpen && lost(), ...next.content]);
   dialogs.forEach((draw) => draw());
   render(messages, dialogs.size === 0 ? sayings() : []);
+  if (!isWaiting()) loading ??= setTimeout(loadAll, LOAD_AFTER);
   settle();
+  arrive();
 }
 
 /** Draws with the next frame, however often it is asked for until then. */
@@ -132,6 +169,8 @@ function soon() {
   else if (performance.now() - drawnAt > STILL) setTimeout(draw);
   else requestAnimationFrame(draw);
 }
+
+const palette = () => using("palette", (module) => module.palette());
 
 /** @param {string} part */
 function heading(part) {
@@ -194,6 +233,9 @@ function lost() {
 const entry = { token: "" };
 
 function signInPage() {
+  const forms = loaded("forms");
+  if (!forms) return [placeholder("forms")];
+  const { field, line } = forms;
   const enter = (/** @type {Event} */ event) => {
     event.preventDefault();
     begin({ token: entry.token });
@@ -216,16 +258,18 @@ function signInPage() {
   ];
 }
 
-/** @param {{ code: string } | { token: string }} by */
+/** @param {{ token: string }} by */
 async function begin(by) {
   try {
     enter(await signIn(by));
   } catch (error) {
-    const { message, hint } = /** @type {any} */ (error);
-    whyOut = [message, hint].filter(Boolean).join(". ");
+    whyOut = explained(/** @type {import("./api.js").Refused} */ (error));
     soon();
   }
 }
+
+/** @param {import("./api.js").Refused} error */
+const explained = ({ message, hint }) => [message, hint].filter(Boolean).join(". ");
 
 /** @param {import("./api.js").Session} session */
 function enter(session) {
@@ -248,22 +292,13 @@ function leave() {
   soon();
 }
 
-async function start() {
-  onChange(soon);
-  const code = /^#code=(\w+)$/.exec(location.hash)?.[1];
-  if (code) {
-    // It is good for nothing any more, and is not to be found in the history.
-    history.replaceState(null, "", location.pathname);
-    await begin({ code });
-  } else if (hasSession()) {
-    try {
-      enter(await call("GET", "v1/session"));
-    } catch (error) {
-      const { status, message } = /** @type {any} */ (error);
-      whyOut = status === 401 ? "Your session has ended." : message;
-      if (status === 0) setTimeout(start, 2_000);
-    }
-  }
+async function start(opening = openSession()) {
+  const { session, error, isResumed } = await opening;
+  if (session) return enter(session);
+  if (error && isResumed) {
+    whyOut = error.status === 401 ? "Your session has ended." : error.message;
+    if (error.status === 0) setTimeout(() => start(), 2_000);
+  } else if (error) whyOut = explained(error);
   soon();
 }
 
@@ -277,14 +312,11 @@ addEventListener("hashchange", () => {
   if (location.hash.startsWith("#code=")) return void start();
   // They belong to the page that is left.
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
+  isArriving = true;
   draw();
   // Whoever goes back finds the place again.
   scrollTo(0, history.state?.scroll ?? 0);
   header.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-  // Whoever listens to the page hears where they are now.
-  const title = main.querySelector("h1");
-  title?.setAttribute("tabindex", "-1");
-  title?.focus({ preventScroll: true });
 });
 
 addEventListener("keydown", (event) => {
@@ -385,4 +417,5 @@ setInterval(() => {
   if (!document.hidden) soon();
 }, DRAW_EVERY);
 
-start();
+onChange(soon);
+start(opened);

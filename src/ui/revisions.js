@@ -26,10 +26,6 @@ export const authorCell = ({ by, author, at }, isAutomatic) =>
     h("small", null, ago(at)),
   );
 
-/** A revision's number, tag and age, on one line. @param {{ revision: number, tag: string, at: string }} revision */
-export const summaryCell = ({ revision, tag, at }) =>
-  h("td.wide.soft.line", { title: exact(at) }, `${revision} · `, h("span.tag", { title: tag }, tag), ` · ${ago(at)}`);
-
 /** A revision as text, with its programs. The files of a folder are compared separately. @param {Revision} one */
 const whole = ({ spec, images, commit }) =>
   [

@@ -1,14 +1,11 @@
 // Services: what runs where.
 
 import { named } from "./api.js";
-import { deploy } from "./deploy.js";
 import { h } from "./dom.js";
 import { lookIf, redraw } from "./live.js";
+import { deploy, using } from "./modules.js";
 import { SEVERITY, health, mark, may, mayAffect, spark, table, waiting, where } from "./parts.js";
-import { rebalance } from "./rebalance.js";
-import { summaryCell } from "./revisions.js";
-import { detail } from "./service.js";
-import { count, size } from "./words.js";
+import { ago, count, exact, size } from "./words.js";
 
 /**
  * @typedef {import("./types").Service} Service
@@ -57,6 +54,10 @@ export function usage(name, every = USAGE_EVERY) {
 
 /** @param {number} used of one processor */
 export const percent = (used) => `${(100 * used).toFixed(used < 0.1 ? 1 : 0)} %`;
+
+/** A revision's number, tag and age, on one line. @param {{ revision: number, tag: string, at: string }} revision */
+export const summaryCell = ({ revision, tag, at }) =>
+  h("td.wide.soft.line", { title: exact(at) }, `${revision} · `, h("span.tag", { title: tag }, tag), ` · ${ago(at)}`);
 
 /** @param {Service[]} all */
 export function list(all) {
@@ -143,7 +144,8 @@ export function page() {
               redraw();
             },
           }),
-          may("service.control") && h("button", { onclick: rebalance }, "Rebalance"),
+          may("service.control") &&
+            h("button", { onclick: () => using("rebalance", (it) => it.rebalance()) }, "Rebalance"),
           mayAffect("service.deploy") && h("button.primary", { onclick: () => deploy() }, "Deploy"),
         ),
       ),
@@ -151,5 +153,3 @@ export function page() {
     ],
   };
 }
-
-export { detail };

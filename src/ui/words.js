@@ -54,15 +54,25 @@ export function ahead(moment) {
   return ms <= 0 ? "now" : `in ${rough(ms)}`;
 }
 
+// Dates and numbers are formatted without `Intl`, whose first use delays the first drawing.
+
+/** @param {number[]} parts @param {string} separator */
+const joined = (parts, separator) => parts.map((part) => String(part).padStart(2, "0")).join(separator);
+
+/** @param {Date} date */
+const dayOf = (date) => joined([date.getFullYear(), date.getMonth() + 1, date.getDate()], "-");
+
+/** @param {Date} date */
+const timeOf = (date) => joined([date.getHours(), date.getMinutes(), date.getSeconds()], ":");
+
 /** A moment by the browser's clock: the time today, with the date before. @param {string} moment */
 export function clock(moment) {
   const date = new Date(moment);
-  const time = date.toLocaleTimeString("en-GB");
-  return date.toDateString() === new Date().toDateString() ? time : `${date.toLocaleDateString("sv-SE")} ${time}`;
+  return dayOf(date) === dayOf(new Date()) ? timeOf(date) : `${dayOf(date)} ${timeOf(date)}`;
 }
 
 /** @param {string | null | undefined} moment */
-export const exact = (moment) => (moment ? `${new Date(moment).toLocaleString("sv-SE")} (${moment})` : "");
+export const exact = (moment) => (moment ? `${dayOf(new Date(moment))} ${timeOf(new Date(moment))} (${moment})` : "");
 
 /** @param {number | null | undefined} bytes */
 export function size(bytes) {
@@ -74,7 +84,8 @@ export function size(bytes) {
 }
 
 /** `1 node`, `2 nodes`. @param {number} number @param {string} noun */
-export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+export const count = (number, noun) =>
+  `${String(number).replace(/\B(?=(\d{3})+$)/g, ",")} ${noun}${number === 1 ? "" : "s"}`;
 
 /** The first digits of a long identifier. @param {string} id */
 export const short = (id) => id.slice(0, 10);

@@ -78,8 +78,15 @@ export async function open(
   const link = new URL((await command(node, "ui", "--no-open", ...words)).trim());
   await page.goto(url + link.hash);
   await page.getByRole("navigation").waitFor();
+  await complete(page);
   return page;
 }
+
+/** Waits until a page has all its modules. Before that, keys can arrive ahead of their dialog. */
+export const complete = (page) =>
+  page.evaluate(() =>
+    import(new URL("ui/modules.js", document.baseURI).href).then((it) => it.loadAll()).then(() => {}),
+  );
 
 /** Goes to a part of the page. */
 export async function go(page, part) {

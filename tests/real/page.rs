@@ -102,6 +102,11 @@ fn everything_can_be_done_on_the_page() {
 }
 
 #[test]
+fn modules_that_are_loaded_later_may_be_slow_or_fail() {
+    drive(&mut Cluster::start(1), "loading.mjs", json!({}));
+}
+
+#[test]
 fn routes_are_shown_and_put_into_maintenance_on_the_page() {
     let port = free_port();
     let address = &*format!("127.0.0.1:{port}").leak();
