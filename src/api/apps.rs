@@ -27,8 +27,8 @@ use crate::access::{Detail, State, Subject};
 use crate::data::secrets;
 use crate::explain::apps::{app_of, revision_of};
 use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::images::{expect_image, images_of};
-use crate::services::{WAIT_MAX, given_of, nearest, own_file, service_name, unexpected};
+use crate::services::images::expect_image;
+use crate::services::{WAIT_MAX, given_of, nearest, program_of, service_name, unexpected};
 
 type Revised = (Extension<Subject>, Extension<Detail>, Json<wire::AppRevised>);
 
@@ -158,10 +158,12 @@ fn names<T: FromIterator<ServiceName>>(texts: &[String]) -> Result<T, Refusal> {
 
 fn new_part(asked: &wire::NewPart) -> Result<NewPart, Refusal> {
     let name = service_name(&asked.name)?;
-    let spec = ServiceSpec::parse(&asked.spec).map_err(|mistakes| invalid(format!("service `{name}`: {mistakes}")))?;
+    let mut spec =
+        ServiceSpec::parse(&asked.spec).map_err(|mistakes| invalid(format!("service `{name}`: {mistakes}")))?;
+    let (images, files) = program_of(&mut spec, &asked.images, &asked.files)?;
     Ok(NewPart {
-        images: images_of(&asked.images)?,
-        files: asked.files.iter().map(|file| own_file(file, &spec.name)).collect::<Result<_, _>>()?,
+        images,
+        files,
         depends_on: names(&asked.depends_on)?,
         has_pre_deploy: asked.pre_deploy,
         stopped: asked.stopped,

@@ -69,7 +69,6 @@ mod yaml;
 mod tests;
 
 pub use changes::Change;
-pub use command_use::CommandUse;
 pub use cron::{
     CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, HISTORY_LIMIT_MAX, OnNodeLoss, RETRY_BACKOFF_SECONDS_MAX,
     retry_pause,

@@ -7,14 +7,15 @@ use narun_client::Client;
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{ImageRef, Revision};
 use narun_core::ids::FileName;
+use narun_core::image::Image;
 use narun_core::platform::Platform;
-use narun_spec::{CommandUse, Privileges, ServiceSpec};
+use narun_spec::{Privileges, ServiceSpec};
 
 use super::binaries::{self, Binary};
 use super::build::build;
 use super::folder::Folder;
+use super::images_of;
 use super::upload::Content;
-use super::{given_files, images_of};
 use crate::console::failure::Failure;
 use crate::console::output::note;
 
@@ -57,19 +58,29 @@ impl Program {
         }
     }
 
-    /// Rewrites a `command` that is not the interpreter of the binaries. Returns the files to deploy instead of them.
+    /// Applies [`ServiceSpec::resolve_command`], which older nodes do not. Returns the files that replace the binaries.
     pub(crate) fn resolve_command(&mut self, spec: &mut ServiceSpec) -> Result<Vec<(FileName, Content)>, Failure> {
-        let names: Vec<&str> = self.binaries.iter().map(|binary| binary.file_name.as_str()).collect();
-        let are_native = self.binaries.iter().all(|binary| !binary.platforms.contains(&Platform::any()));
-        if spec.resolve_command(&names, are_native) != Some(CommandUse::Script) {
-            return Ok(Vec::new());
+        let image = |binary: &Binary, platform: &Platform| Image {
+            platform: platform.clone(),
+            hash: binary.hash,
+            size: binary.size,
+            file_name: binary.file_name.clone(),
+            release: None,
+            container: None,
+        };
+        let images = self.binaries.iter().flat_map(|one| one.platforms.iter().map(move |it| image(one, it)));
+        let mounted = spec.resolve_command(&mut images.collect()).map_err(Failure::usage)?;
+        let mut files = Vec::new();
+        for (name, image) in mounted {
+            for binary in self.binaries.extract_if(.., |binary| binary.hash == image.hash) {
+                let path = binary.path.display();
+                note(format!(
+                    "note: `command` runs the script in `args`, so `{path}` is only placed in the working directory"
+                ));
+                files.push((name.clone(), binary.content()));
+            }
         }
-        let paths: Vec<String> = self.binaries.drain(..).map(|binary| binary.path.display().to_string()).collect();
-        note(format!(
-            "note: `command` runs the script in `args`, so `{}` is only placed in the working directory",
-            paths.join("`, `")
-        ));
-        given_files(&paths, spec)
+        Ok(files)
     }
 
     pub(crate) fn default_tag(&self) -> Option<String> {

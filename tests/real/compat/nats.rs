@@ -26,6 +26,30 @@ fn both_uses_of_command_run() {
 }
 
 #[test]
+fn the_api_rewrites_command_as_the_cli_does() {
+    if !is_ready("command by the API", &["curl"]) {
+        return;
+    }
+    let mut cluster = Cluster::start(1);
+    let url = cluster[0].answer_at("127.0.0.1:0");
+    let node = &cluster[0];
+    let bearer = format!("Authorization: Bearer {}", client(node, &url, "--for me --role admin").token);
+    let tool = cluster.file("backup-tool", fs::read("/bin/echo").unwrap());
+    let uploaded = node.json(&["deploy", "--name", "upload", "--tag", "v1", "--cron-schedule", "@yearly", &tool]);
+    for (name, fields, expected) in [
+        ("own", "command: backup-tool, args: [hello]", "hello"),
+        ("script", "command: sh, args: [-c, ./backup-tool from a script]", "from a script"),
+    ] {
+        let spec = format!("{{name: {name}, tag: v1, restart: never, {fields}}}");
+        let request = json!({ "spec": spec, "images": uploaded["images"] }).to_string();
+        let (status, body) = curl(&format!("{url}/v1/services"), &["-H", &bearer, "-d", &request]);
+        assert_eq!(status, 200, "{body}");
+        eventually(expected, || node.messages(&["--app", name]).contains(&expected.to_owned()).then_some(()));
+        assert_eq!(node.json(&["deploy", "--config", &cluster.file("spec.yaml", spec), &tool])["changed"], false);
+    }
+}
+
+#[test]
 fn options_beside_a_file_are_ignored_with_a_note() {
     let cluster = Cluster::start(1);
     let spec = cluster.file("spec.yaml", "name: web\ntag: v1\n");
