@@ -337,6 +337,11 @@ impl Client {
         self.post(&service_path(name, "/stop"), &()).await
     }
 
+    /// Stops a service, or a schedule together with its runs in progress.
+    pub async fn stop_with_runs(&self, name: &str) -> Result<Revised, ClientError> {
+        self.post(&service_path(name, "/stop?cancel_runs=true"), &()).await
+    }
+
     /// Starts a stopped service.
     pub async fn start_service(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/start"), &()).await

@@ -4,8 +4,7 @@ use narun_client::wire::jobs::{Job, Jobs};
 use narun_client::{Client, ClientError};
 use narun_spec::ServiceSpec;
 
-/// The key in `metadata` that names the tool.
-pub(crate) const TOOL_KEY: &str = "compat.tool";
+use crate::origin::{Origin, TOOL_KEY};
 
 /// Number of concurrent requests for the details of a list.
 pub(crate) const LOOKUPS_AT_ONCE: usize = 8;
@@ -16,9 +15,9 @@ const LISTED_MAX: usize = 10_000;
 /// The largest page that a node returns.
 const PAGE_LEN: u32 = 200;
 
-/// The tool's jobs that match `filter`, newest first.
-pub(crate) async fn jobs(client: &Client, tool: &str, filter: Jobs) -> Result<Vec<Job>, ClientError> {
-    let mut wanted = Jobs { metadata: Some(format!("{TOOL_KEY}={tool}")), limit: Some(PAGE_LEN), ..filter };
+/// The tool's jobs that `origin` sees and that match `filter`, newest first.
+pub(crate) async fn jobs(client: &Client, origin: &Origin, tool: &str, filter: Jobs) -> Result<Vec<Job>, ClientError> {
+    let mut wanted = Jobs { metadata: Some(origin.filter(TOOL_KEY, tool)), limit: Some(PAGE_LEN), ..filter };
     let mut jobs = Vec::new();
     loop {
         let page = client.jobs(&wanted).await?;
@@ -28,6 +27,12 @@ pub(crate) async fn jobs(client: &Client, tool: &str, filter: Jobs) -> Result<Ve
             return Ok(jobs);
         }
     }
+}
+
+/// The whole ID of a job that `origin` sees. `id` may be a prefix, which could name another job later.
+pub(crate) async fn id(client: &Client, origin: &Origin, tool: &str, id: &str) -> Result<Option<String>, ClientError> {
+    let job = unless_gone(client.job(id).await)?;
+    Ok(job.filter(|job| origin.sees_job(tool, &job.metadata)).map(|job| job.job_id))
 }
 
 /// The specification of a job, unless the job was deleted or a later version wrote it.

@@ -16,20 +16,20 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use narun_client::wire::ErrorBody;
-use narun_client::wire::jobs::NewJob;
-use narun_client::wire::legacy_jobs::{Command, CommandDeleted, NewCommand, Version};
+use narun_client::wire::jobs::{Jobs, NewJob};
+use narun_client::wire::legacy_jobs::{Command, CommandDeleted, CommandsWanted, NewCommand, Version};
 use narun_client::wire::sessions::JobEvents;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::logs::events::What;
 use narun_exec::logs::happened::Happened;
-use narun_ledger::job::{Job, JobQuery, JobState, PAGE_MAX, Watched};
+use narun_ledger::job::{Job, JobState, PAGE_MAX, Watched};
 use narun_ledger::question::Question;
 
 use super::follow::{Followed, Heard};
 use super::sessions::upgraded;
 use super::{find, spec_of};
 use crate::access::{Detail, State, Subject};
-use crate::server::error::{ApiError, Body, invalid};
+use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::stream::gone;
 use crate::{ApiState, Ending};
 
@@ -80,8 +80,11 @@ pub(crate) async fn version() -> Json<Version> {
 }
 
 /// `GET /api/jobs`, newest first
-pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Command>>, ApiError> {
-    let mut query = JobQuery { limit: PAGE_MAX, ..JobQuery::default() };
+pub(crate) async fn list(
+    State(state): State<ApiState>,
+    Params(CommandsWanted { metadata }): Params<CommandsWanted>,
+) -> Result<Json<Vec<Command>>, ApiError> {
+    let mut query = super::query_of(&Jobs { metadata, limit: Some(PAGE_MAX), ..Jobs::default() })?;
     let mut commands = Vec::new();
     loop {
         let page = super::page(&state, query.clone()).await?;
@@ -121,11 +124,17 @@ async fn pid_of(state: ApiState, job: Job, awaits_start: bool, deadline: Instant
     0
 }
 
-/// A command with its process ID.
-async fn shown(state: &ApiState, id: &str, awaits_start: bool) -> Result<Json<Command>, ApiError> {
+/// Finds a job that was submitted through this API.
+async fn find_command(state: &ApiState, id: &str) -> Result<(Job, Command), Refusal> {
     let job = find(state, id).await?;
     let not_found = || format!("job `{}` was not submitted through this API", job.run.id);
     let command = command_of(&job).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))?;
+    Ok((job, command))
+}
+
+/// A command with its process ID.
+async fn shown(state: &ApiState, id: &str, awaits_start: bool) -> Result<Json<Command>, ApiError> {
+    let (job, command) = find_command(state, id).await?;
     let pid = pid_of(state.clone(), job, awaits_start, Instant::now() + PIDS_WITHIN).await;
     Ok(Json(Command { pid, ..command }))
 }
@@ -147,7 +156,7 @@ pub(crate) async fn run(
     if let Some(node) = new.node {
         spec["nodes"] = json!([{ "name": node }]);
     }
-    let new = NewJob { spec: spec.to_string(), ..NewJob::default() };
+    let new = NewJob { spec: spec.to_string(), metadata: new.metadata, ..NewJob::default() };
     let (subject, detail, Json(submitted)) = super::submit(State(state.clone()), HeaderMap::new(), Body(new)).await?;
     Ok((StatusCode::CREATED, subject, detail, shown(&state, &submitted.job_id, true).await?))
 }
@@ -159,6 +168,7 @@ pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) 
 
 /// `POST /api/jobs/{id}/stop`
 pub(crate) async fn stop(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
+    let id = find_command(&state, &id).await?.1.id;
     drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
     let Json(command) = shown(&state, &id, false).await?;
     Ok(Json(Command { message: Some("Job stopped successfully".to_owned()), ..command }))
@@ -169,7 +179,7 @@ pub(crate) async fn restart(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<Command>), ApiError> {
-    let job = find(&state, &id).await?;
+    let (job, Command { id, .. }) = find_command(&state, &id).await?;
     super::may_repeat(&state, &job).await?;
     if job.run.end.is_none() {
         drop(super::cancel(State(state.clone()), Path(id.clone())).await?);

@@ -106,13 +106,13 @@ pub(crate) async fn deploy(
     State(state): State<ApiState>,
     Body(asked): Body<wire::Deploy>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<Revised>), ApiError> {
-    let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
+    let mut spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
     if asked.acks == 0 {
         return Err(invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into());
     }
     let (service, tag) = (spec.name.clone(), spec.tag.to_string());
-    let files: Vec<_> = asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?;
-    let images = containers::with_container(&state, &spec, images_of(&asked.images)?).await?;
+    let (images, files) = program_of(&mut spec, &asked.images, &asked.files)?;
+    let images = containers::with_container(&state, &spec, images).await?;
     if asked.dry_run {
         let sizes = images.iter().flat_map(Image::blobs).map(|blob| (blob.hash, blob.size));
         state.blobs.check_limit(sizes.chain(files.iter().map(|file| (file.hash, file.size))).collect()).await?;
@@ -149,8 +149,33 @@ pub(crate) fn given_of(given: wire::Given) -> Given {
     Given { place: given.nodes, replicas: given.replicas, mode: given.mode, by_file: given.complete }
 }
 
+/// The binaries and the files of a service, after [`ServiceSpec::resolve_command`].
+pub(crate) fn program_of(
+    spec: &mut ServiceSpec,
+    images: &[wire::ImageRef],
+    files: &[wire::NewFile],
+) -> Result<(Vec<Image>, Vec<input::NewFile>), Refusal> {
+    let mut images = images_of(images)?;
+    let mounted = spec.resolve_command(&mut images).map_err(invalid)?;
+    let mounted = mounted.into_iter().map(|(name, image)| {
+        Ok(input::NewFile {
+            name,
+            hash: image.hash,
+            size: image.size,
+            is_folder: false,
+            is_executable: true,
+            has_links: false,
+            original: image.file_name,
+            service: Some(spec.name.clone()),
+            services: None,
+        })
+    });
+    let files = files.iter().map(|file| own_file(file, &spec.name)).chain(mounted);
+    Ok((images, files.collect::<Result<_, _>>()?))
+}
+
 /// A file that is stored for one service.
-pub(crate) fn own_file(asked: &wire::NewFile, service: &ServiceName) -> Result<input::NewFile, Refusal> {
+fn own_file(asked: &wire::NewFile, service: &ServiceName) -> Result<input::NewFile, Refusal> {
     Ok(input::NewFile { service: Some(service.clone()), ..files::new_file(asked)? })
 }
 
@@ -181,9 +206,17 @@ pub(crate) async fn scale(
 }
 
 /// `POST /v1/services/{name}/stop`
-pub(crate) async fn stop(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
+pub(crate) async fn stop(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(wire::ServiceStop { cancel_runs }): Params<wire::ServiceStop>,
+) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Stop { service }).await
+    let request = match cancel_runs {
+        true => Request::StopWithRuns { service: service.clone() },
+        false => Request::Stop { service: service.clone() },
+    };
+    revise(&state, service, request).await
 }
 
 /// `POST /v1/services/{name}/start`

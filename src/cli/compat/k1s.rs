@@ -8,6 +8,7 @@ use clap::{ArgAction, Parser, ValueEnum};
 use serde_json::{Value, json};
 
 use narun_compat::k1s::{self, NewJob, PORT};
+use narun_compat::origin::Origin;
 
 use super::{Listener, only_user};
 use crate::connection::Connection;
@@ -89,7 +90,7 @@ impl K1s {
         } else {
             let client = connection.client()?;
             let user = only_user(&client).await?;
-            k1s::K1s::new(client, user).respond(&request).await
+            k1s::K1s::new(client, Origin::CommandLine, user).respond(&request).await
         };
         output.bytes(escape::json(&response).as_bytes())
     }
@@ -138,8 +139,8 @@ impl Server {
             port.map_err(|cause| Failure::usage(format!("cannot use configuration {}: {cause}", shown(file))))
         });
         let address = SocketAddr::new(self.bind, port.transpose()?.flatten().unwrap_or(PORT)).to_string();
-        let Listener { socket, client, user } = Listener::open(connection, &address, "k1s-*", true).await?;
-        k1s::serve(socket, k1s::K1s::new(client, Some(user))).await;
+        let Listener { socket, client, origin, user } = Listener::open(connection, &address, "k1s-*", true).await?;
+        k1s::serve(socket, k1s::K1s::new(client, origin, Some(user))).await;
         Ok(())
     }
 }

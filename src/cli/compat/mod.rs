@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 
 use narun_client::Client;
 use narun_compat::listener;
+use narun_compat::origin::Origin;
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -89,6 +90,7 @@ async fn only_user(client: &Client) -> Result<Option<String>, Failure> {
 struct Listener {
     socket: TcpListener,
     client: Client,
+    origin: Origin,
     user: String,
 }
 
@@ -97,7 +99,8 @@ impl Listener {
     async fn open(connection: &Connection, address: &str, scope: &str, is_open: bool) -> Result<Self, Failure> {
         // Progress reports would be about the requests of others.
         let client = connection.client()?.within(connection.timeout().unwrap_or(crate::connection::TIMEOUT_DEFAULT));
-        let user = listener::user_of(&client.session().await?, is_open).map_err(|lack| {
+        let session = client.session().await?;
+        let user = listener::user_of(&session, is_open).map_err(|lack| {
             Failure::failed(format!("cannot start the listener: {lack}")).hint(format!(
                 "set NARUN_API to a node's URL, and NARUN_TOKEN to the output of `narun token create --for listener \
                  --role operate --run-as USER --scope '{scope}'`"
@@ -111,7 +114,7 @@ impl Listener {
             let who = if bound.ip().is_loopback() { "every user of this host" } else { "anyone who can connect" };
             note(format!("warning: {who} can run programs as `{user}`"));
         }
-        Ok(Self { socket, client, user })
+        Ok(Self { socket, client, origin: Origin::listener(&session.holder), user })
     }
 }
 

@@ -42,8 +42,8 @@ impl Srun {
             note(format!("note: `-{name}` is ignored"));
         }
         let address = SocketAddr::new(self.bind, self.port).to_string();
-        let Listener { socket, client, .. } = Listener::open(connection, &address, "command", true).await?;
-        narun_compat::srun::serve(socket, Hostnames(self.hostname), client, self.node).await;
+        let Listener { socket, client, origin, .. } = Listener::open(connection, &address, "command", true).await?;
+        narun_compat::srun::serve(socket, Hostnames(self.hostname), client, origin, self.node).await;
         Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! The types of the srun-compatible API, `/api/jobs`. Pure, plain data.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// `GET /api/version`
@@ -25,6 +27,18 @@ pub struct NewCommand {
     /// The node to run on; `local` is the node that receives the request. Default: any node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The job's metadata.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metadata: BTreeMap<String, String>,
+}
+
+/// The query of `GET /api/jobs`. Other keys are ignored, as in srun.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct CommandsWanted {
+    /// Only commands with these `KEY=VALUE` pairs in their metadata, separated by commas.
+    #[serde(default)]
+    pub metadata: Option<String>,
 }
 
 /// `DELETE /api/jobs/{id}`

@@ -416,8 +416,8 @@ pub struct Revision {
     pub cron_schedule: Option<String>,
     /// Whether the service is stopped.
     pub stopped: bool,
-    /// `deploy`, `scale`, `stop`, `start`, `restart`, `reload`, `pause`, `resume`, `restore`, `rollback` or
-    /// `rebalance`.
+    /// `deploy`, `scale`, `stop`, `cancel`, `start`, `restart`, `reload`, `pause`, `resume`, `restore`, `rollback`
+    /// or `rebalance`.
     pub cause: String,
     /// The node that accepted the revision.
     pub author: String,
@@ -781,6 +781,16 @@ pub struct Revised {
 pub struct Obstacle {
     pub node: String,
     pub reason: String,
+}
+
+/// The query of `POST /v1/services/{name}/stop`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceStop {
+    /// Also stop the runs of a schedule that are in progress, which otherwise finish.
+    #[serde(default)]
+    pub cancel_runs: bool,
 }
 
 /// The query of `DELETE /v1/services/{name}`

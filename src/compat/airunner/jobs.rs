@@ -10,8 +10,8 @@ use narun_spec::{QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use super::json;
 use super::messages::{EnqueueJobRequest, JOB_STATES, Job, JobParams, PROCESS_TYPES, Timestamp};
+use crate::origin::{LISTENER_KEY, TOOL_KEY};
 use crate::program::Program;
-use crate::tagged::TOOL_KEY;
 
 /// The name of every job, and the value of [`TOOL_KEY`].
 pub(super) const NAME: &str = "airunner";
@@ -82,6 +82,7 @@ pub(super) fn listed(job: wire::Job, spec: &ServiceSpec) -> Job {
     let (state, mut metadata) = (state_of(&job.state), job.metadata);
     let [repository, commit, branch] = SOURCE_KEYS.map(|key| metadata.remove(key).unwrap_or_default());
     metadata.remove(TOOL_KEY);
+    metadata.remove(LISTENER_KEY);
     // airunner's client takes the column "Queue" from here.
     metadata.entry("queue".to_owned()).or_insert(job.queue);
     let timeout = if let RunMode::Job(job) = &spec.mode { job.timeout_seconds } else { 0 };

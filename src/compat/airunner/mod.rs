@@ -32,6 +32,7 @@ use protocol::Code;
 pub use protocol::Status;
 pub use server::serve;
 
+use crate::origin::Origin;
 use crate::tagged::{self, LOOKUPS_AT_ONCE};
 
 /// The default of `page_size`.
@@ -53,6 +54,7 @@ pub trait Calls {
 /// Executes calls through a node.
 pub struct Cluster {
     pub client: Client,
+    pub origin: Origin,
     /// The user that jobs run as. `None` means the node's user.
     pub user: Option<String>,
     /// Whether a job without `git_clone` runs in its repository.
@@ -62,7 +64,10 @@ pub struct Cluster {
 impl Calls for Cluster {
     async fn enqueue(&self, request: EnqueueJobRequest) -> Result<EnqueueJobResponse, Status> {
         let new = jobs::new_job(request, self.user.as_deref(), self.checks_out);
-        let job_id = self.client.submit_job(&new.map_err(|why| Code::InvalidArgument.because(why))?).await?.job_id;
+        let mut new = new.map_err(|why| Code::InvalidArgument.because(why))?;
+        new.metadata.extend(self.origin.metadata());
+        new.request_id = new.request_id.map(|id| self.origin.request_id(id));
+        let job_id = self.client.submit_job(&new).await?.job_id;
         let job = self.client.job(&job_id).await?;
         let (created_at, state) = (Timestamp::parse(&job.submitted_at), jobs::state_of(&job.state));
         Ok(EnqueueJobResponse { job_id, created_at, state })
@@ -71,7 +76,7 @@ impl Calls for Cluster {
     async fn list(&self, request: ListJobsRequest) -> Result<ListJobsResponse, Status> {
         let queue = Some(request.queue).filter(|queue| !queue.is_empty());
         let filter = Jobs { queue, state: jobs::states_for(request.state), ..Jobs::default() };
-        let all = tagged::jobs(&self.client, jobs::NAME, filter).await?;
+        let all = tagged::jobs(&self.client, &self.origin, jobs::NAME, filter).await?;
         let positive = |number: i32| usize::try_from(number).ok().filter(|number| *number > 0);
         let len = positive(request.page_size).unwrap_or(PAGE_LEN).min(PAGE_LEN_MAX);
         let last_page = all.len().div_ceil(len).max(1).try_into().unwrap_or(i32::MAX);
@@ -88,8 +93,10 @@ impl Calls for Cluster {
         if request.job_id.is_empty() {
             return Err(Code::InvalidArgument.because("`job_id` is required"));
         }
+        let id = tagged::id(&self.client, &self.origin, jobs::NAME, &request.job_id).await?;
+        let id = id.ok_or_else(|| Code::NotFound.because(format!("no job `{}`", request.job_id)))?;
         // The end event repeats parts of the start, so the filters apply after the conversion.
-        let ours = self.client.job_events(&request.job_id, &JobEvents { follow: true, ..JobEvents::default() }).await?;
+        let ours = self.client.job_events(&id, &JobEvents { follow: true, ..JobEvents::default() }).await?;
         let mut events = events::Events::default();
         let theirs = ours.map_err(Status::from).map_ok(move |event| {
             let wanted: Vec<_> = events.convert(event).into_iter().filter(|it| request.wants(it)).map(Ok).collect();

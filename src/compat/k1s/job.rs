@@ -9,13 +9,16 @@ use narun_core::ids::{BlobHash, ServiceName};
 use narun_spec::convert::name_from;
 use narun_spec::{RETRIES_MAX, RunMode, ServiceSpec};
 
+use crate::origin::Origin;
 use crate::program::Program;
 
 /// The start of the name of every job, service and schedule of k1s.
 const PREFIX: &str = "k1s-";
 
-/// The start of `description`, which is followed by the job's ID.
-const MARK: &str = "k1s job ";
+/// The two forms of `description` are `k1s job ID` and `k1s listener MARK job ID`. A service has no metadata.
+const BY_COMMAND_LINE: &str = "k1s job ";
+const BY_LISTENER: &str = "k1s listener ";
+const AFTER_MARK: &str = " job ";
 
 /// The default of `maxRetry`.
 const RETRIES: i64 = 5;
@@ -50,7 +53,7 @@ pub(super) fn name_of(id: &str) -> String {
 
 impl NewJob {
     /// The specification, or the error in the words of k1s. `user` is the default of `asUser`.
-    pub(super) fn spec(self, id: &str, user: Option<&str>) -> Result<ServiceSpec, String> {
+    pub(super) fn spec(self, id: &str, origin: &Origin, user: Option<&str>) -> Result<ServiceSpec, String> {
         let Self { as_user, kind, executable, arguments, working_directory, environment, .. } = self;
         let program = Program {
             executable: executable.filter(|path| !path.is_empty()).ok_or("Invalid job data")?,
@@ -59,7 +62,10 @@ impl NewJob {
             environment: environment.unwrap_or_default(),
         };
         let mut fields = program.fields(&name_of(id), as_user.as_deref().or(user));
-        fields["description"] = json!(format!("{MARK}{id}"));
+        fields["description"] = json!(match origin.mark() {
+            Some(mark) => format!("{BY_LISTENER}{mark}{AFTER_MARK}{id}"),
+            None => format!("{BY_COMMAND_LINE}{id}"),
+        });
         // The paths refer to one host.
         fields["nodes"] = json!([{ "name": "local" }]);
         fields["stopSignal"] = json!("SIGINT");
@@ -79,16 +85,20 @@ impl NewJob {
     }
 }
 
-/// The ID of the job that a specification was made from.
-pub(super) fn id_of(spec: &ServiceSpec) -> Option<&str> {
-    spec.description.strip_prefix(MARK).filter(|id| name_of(id) == spec.name.as_str())
+/// The ID of the job that a specification was made from, if `origin` sees that job.
+pub(super) fn id_of<'a>(spec: &'a ServiceSpec, origin: &Origin) -> Option<&'a str> {
+    let (mark, id) = match spec.description.strip_prefix(BY_LISTENER) {
+        Some(rest) => rest.split_once(AFTER_MARK).map(|(mark, id)| (Some(mark), id))?,
+        None => (None, spec.description.strip_prefix(BY_COMMAND_LINE)?),
+    };
+    (origin.sees(mark) && name_of(id) == spec.name.as_str()).then_some(id)
 }
 
 /// A job as k1s describes it. The logs are narun's, so they have no paths.
 pub(super) fn described(spec: &ServiceSpec, failures: u64) -> Value {
     let Program { executable, arguments, directory, environment } = Program::of(spec);
     let mut job = json!({
-        "id": id_of(spec),
+        "id": id_of(spec, &Origin::CommandLine),
         "asUser": spec.confinement.user,
         "type": "one-time",
         "executable": executable,
@@ -122,7 +132,15 @@ mod tests {
     use super::*;
 
     fn spec(job: &Value) -> Result<ServiceSpec, String> {
-        serde_json::from_value::<NewJob>(job.clone()).unwrap().spec(job["id"].as_str().unwrap(), Some("app"))
+        let new: NewJob = serde_json::from_value(job.clone()).unwrap();
+        new.spec(job["id"].as_str().unwrap(), &Origin::listener("a"), Some("app"))
+    }
+
+    #[test]
+    fn another_listener_does_not_see_a_job() {
+        let spec = spec(&json!({ "id": "x job y", "type": "continuous", "executable": "a" })).unwrap();
+        let origins = [Origin::listener("a"), Origin::CommandLine, Origin::listener("b")];
+        assert_eq!(origins.map(|origin| id_of(&spec, &origin)), [Some("x job y"), Some("x job y"), None]);
     }
 
     #[test]

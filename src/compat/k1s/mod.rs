@@ -1,7 +1,7 @@
 //! The five commands of k1s. A shell.
 //!
 //! A one-time job is a job, a periodic job is a schedule, and a continuous job is a service. The cluster holds all
-//! state, so any number of listeners and command lines see the same jobs.
+//! state, so the command line sees the jobs of all listeners.
 
 mod config;
 mod job;
@@ -26,13 +26,16 @@ pub use job::NewJob;
 use job::{described, id_of, name_of};
 pub use server::{send, serve};
 
-use crate::tagged::{self, LOOKUPS_AT_ONCE, TOOL_KEY};
+use crate::origin::{Origin, TOOL_KEY};
+use crate::tagged::{self, LOOKUPS_AT_ONCE};
 
 /// The port of k1s.
 pub const PORT: u16 = 4567;
 
 /// The response to a request that is not a command.
 const MALFORMED: &str = "Error processing command!\n";
+
+const ID_TAKEN: &str = "Job ID already exists";
 
 /// The key in `metadata` with the name of a one-time job, by which jobs cannot be filtered otherwise.
 const NAME_KEY: &str = "compat.name";
@@ -46,6 +49,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Executes commands on a cluster.
 pub struct K1s {
     client: Client,
+    origin: Origin,
     /// The default of `asUser`.
     user: Option<String>,
     /// Held between the check that an ID is free and its use.
@@ -74,8 +78,8 @@ enum Found {
 }
 
 impl K1s {
-    pub fn new(client: Client, user: Option<String>) -> Self {
-        Self { client, user, creating: Mutex::default() }
+    pub fn new(client: Client, origin: Origin, user: Option<String>) -> Self {
+        Self { client, origin, user, creating: Mutex::default() }
     }
 
     /// The response to a command, with its line end.
@@ -100,8 +104,9 @@ impl K1s {
 
     /// Services and schedules by name, then one-time jobs from the oldest to the newest.
     async fn list(&self) -> Result<Value, Refused> {
-        let mut found: Vec<Found> = self.client.services().await?.into_iter().filter_map(deployed).collect();
-        let one_time = tagged::jobs(&self.client, "k1s", jobs::Jobs::default()).await?;
+        let services = self.client.services().await?;
+        let mut found: Vec<Found> = services.into_iter().filter_map(|service| self.deployed(service)).collect();
+        let one_time = tagged::jobs(&self.client, &self.origin, "k1s", jobs::Jobs::default()).await?;
         found.extend(one_time.into_iter().rev().map(|job| Found::Job(job.job_id)));
         let described = futures::stream::iter(found).map(|found| self.describe(found)).buffered(LOOKUPS_AT_ONCE);
         let described: Vec<Option<Value>> = described.try_collect().await?;
@@ -110,10 +115,12 @@ impl K1s {
 
     async fn find(&self, id: &str) -> Result<Option<Found>, ClientError> {
         let name = name_of(id);
-        if let Some(service) = tagged::unless_gone(self.client.service(&name).await)? {
-            return Ok(deployed(service));
+        let service = tagged::unless_gone(self.client.service(&name).await)?;
+        if let Some(found) = service.and_then(|service| self.deployed(service)) {
+            return Ok(Some(found));
         }
-        let wanted = jobs::Jobs { metadata: Some(format!("{NAME_KEY}={name}")), limit: Some(1), ..Default::default() };
+        let metadata = Some(self.origin.filter(NAME_KEY, &name));
+        let wanted = jobs::Jobs { metadata, limit: Some(1), ..Default::default() };
         Ok(self.client.jobs(&wanted).await?.jobs.pop().map(|job| Found::Job(job.job_id)))
     }
 
@@ -147,12 +154,13 @@ impl K1s {
         let id = new.id.clone().ok_or("Job ID is required")?;
         let _creating = self.creating.lock().await;
         if self.find(&id).await?.is_some() {
-            return Err("Job ID already exists".into());
+            return Err(ID_TAKEN.into());
         }
-        let spec = new.spec(&id, self.user.as_deref()).map_err(Refused)?;
+        let spec = new.spec(&id, &self.origin, self.user.as_deref()).map_err(Refused)?;
         if let RunMode::Job(_) = spec.mode {
             let metadata = [(TOOL_KEY, "k1s"), (NAME_KEY, spec.name.as_str()), (ID_KEY, &id)];
-            let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            let metadata = metadata.into_iter().chain(self.origin.metadata()).collect();
             self.client.submit_job(&jobs::NewJob { spec: spec.to_yaml(), metadata, ..Default::default() }).await?;
         } else {
             let deploy = Deploy {
@@ -167,7 +175,10 @@ impl K1s {
                 create: true,
                 given: None,
             };
-            self.client.deploy(&deploy).await?;
+            self.client.deploy(&deploy).await.map_err(|error| match &error {
+                ClientError::Refused(words) if words.code == "conflict" => Refused::from(ID_TAKEN),
+                _ => error.into(),
+            })?;
         }
         Ok(described(&spec, 0))
     }
@@ -175,14 +186,20 @@ impl K1s {
     async fn kill(&self, id: &str) -> Result<Value, Refused> {
         match self.existing(id).await? {
             Found::Job(_) => return Err("Job is not continuous or periodic".into()),
-            Found::Deployed(deployed) => drop(self.client.stop_service(&deployed.0.service).await?),
+            Found::Deployed(deployed) => drop(self.client.stop_with_runs(&deployed.0.service).await?),
         }
         Ok(json!({ "message": "Job killed" }))
     }
 
     async fn delete(&self, id: &str) -> Result<Value, Refused> {
         match self.existing(id).await? {
-            Found::Deployed(deployed) => drop(self.client.delete(&deployed.0.service, false).await?),
+            Found::Deployed(deployed) => {
+                let (Service { service: name, .. }, spec) = *deployed;
+                if spec.mode != RunMode::Service {
+                    self.end_runs(&name).await?;
+                }
+                self.client.delete(&name, false).await?;
+            }
             Found::Job(id) => {
                 let (mut job, deadline) = (self.client.cancel_job(&id).await?, Instant::now() + ENDS_WITHIN);
                 while job.ended_at.is_none() && Instant::now() < deadline {
@@ -194,10 +211,25 @@ impl K1s {
         }
         Ok(json!({ "message": "Job deleted" }))
     }
-}
 
-/// A service or schedule, if it is a job of k1s.
-fn deployed(service: Service) -> Option<Found> {
-    let spec = ServiceSpec::from_yaml(&service.revision.spec).ok().filter(|spec| id_of(spec).is_some())?;
-    Some(Found::Deployed(Box::new((service, spec))))
+    /// Stops a schedule and waits for its runs, which nodes leave to finish once the schedule is deleted.
+    async fn end_runs(&self, name: &str) -> Result<(), ClientError> {
+        self.client.stop_with_runs(name).await?;
+        let deadline = Instant::now() + ENDS_WITHIN;
+        loop {
+            let rows = self.client.cron_history(name, &HistoryWanted::default()).await?.rows;
+            let is_open = rows.iter().any(|row| matches!(row.state, CronState::Queued | CronState::Running));
+            if !is_open || Instant::now() >= deadline {
+                return Ok(());
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// A service or schedule, if it is a visible job of k1s.
+    fn deployed(&self, service: Service) -> Option<Found> {
+        let spec = ServiceSpec::from_yaml(&service.revision.spec).ok()?;
+        id_of(&spec, &self.origin)?;
+        Some(Found::Deployed(Box::new((service, spec))))
+    }
 }

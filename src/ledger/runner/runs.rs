@@ -331,6 +331,15 @@ impl Runner {
     ) -> Option<Mono> {
         let session = self.session.id()?;
         let cron_job = self.cron_jobs.get_mut(key)?;
+        if spec.is_some_and(|spec| spec.cancels(run)) {
+            if cron_job.questions.may_ask_about_run(&run.id, now.mono) {
+                let status = RunStatus::Aborted;
+                let end = RunEnd { status, at: now.wall, code: None, signal: None, error: None, started: None };
+                let ended = Command::Ended { cron_job: key.clone(), run: run.id, fence: run.fence, end, again: false };
+                self.ask_about_run(key, run.id, Topic::Ended(key.clone(), run.id), ended, acts);
+            }
+            return None;
+        }
         let pause = match (&run.last_failure, spec) {
             (Some(_), Some(spec)) => spec.policy.retry_pause(run.attempt),
             _ => Duration::ZERO,
@@ -454,6 +463,7 @@ impl Runner {
                 let timeout = limit.map(|seconds| *since + Duration::from_secs(seconds));
                 let status = match timeout {
                     _ if run.is_replaced => Some(RunStatus::Replaced),
+                    _ if spec.is_some_and(|spec| spec.cancels(run)) => Some(RunStatus::Aborted),
                     Some(due) if due <= now.mono => Some(RunStatus::Timeout),
                     _ => None,
                 };

@@ -10,7 +10,7 @@ use narun_spec::{CatchUp, Concurrency, CronPolicy};
 
 use super::under_way::UnderWay;
 use crate::question::RunRequest;
-use crate::run::{Gap, GapReason, Trigger};
+use crate::run::{Gap, GapReason, Run, Trigger};
 use crate::time::Slot;
 
 /// Maximum slots counted at once. More slots are decided by several commands, so that none of them stalls the node.
@@ -36,6 +36,14 @@ pub struct CronPlan {
     pub suspended_until: Slot,
     /// The spec has no slots and runs only on request.
     pub is_on_demand: bool,
+    /// Runs of revisions with a lower number were cancelled, so they are stopped and not retried.
+    pub cancelled_before: u32,
+}
+
+impl CronPlan {
+    pub(super) fn cancels(&self, run: &Run) -> bool {
+        run.revision.number < self.cancelled_before
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -44,6 +44,7 @@ fn spec(expression: &str, policy: CronPolicy) -> CronPlan {
         revision: RevisionId { number: 1, hash: [0; 4] },
         suspended_until: Slot(0),
         is_on_demand: false,
+        cancelled_before: 0,
     }
 }
 

@@ -123,6 +123,7 @@ impl Catalog {
                 revision,
                 suspended_until: Slot(0),
                 is_on_demand: false,
+                cancelled_before: 0,
             };
             let name = ServiceName::new(&format!("job-{number}")).expect("it is a name");
             CronJob {
@@ -161,7 +162,14 @@ impl Catalog {
         let revision = RevisionId { number: last.revision.number + 1, hash: [0; 4] };
         let is_long = cron_job.behaviour.runs_for.end > 1_000;
         let schedule = if random.random_range(0..3) == 0 { schedule(random) } else { last.schedule.clone() };
-        CronPlan { schedule, policy: policy(random, is_long), revision, suspended_until: Slot(0), is_on_demand: false }
+        CronPlan {
+            schedule,
+            policy: policy(random, is_long),
+            revision,
+            suspended_until: Slot(0),
+            is_on_demand: false,
+            cancelled_before: 0,
+        }
     }
 
     /// Builds the view that all hosts will receive, after a change of cron jobs or hosts.

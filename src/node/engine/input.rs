@@ -277,6 +277,8 @@ pub enum Request {
     },
     /// Stop all instances and keep the specification.
     Stop { service: ServiceName },
+    /// Like `Stop`, and also stop the runs of a schedule that are in progress.
+    StopWithRuns { service: ServiceName },
     /// Undo a stop. Also retries instances in backoff immediately.
     Start { service: ServiceName },
     /// Replace every instance, one index at a time.

@@ -145,6 +145,7 @@ impl Engine {
             Request::UndeleteVolumes(which) => self.undelete_volumes(&which, out),
             Request::Scale { service, node, replicas } => self.scale(&service, node.as_ref(), replicas, out),
             Request::Stop { service } => self.stop(&service, out),
+            Request::StopWithRuns { service } => self.stop_with_runs(&service, out),
             Request::Start { service } => self.start(&service, out),
             Request::Restart { service } => self.restart(&service, out),
             Request::Rebalance { services, dry_run } => self.rebalance(&services, dry_run, out),
@@ -510,6 +511,17 @@ impl Engine {
             return Ok(unchanged(service));
         }
         let (spec, draft) = (service.current.spec.clone(), Draft { stopped: true, ..Draft::like(service, "stop") });
+        Ok(self.revise(&spec, draft, false, out).0)
+    }
+
+    fn stop_with_runs(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
+        let service = self.existing(name)?;
+        if service.current.spec.mode == RunMode::Service {
+            return self.stop(name, out);
+        }
+        // A stopped schedule still has runs on request, so this is always a new revision.
+        let draft = Draft { stopped: true, ..Draft::like(service, crate::services::CANCEL) };
+        let spec = service.current.spec.clone();
         Ok(self.revise(&spec, draft, false, out).0)
     }
 

@@ -47,6 +47,15 @@ fn the_five_commands_work_on_a_socket() {
     for name in ["k1s-job2", "k1s-job3"] {
         eventually(name, || node.messages(&["--app", name]).contains(&"nobody /usr VALUE1".to_owned()).then_some(()));
     }
+    // The token's scope covers these jobs, but they were not created through the listener.
+    let others = [("other1", "one-time"), ("other2", "periodic"), ("other3", "continuous")];
+    for (id, kind) in others {
+        node.ok(&words(&format!("compat k1s -c create-job -i {id} -t {kind} -u nobody -x /bin/sleep -a 600 -r 900")));
+        for command in ["getJobById", "killJob", "deleteJob"] {
+            assert_eq!(by_id(command, id), json!({ "error": "Job not found" }), "{command} {id}");
+        }
+    }
+    assert_eq!(create("other3", "continuous", script, "nobody"), json!({ "error": "Job ID already exists" }));
     let all = send(json!({ "command": "getAllJobs" }));
     assert_eq!(all.as_array().unwrap().iter().map(|job| &job["id"]).collect::<Vec<_>>(), ["job2", "job3", "Job 1"]);
 
@@ -56,10 +65,18 @@ fn the_five_commands_work_on_a_socket() {
     }
     eventually("the service to stop", || node.instances("k1s-job3").iter().all(|one| !one.runs()).then_some(()));
     assert_eq!(node.json(&words("cron list"))[0]["suspended"], true);
+    let runs = |status: &str| node.ok(&words("cron history k1s-job2")).matches(status).count();
+    eventually("the run to stop", || (runs("aborted") == 1).then_some(()));
+    node.ok(&words("cron resume k1s-job2"));
+    eventually("another run", || (runs("running") == 1).then_some(()));
+    for (id, _) in others {
+        assert!(node.ok(&["compat", "k1s", "-c", "delete-job", "-i", id]).contains("Job deleted"));
+    }
     for id in ["Job 1", "job2", "job3"] {
         assert_eq!(by_id("deleteJob", id), json!({ "message": "Job deleted" }));
         assert_eq!(by_id("getJobById", id), json!({ "error": "Job not found" }));
     }
+    assert_eq!(runs("aborted"), 2, "a deletion stops the run too");
 
     create("job3", "continuous", "exit 1", "nobody");
     eventually("the retries to be used up", || (by_id("getJobById", "job3")["failedCount"] == 2).then_some(()));

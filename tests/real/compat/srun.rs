@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{cluster_with_token, curl, is_ready, listen, repository};
 use crate::cluster::{Cluster, eventually, text};
 use crate::page::drive;
+use crate::rights::{client, words};
 
 #[test]
 fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
@@ -20,6 +21,20 @@ fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
     };
     let version = call("/api/version", &[]).1;
     assert!(["version", "gitCommit", "buildDate"].iter().all(|key| !text(&version[key]).is_empty()), "{version}");
+
+    // The same token submits a command, but not through the listener.
+    let bearer = format!("Authorization: Bearer {}", token.token);
+    let at_node = |path: &str, options: &[&str]| {
+        let (_, body) = curl(&format!("{}{path}", token.url), &[&["-H", bearer.as_str()], options].concat());
+        serde_json::from_str::<Value>(&body).unwrap()
+    };
+    let other = format!("/api/jobs/{}", text(&at_node("/api/jobs", &["-d", r#"{"command": "sleep 600"}"#])["id"]));
+    for (rest, method) in [("", "GET"), ("/logs", "GET"), ("/stop", "POST"), ("/restart", "POST"), ("", "DELETE")] {
+        assert_eq!(call(&format!("{other}{rest}"), &["-X", method]), (404, json!({ "error": "Job not found" })));
+    }
+    assert_eq!(call("/api/jobs", &[]), (200, json!([])));
+    assert_eq!(at_node(&other, &[])["status"], "running");
+    at_node(&format!("{other}/stop"), &["-XPOST"]);
 
     let (status, job) = call("/api/jobs", &["-d", r#"{"command": "echo $$ $(id -un); exec sleep 600"}"#]);
     assert_eq!((status, &job["status"]), (201, &json!("running")), "{job}");
@@ -60,6 +75,22 @@ fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
 
     cluster[0].ok(&["token", "revoke", &token.token]);
     eventually("the revocation", || (call("/api/jobs", &[]).0 == 401).then_some(()));
+}
+
+#[test]
+fn a_job_that_is_no_command_is_neither_stopped_nor_restarted() {
+    if !is_ready("srun and other jobs", &["curl"]) {
+        return;
+    }
+    let mut cluster = Cluster::start(1);
+    let url = cluster[0].answer_at("127.0.0.1:0");
+    let bearer = format!("Authorization: Bearer {}", client(&cluster[0], &url, "--for me --role admin").token);
+    let id = text(&cluster[0].json(&words("job submit --name other -- /bin/sleep 600"))["job_id"]);
+    for verb in ["stop", "restart"] {
+        assert_eq!(curl(&format!("{url}/api/jobs/{id}/{verb}"), &["-XPOST", "-H", &bearer]).0, 404);
+    }
+    let jobs = cluster[0].json(&words("job list"));
+    assert!(jobs[0]["cancelled"] == false && jobs[1].is_null(), "{jobs}");
 }
 
 #[test]

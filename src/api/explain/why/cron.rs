@@ -40,7 +40,7 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
     if revision.suspended {
         let at = words::seconds(&revision.at);
         let how = match (revision.stopped, revision.cause.as_str()) {
-            (true, "stop") => "stopped",
+            (true, "stop" | "cancel") => "stopped",
             (_, "pause") => "paused",
             _ => "suspended by its specification",
         };

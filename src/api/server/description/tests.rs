@@ -20,7 +20,7 @@ use narun_client::wire::cron::{Cron, CronHistory, CronsWanted, HistoryWanted, Le
 use narun_client::wire::events::{EventLine, Events};
 use narun_client::wire::export::{SecretsExport, SecretsExported};
 use narun_client::wire::jobs::{Job, JobDeleted, JobWait, Jobs, NewJob, Queue, QueueChange, Submitted};
-use narun_client::wire::legacy_jobs::{Command, NewCommand, Version as CommandVersion};
+use narun_client::wire::legacy_jobs::{Command, CommandsWanted, NewCommand, Version as CommandVersion};
 use narun_client::wire::metrics::Targets;
 use narun_client::wire::rebalance::{Rebalance, Rebalanced};
 use narun_client::wire::releases::{Build, FilesWanted, NewBuild, RevisionFile};
@@ -112,7 +112,7 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "instance-metrics": text;
         "discovery": gives<Vec<Targets>>;
         "command-version": gives<CommandVersion>;
-        "list-commands": gives<Vec<Command>>;
+        "list-commands": query<CommandsWanted> gives<Vec<Command>>;
         "run-command": takes<NewCommand> gives<Command> created;
         "show-command": gives<Command>;
         "delete-command": gives<narun_client::wire::legacy_jobs::CommandDeleted>;
@@ -165,7 +165,7 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "wait-for-service": query<WaitFor> gives<Waited>;
         "show-usage": gives<ServiceUsage>;
         "scale-service": takes<Scale> gives<Revised>;
-        "stop-service": gives<Revised>;
+        "stop-service": query<ServiceStop> gives<Revised>;
         "start-service": gives<Revised>;
         "restart-service": gives<Revised>;
         "rebalance": takes<Rebalance> gives<Vec<Rebalanced>>;

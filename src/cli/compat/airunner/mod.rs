@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Parser, Subcommand};
 
 use narun_compat::airunner::{Calls, Cluster, Server, Status, issue_token};
+use narun_compat::origin::Origin;
 use narun_spec::queue_labels;
 
 use super::only_user;
@@ -60,7 +61,7 @@ impl Airunner {
             (Command::Call(call), None) => {
                 let client = connection.client()?;
                 let user = only_user(&client).await?;
-                call.run(&Cluster { client, user, checks_out: true }, output).await
+                call.run(&Cluster { client, origin: Origin::CommandLine, user, checks_out: true }, output).await
             }
             (Command::Token(token), _) => token.run(output),
             (Command::Worker(worker), _) => worker.run(connection).await,

@@ -44,9 +44,9 @@ impl RpcServer {
         let key = key.map_err(|why| Failure::usage(format!("invalid JWT public key: {why}")))?;
         let tls = self.cert.zip(self.key).map_or_else(Tls::generate, |(chain, key)| Tls::read(&chain, &key));
         let tls = tls.map_err(Failure::failed)?;
-        let Listener { socket, client, user } =
+        let Listener { socket, client, origin, user } =
             Listener::open(connection, &self.listen, "airunner", key.is_none()).await?;
-        let cluster = Cluster { client, user: Some(user), checks_out: !self.no_checkout };
+        let cluster = Cluster { client, origin, user: Some(user), checks_out: !self.no_checkout };
         let hostnames = Hostnames([self.hostname, vec![self.listen]].concat());
         airunner::serve(socket, tls, hostnames, cluster, key).await;
         Ok(())

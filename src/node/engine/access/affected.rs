@@ -117,7 +117,10 @@ impl List<'_> {
                 self.items.push(Affected::Data(format!("the volumes of `{}`", which.service)));
             }
             // A snapshot runs only the commands that the service's deployer declared.
-            Request::Snapshots(crate::snapshots::Request::Take(take)) => self.name("service", &take.which.service),
+            Request::Snapshots(crate::snapshots::Request::Take(take)) => {
+                self.name("service", &take.which.service);
+                self.items.extend(engine.actions_of_snapshot(take).into_iter().map(Affected::Action));
+            }
             Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
                 for volume in engine.snapshots.with_id(*id).map(|it| &it.volume) {
                     let service = &volume.instance.service;
@@ -182,6 +185,7 @@ impl List<'_> {
             // These give no program any input, or only inputs that its deployer declared.
             Request::Scale { service, .. }
             | Request::Stop { service }
+            | Request::StopWithRuns { service }
             | Request::Start { service }
             | Request::Restart { service }
             | Request::Reload { service }

@@ -180,5 +180,6 @@ fn plan_of(workflow: &WorkflowView, now: Wall) -> Option<CronPlan> {
         revision: RevisionId { number: workflow.file.number, hash: [0; 4] },
         suspended_until: Slot::at(workflow.scheduled_since().min(now)),
         is_on_demand: false,
+        cancelled_before: 0,
     })
 }

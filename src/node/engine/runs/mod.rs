@@ -13,6 +13,9 @@ pub(crate) mod leases;
 mod own;
 #[cfg(test)]
 mod pause_tests;
+mod prepared;
+#[cfg(test)]
+mod prepared_tests;
 mod silence;
 mod steps;
 mod submission;
@@ -57,6 +60,7 @@ pub(crate) struct Runs {
     runner: Runner,
     specs: Table,
     attempts: Attempts,
+    prepared: prepared::Prepared,
     own: Own,
     /// The voters and the leader, as last reported.
     standing: LedgerStatus,
@@ -107,6 +111,7 @@ impl Runs {
             runner: Runner::new(me, boot_id),
             specs: Table::default(),
             attempts: Attempts::default(),
+            prepared: prepared::Prepared::default(),
             own: Own::default(),
             standing: LedgerStatus::default(),
             is_rolled_back: false,
@@ -234,7 +239,8 @@ fn spec_of(service: &Service, now: Wall) -> Option<CronPlan> {
     policy.suspend = service.current.is_suspended();
     // The spec is already resumed, even if the clock of the node that resumed it was ahead.
     let suspended_until = service.resumed_at().map_or(Slot(0), |at| Slot::at(at.min(now)));
-    Some(CronPlan { schedule, policy, revision: service.current.id, suspended_until, is_on_demand: false })
+    let (revision, cancelled_before) = (service.current.id, service.cancelled_before());
+    Some(CronPlan { schedule, policy, revision, suspended_until, is_on_demand: false, cancelled_before })
 }
 
 /// The plan of the `preDeploy` command, which runs before a service is updated.
@@ -249,6 +255,7 @@ fn pre_deploy_of(service: &Service) -> Option<CronPlan> {
         revision: service.current.id,
         suspended_until: Slot(0),
         is_on_demand: true,
+        cancelled_before: 0,
     })
 }
 
@@ -295,7 +302,7 @@ impl Engine {
             self.dirty.problems = true;
         }
         if !self.may_ask_ledger() {
-            return;
+            return self.settle_prepared(out);
         }
         self.runs.look_at_clock(self.now);
         self.offer_slots();
@@ -308,6 +315,7 @@ impl Engine {
                 break;
             }
         }
+        self.settle_prepared(out);
         if self.runs.attempts.take_new_waiting() {
             self.dirty.mark_blobs([]);
         }
@@ -373,7 +381,7 @@ impl Engine {
     pub(crate) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
         let since: Wall = self.runs.firing.silent_since(self.now).filter(|_| self.runs.specs.has_schedules())?;
         let voters = &self.runs.standing.voters;
-        let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.connected().contains(*node);
+        let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.reachable().contains(*node);
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
         let away: Vec<String> = voters.iter().filter(is_away).map(name).collect();
         let cause = match (voters.is_empty(), away.is_empty()) {

@@ -338,6 +338,40 @@ fn what_was_suspended_is_known_by_its_revisions() {
 }
 
 #[test]
+fn a_stop_with_runs_aborts_the_run_in_progress_but_no_later_run() {
+    let mut solo = SoloCluster::with(EACH_SECOND);
+    solo.wait(Duration::from_secs(2));
+    let run = solo.launched[0].run;
+    solo.node.request(Request::Stop { service: name("tick") }).unwrap();
+    solo.wait(Duration::from_secs(2));
+    assert_eq!(solo.signals, [], "a plain stop lets the run finish");
+    solo.node.request(Request::StopWithRuns { service: name("tick") }).unwrap();
+    solo.wait(Duration::from_secs(1));
+    assert_eq!(solo.signals, [(run, 15)]);
+    solo.end(run, 143);
+    solo.wait(Duration::from_secs(1));
+    assert_eq!(solo.account("tick").runs[0].end.as_ref().unwrap().status, RunStatus::Aborted);
+    solo.node.request(Request::Start { service: name("tick") }).unwrap();
+    solo.wait(Duration::from_secs(3));
+    assert_eq!((solo.launched.len(), solo.signals.len()), (2, 1));
+}
+
+#[test]
+fn a_stop_with_runs_drops_a_pending_retry() {
+    let retries = "jobMaxRetries: 3, jobRetryBackoffSeconds: 10, replicas";
+    let mut solo = SoloCluster::with(&EACH_SECOND.replace("replicas", retries));
+    solo.wait(Duration::from_secs(2));
+    let run = solo.launched[0].run;
+    solo.end(run, 1);
+    solo.wait(Duration::from_secs(1));
+    assert!(solo.account("tick").runs[0].is_waiting());
+    solo.node.request(Request::StopWithRuns { service: name("tick") }).unwrap();
+    solo.wait(Duration::from_secs(30));
+    assert_eq!(solo.account("tick").runs[0].end.as_ref().unwrap().status, RunStatus::Aborted);
+    assert_eq!(solo.launched.len(), 1);
+}
+
+#[test]
 fn slots_between_a_deletion_and_the_next_deploy_are_not_run() {
     let yaml = EACH_SECOND.replace("replicas", "concurrencyPolicy: allow, replicas");
     let mut solo = SoloCluster::with(&yaml);

@@ -157,6 +157,11 @@ impl Service {
         self.line().last().map_or(self.current.revision.at, |rev| rev.revision.at)
     }
 
+    /// The number of the last revision that cancelled the schedule's runs in progress, or 0.
+    pub(crate) fn cancelled_before(&self) -> u32 {
+        self.line().find(|rev| rev.revision.cause == CANCEL).map_or(0, |rev| rev.id.number)
+    }
+
     /// When the schedule was last resumed after being suspended, deleted or a plain service. Earlier slots count as
     /// suspended.
     pub fn resumed_at(&self) -> Option<Wall> {
@@ -168,6 +173,9 @@ impl Service {
         resumed.or_else(|| line.last().filter(was_deleted).copied()).map(|rev| rev.revision.at)
     }
 }
+
+/// The cause of a revision that stops a schedule and its runs in progress.
+pub(crate) const CANCEL: &str = "cancel";
 
 /// What a service uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
