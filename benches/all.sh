@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Measures narun and its peers, and writes docs/reference/benchmarks.md and its chart. Needs root, an otherwise idle
-# machine, about 20 minutes on two cores, and 25 GiB in TMPDIR. `--help` lists the options and the sections.
+# machine, about 25 minutes on two cores, and 25 GiB in TMPDIR. `--help` lists the options and the sections.
 #
 #   benches/all.sh                  all sections
 #   benches/all.sh jobs nomad       these sections again; the page keeps the other results of the same binary
 #   benches/all.sh --smoke          tests the benchmarks with tiny sizes, and does not write to docs/
 #
-# NARUN names the binary to measure; without it, the `dist` profile is built first. PROFILE names the binary's Cargo
-# profile for the page; the default is the name of its directory. NETSIM names the simulator's test program; without it,
-# scripts/test.sh builds the program.
+# The script builds narun with the `dist` profile, and the simulator's test program. To build nothing, name the binary
+# in NARUN, and the test program in NETSIM; only the section `simulator` needs NETSIM. PROFILE names the binary's Cargo
+# profile for the page; the default is the name of its directory.
 
 set -euo pipefail
 [[ -z ${NARUN-} ]] || NARUN=$(realpath -e "$NARUN")

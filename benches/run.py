@@ -40,7 +40,7 @@ SECTIONS = {
     "jobs": Section(45, "tsp"),
     "gossip": Section(350, "serf"),
     "transfers": Section(40, "curl nft nginx tc"),
-    "nomad": Section(130, "nomad"),
+    "nomad": Section(150, "nomad"),
     "failover": Section(50),
     "ui": Section(20, "chromium node playwright-core"),
     "snapshots": Section(150, "restic"),
@@ -52,7 +52,7 @@ SECTIONS = {
     "starts": Section(10, "bwrap cbor2 runc"),
     "instances": Section(15, "s6-svscan"),
     "folders": Section(15, "rsync"),
-    "api": Section(20),
+    "api": Section(30),
     "updates": Section(40, "h2load nft nginx"),
     "images": Section(65, "busybox docker-registry nft skopeo tc umoci"),
     # These results do not depend on the machine's load.
@@ -114,9 +114,9 @@ def binary(target: Path) -> Path:
 
 
 def simulator() -> str:
-    """The path of the simulator's test program."""
-    if named := os.environ.get("NETSIM"):
-        return named
+    """The path of the simulator's test program, or nothing. A run with a given binary compiles no Rust."""
+    if os.environ.get("NETSIM") or os.environ.get("NARUN"):
+        return os.environ.get("NETSIM", "")
     messages = map(json.loads, output("scripts/test.sh", "--no-run", "--message-format", "json").splitlines())
     return str(next(it["executable"] for it in messages if it.get("executable") and it["target"]["name"] == "netsim"))
 

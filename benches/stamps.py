@@ -8,6 +8,9 @@ from typing import NamedTuple
 from host import until
 from results import STAMP
 
+# The part of a new program that must not be changed.
+HEAD_LEN = 4096
+
 
 class Stamp(NamedTuple):
     name: str
@@ -50,8 +53,8 @@ class Stamps:
 
 
 def new_program(path: str, length: int) -> Path:
-    """Writes the program with a random tail, which the kernel ignores and no node has stored."""
-    head = STAMP.read_bytes()
+    """Writes a script that runs the stamp program, with a random tail, so that no node has stored any part of it."""
+    head = f'#!/bin/sh\nexec {STAMP} "$@"\n'.encode().ljust(HEAD_LEN, b"\n")
     Path(path).write_bytes(head + os.urandom(length - len(head)))
     Path(path).chmod(0o755)
     os.sync()

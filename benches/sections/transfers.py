@@ -9,8 +9,8 @@ from pathlib import Path
 import network
 from host import background, listens, output, until
 from nodes import Cluster, Node
-from results import NARUN, STAMP, record, run_parts, size
-from stamps import Stamps, new_program
+from results import NARUN, record, run_parts, size
+from stamps import HEAD_LEN, Stamps, new_program
 
 HOSTS = size(8, 2)
 LENGTH = size(64, 4) << 20
@@ -29,7 +29,7 @@ def deploy(node: Node, program: Path, stamps: Stamps, name: str) -> tuple[float,
 def change(program: Path, places: int) -> None:
     """Replaces 1% of the bytes with slightly more bytes, so that everything behind them moves."""
     content, span = bytearray(program.read_bytes()), LENGTH // 100 // places
-    for at in random.Random(1).sample(range(STAMP.stat().st_size, LENGTH - span), places):
+    for at in random.Random(1).sample(range(HEAD_LEN, LENGTH - span), places):
         content[at : at + span] = os.urandom(span + 7)
     program.write_bytes(content)
 
