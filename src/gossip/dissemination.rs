@@ -57,6 +57,10 @@ const NAMES_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for a requested update before trying another peer: a round trip over a slow link.
 const ASK_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Replaces `ASK_TIMEOUT` when flooding, multiplied by the number of requests. Requests are the normal path of large
+/// updates then, and a repeated request costs another copy: time for a megabyte at 10 Mbit/s.
+const FLOODED_ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Maximum number of requests for one update. After that, anti-entropy has to deliver it.
 const ASKS_MAX: u32 = 5;
 
@@ -221,6 +225,7 @@ impl Dissemination {
     /// Handles a member's announcement of IDs. Returns a request for the unknown ones.
     pub fn heard(&mut self, now: Mono, from: NodeKey, names: &[UpdateId]) -> Option<Message> {
         let mut wanted = Vec::new();
+        let again_at = now + ask_timeout(self.is_flooding, 1);
         let mut space = ASKED_MAX.saturating_sub(self.asked.len());
         for id in names.iter().filter(|id| !self.seen.contains_key(*id)) {
             match self.asked.get_mut(id) {
@@ -230,7 +235,7 @@ impl Dissemination {
                 Some(_) => {}
                 None if space > 0 => {
                     space -= 1;
-                    let asked = Asked { again_at: now + ASK_TIMEOUT, asks: 1, sources: VecDeque::from([from]) };
+                    let asked = Asked { again_at, asks: 1, sources: VecDeque::from([from]) };
                     self.asked.insert(*id, asked);
                     wanted.push(*id);
                 }
@@ -282,7 +287,7 @@ impl Dissemination {
             // Rotate through the sources. A sole source is retried, because the request may have been lost.
             asked.sources.rotate_left(1);
             asked.asks += 1;
-            asked.again_at = now + ASK_TIMEOUT;
+            asked.again_at = now + ask_timeout(self.is_flooding, asked.asks);
             if let Some(source) = asked.sources.front().filter(|_| asked.asks <= ASKS_MAX) {
                 again.entry(*source).or_default().push(*id);
             }
@@ -332,6 +337,11 @@ impl Dissemination {
             self.kept_bytes -= self.kept.remove(&oldest).map_or(0, |news| news.len());
         }
     }
+}
+
+/// How long to wait for the response to the request with this number.
+fn ask_timeout(is_flooding: bool, asks: u32) -> Duration {
+    if is_flooding { FLOODED_ASK_TIMEOUT * asks } else { ASK_TIMEOUT }
 }
 
 /// Sends an update to each member of an arc, or splits the arc and picks one relay for each part.
@@ -524,6 +534,25 @@ mod tests {
         }
         assert_eq!(asked, [key(2), key(1), key(2), key(1)]);
         assert!(node.heard(Mono(5_000), key(3), &[id]).is_some(), "who tells it later is asked anew");
+    }
+
+    #[test]
+    fn a_flood_skips_the_senders_and_carries_only_the_id_of_a_large_update() {
+        let mut node = Dissemination::new(key(0));
+        node.set_flooding(true);
+        let peers: BTreeSet<_> = (1..4).map(key).collect();
+        let large = vec![7; SMALL_BYTES + 1];
+        for news in [&b"small"[..], &large] {
+            node.receive(Mono(0), news);
+            node.sent_by(key(1), news);
+            node.sent_by(key(2), news);
+        }
+        let small = Message::Update { news: b"small".to_vec(), acknowledge: false };
+        let named = Message::Heard(vec![UpdateId::of(&large)]);
+        assert_eq!(node.tick(Mono(0), &peers), [(key(3), small), (key(3), named)]);
+        assert_eq!(node.next_deadline(), None);
+        node.heard(Mono(0), key(1), &[UpdateId([1; 16])]);
+        assert_eq!(node.next_deadline(), Some(Mono(0) + FLOODED_ASK_TIMEOUT));
     }
 
     #[test]

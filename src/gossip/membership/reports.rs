@@ -29,6 +29,10 @@ const COMPARE_PERIOD: Duration = Duration::from_secs(10);
 /// How long a request to renew is remembered, so that each node relays it once. It has crossed the cluster by then.
 const RENEWAL_REMEMBERED: Duration = Duration::from_secs(5);
 
+/// How long foca's probes wait after a return to a full mesh. All nodes dial each other at once then, and a probe of an
+/// unconnected member is lost. Broken connections raise suspicions meanwhile.
+const MESH_FORMS_WITHIN: Duration = Duration::from_secs(10);
+
 /// What a node needs only while the cluster is not a full mesh.
 #[derive(Debug, Default)]
 pub(super) struct Sparse {
@@ -110,7 +114,7 @@ impl Membership {
             self.sparse = None;
             for timer in std::mem::take(&mut self.parked) {
                 self.timers_made += 1;
-                self.timers.insert((now, self.timers_made), timer);
+                self.timers.insert((now + MESH_FORMS_WITHIN, self.timers_made), timer);
             }
             return;
         };

@@ -16,6 +16,7 @@ use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
 use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::usage::Usage;
+use narun_gossip::neighbors::FULL_MESH_MAX;
 
 use super::host::HostUsage;
 use super::past::merged;
@@ -31,7 +32,11 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// The same for the usage of hosts, which `node list` waits for and which takes no time to read.
 const HOSTS_WITHIN: Duration = Duration::from_secs(1);
 
-/// How many nodes are queried at once. Each takes a stream on an existing connection.
+/// The additional time in a cluster that is not a full mesh, where most members are dialed first: a few waves of
+/// handshakes between continents.
+const DIALS_WITHIN: Duration = Duration::from_secs(2);
+
+/// How many nodes are queried at once. Each takes a stream, and possibly a handshake.
 const ASKED_AT_ONCE: usize = 64;
 
 /// Queries the usage on all nodes.
@@ -132,7 +137,7 @@ impl UsageGather {
         view: &View,
         question: &Question,
     ) -> Vec<(NodeName, Result<Answer, String>)> {
-        let deadline = Instant::now() + within(question);
+        let deadline = Instant::now() + within(view, question);
         let asked = holders.into_iter().map(|holder| self.answer_of(holder, view, question, deadline));
         futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await
     }
@@ -149,7 +154,7 @@ impl UsageGather {
             Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known)),
             Holder { key, .. } => Box::pin(self.ask(key, question)),
         };
-        let late = || Err(format!("no answer within {} s", within(question).as_secs()));
+        let late = || Err(format!("no answer within {} s", within(view, question).as_secs()));
         (holder.name, timeout_at(deadline, answer).await.unwrap_or_else(|_| late()))
     }
 
@@ -165,8 +170,9 @@ impl UsageGather {
     }
 }
 
-fn within(question: &Question) -> Duration {
-    if question.host.is_some() { HOSTS_WITHIN } else { ANSWERS_WITHIN }
+fn within(view: &View, question: &Question) -> Duration {
+    let dials = if view.nodes.len() > FULL_MESH_MAX { DIALS_WITHIN } else { Duration::ZERO };
+    dials + if question.host.is_some() { HOSTS_WITHIN } else { ANSWERS_WITHIN }
 }
 
 /// The members that last reported instances or volumes of a service.

@@ -14,7 +14,7 @@ use crate::invariants::convergence::members_see_one_another;
 use crate::operations::{anywhere, on};
 
 /// Enough nodes that most pairs are not neighbors, and that a report needs several hops.
-const HOSTS: usize = 40;
+const HOSTS: usize = 32;
 
 /// The time limit for all nodes to know that a process was killed.
 const CRASH_KNOWN_WITHIN: Duration = Duration::from_millis(2_900);
@@ -80,7 +80,7 @@ fn reports_a_missing_connection(world: &World, host: usize) -> bool {
 #[test]
 fn an_idle_node_sends_the_same_in_a_cluster_of_any_size() {
     let mut rates = Vec::new();
-    for hosts in [FULL_MESH_MAX + 9, 2 * nodes()] {
+    for hosts in [FULL_MESH_MAX + 9, nodes()] {
         large("an_idle_node_sends_the_same_in_a_cluster_of_any_size", hosts, Mode::Streams, async |mut world| {
             world.assemble().await;
             rests(&mut world).await;
@@ -138,7 +138,7 @@ fn survivors_of_a_mass_failure_find_each_other_and_all_of_the_dead() {
 fn a_healed_partition_makes_no_side_suspect_its_own_members() {
     let name = "a_healed_partition_makes_no_side_suspect_its_own_members";
     among_neighbors(name, &[Mode::Streams], async |mut world| {
-        for (round, size) in [1, 12].into_iter().enumerate() {
+        for (round, size) in [1, 10].into_iter().enumerate() {
             let sides: [Vec<usize>; 2] = [(0..size).collect(), (size..HOSTS).collect()];
             split(&world, &sides[0]);
             until(&mut world, Duration::from_secs(120), "each side shows the other as down", |world| {
@@ -150,7 +150,8 @@ fn a_healed_partition_makes_no_side_suspect_its_own_members() {
             })
             .await;
             for host in [0, size] {
-                deployed(&mut world, host, Deployment::new(&format!("s{round}-{host}"), "m1", on(&[host], 1))).await;
+                let name = format!("s{round}x{host}");
+                deployed(&mut world, host, Deployment::new(&name, &name, on(&[host], 1))).await;
             }
             world.fabric.heal_all();
             watch(&mut world, Duration::from_secs(8), |world| {

@@ -16,6 +16,9 @@ use crate::effect::Response;
 /// connection, or the member may since have received changes that the update depends on.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
+/// How many more members than necessary are asked at first, in case one does not respond.
+const SPARE: usize = 1;
+
 /// A write that is waiting for acknowledgements.
 #[derive(Debug)]
 struct Waiting {
@@ -25,6 +28,8 @@ struct Waiting {
     have: BTreeSet<NodeKey>,
     deadline: Mono,
     ask_again: Mono,
+    /// The multiplier for the number of members to ask.
+    spread: usize,
     response: Response,
     /// The document that the update changes, and its epoch when the update was sent.
     document: Option<(DocKey, Epoch)>,
@@ -47,8 +52,8 @@ impl Acks {
         response: Response,
     ) {
         let ask_again = now + ASK_AGAIN;
-        let have = BTreeSet::new();
-        self.waiting.push(Waiting { request, news, wanted, have, deadline, ask_again, response, document: None });
+        let (have, document) = (BTreeSet::new(), None);
+        self.waiting.push(Waiting { request, news, wanted, have, deadline, ask_again, spread: 1, response, document });
     }
 
     /// Records the document that a request's update changes, because its epoch may change while the request waits.
@@ -80,9 +85,10 @@ impl Acks {
         self.waiting.iter().any(|waiting| waiting.request == request)
     }
 
-    /// The highest number of other nodes that any write waits for.
-    pub(crate) fn most_wanted(&self) -> Option<usize> {
-        self.waiting.iter().map(|waiting| waiting.wanted.saturating_sub(1) as usize).max()
+    /// How many members should be connected for the waiting writes. The number doubles with each repeated request.
+    pub(crate) fn members_needed(&self) -> usize {
+        let needed = |waiting: &Waiting| (waiting.wanted as usize + SPARE).saturating_mul(waiting.spread);
+        self.waiting.iter().map(needed).max().unwrap_or(0)
     }
 
     /// Returns the members to ask again, each with the update to acknowledge.
@@ -90,6 +96,7 @@ impl Acks {
         let mut asked = Vec::new();
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.ask_again <= now) {
             waiting.ask_again = now + ASK_AGAIN;
+            waiting.spread = waiting.spread.saturating_mul(2);
             asked.extend(connected.difference(&waiting.have).map(|node| (*node, waiting.news)));
         }
         asked

@@ -30,9 +30,6 @@ const QUEUED_FOR: Duration = Duration::from_secs(5);
 /// messages are dropped.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
 
-/// How many more members than necessary are dialed for a write's acknowledgements, in case some do not respond.
-const SPARE_ACKNOWLEDGERS: usize = 2;
-
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     /// Whether the cluster is too large for a full mesh, and every member can do without one.
@@ -146,9 +143,10 @@ impl Engine {
         for (to, bytes) in out.take_sends(|to| members.contains_key(to) && !connected.contains(to)) {
             connections.queue(now, to, bytes);
         }
-        if let Some(wanted) = self.acks.most_wanted().filter(|wanted| *wanted > peers.len()) {
+        let needed = self.acks.members_needed();
+        if needed > peers.len() {
             let alive = self.membership.believed().iter().filter(|(_, state)| state.liveness == Liveness::Alive);
-            for (key, _) in alive.take(wanted + SPARE_ACKNOWLEDGERS) {
+            for (key, _) in alive.take(needed) {
                 connections.hold(now, *key);
             }
         }
