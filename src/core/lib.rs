@@ -13,6 +13,7 @@ pub mod oci;
 pub mod plan;
 pub mod platform;
 pub mod ports;
+pub mod prepared;
 pub mod proxy;
 pub mod reason;
 pub mod refusal;

@@ -47,7 +47,7 @@ use crate::sandbox::seccomp::{Beside, Filter};
 use crate::sandbox::volumes::{self, VolumeError};
 use crate::sandbox::work_dir::{self, WorkDirError};
 use crate::sandbox::{beside, mount_points, mounts, namespaces, network, release};
-use crate::{checks, first, systemd, terminal};
+use crate::{checks, first, park, systemd, terminal};
 
 /// The exit code of a child that failed before exec, as used by shells. It only helps in traces, because the keeper
 /// gets the reason from the report.
@@ -78,6 +78,8 @@ pub(crate) struct Start<'a> {
     pub(crate) invocation: &'a Invocation,
     /// Whether a step may block, for example on a remote file system.
     pub(crate) may_wait: bool,
+    /// Whether the child waits for a release before the exec.
+    pub(crate) is_parked: bool,
     /// The cgroup to run in, if any.
     pub(crate) group: Option<&'a Group>,
     /// Whether the keeper's child started directly in the v2 cgroup.
@@ -133,6 +135,8 @@ pub(crate) enum LaunchError {
     ParentDeath(Cause),
     #[error("the keeper has died")]
     ParentGone,
+    #[error("`{}` has changed since the run was prepared", .0.display())]
+    Outdated(PathBuf),
     #[error("cannot create a session: {0}")]
     Session(Cause),
     #[error("cannot set the controlling terminal: {0}")]
@@ -270,7 +274,9 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     }
     die_with_parent(start)?;
     unistd::setsid().map_err(|e| LaunchError::Session(e.into()))?;
-    report_ready(start);
+    if !start.is_parked {
+        report_ready(start);
+    }
     descriptors(start)?;
     umask(UMASK);
     let main_pid = plan.probe().and_then(|probe| beside::own_number(probe.pid?));
@@ -434,6 +440,7 @@ fn become_program(start: &Start<'_>, place: Place, mut enforced: Enforced) -> Re
         }
     };
     let program = Program::find(plan, start.invocation, binary, place.provided.is_named)?;
+    let inodes = start.is_parked.then(|| park::Inodes::of(plan, &program));
     let enter = |directory: &String| {
         root::change_directory(plan, directory)
             .map_err(|e| WorkDirError::Enter { path: directory.into(), cause: e.into() })
@@ -454,8 +461,13 @@ fn become_program(start: &Start<'_>, place: Place, mut enforced: Enforced) -> Re
     }
     enforced.missing.extend(gaps(start));
     report_enforced(start, enforced);
+    let released = inodes.map(|inodes| park::wait(plan, &inodes, start.report, program.binary())).transpose()?;
+    // Until this report, the keeper knows that a child that has died did not run the program, and starts it again.
+    if start.is_parked {
+        report_ready(start);
+    }
     unblock_signals()?;
-    program.begin(start.may_wait)
+    program.with_invocation(released.as_ref().unwrap_or(start.invocation)).begin(start.may_wait)
 }
 
 /// The first step of the keeper's child, whether program or init: enters the cgroups and maps the user.

@@ -8,6 +8,7 @@
 //! - `keeper`: the process that owns all instances, and its client
 //! - `launch`: the launch sequence, whose steps are in `sandbox` and whose last step is `program`
 //! - `checks`: dry runs of a start
+//! - `park`: holds a prepared run before its exec
 //! - `probe`: health checks of a running program
 //! - `cgroup` and `namespace`: track a whole process tree; `cgroup` also limits it
 //! - `clone`, `borrow`, `ignored`, `forget` and `pidfd`: the system calls under these
@@ -62,6 +63,7 @@ pub(crate) mod namespace;
 pub(crate) mod network;
 pub mod open_files;
 pub mod own_file;
+pub(crate) mod park;
 pub mod peer;
 pub(crate) mod pidfd;
 pub(crate) mod probe;
@@ -72,3 +74,5 @@ pub(crate) mod sandbox;
 pub(crate) mod shortcut;
 pub(crate) mod tree_usage;
 pub(crate) mod verified;
+
+pub use sandbox::identity::check_user;

@@ -197,6 +197,11 @@ impl<'a> Program<'a> {
         Ok(Self { plan, invocation, binary, is_named, interpreter })
     }
 
+    /// Replaces the arguments and the environment.
+    pub(crate) fn with_invocation(self, invocation: &'a Invocation) -> Self {
+        Self { invocation, ..self }
+    }
+
     /// The verified file.
     pub(crate) fn binary(&self) -> BorrowedFd<'_> {
         self.binary.file.as_fd()

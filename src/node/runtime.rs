@@ -188,6 +188,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
         match effect {
             Effect::Send { to, bytes } => network.send(to, bytes),
             Effect::Members(members) => network.members(members),
+            Effect::Connections(kept) => network.keep(kept),
             Effect::Reply { id, response } => {
                 if let Some(reply) = self.replies.remove(&id) {
                     // The client may have gone away. Its request was carried out regardless.
@@ -195,6 +196,8 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
                 }
             }
             Effect::Launch(plan) => processes.launch(*plan),
+            Effect::Prepare { plan, until } => processes.prepare(*plan, until),
+            Effect::Discard { instance } => processes.discard(instance),
             Effect::Check(plan) => processes.check(*plan),
             Effect::Probe(probe) => processes.probe(probe),
             Effect::Signal { run, signal, why } => processes.signal(run, signal, why),

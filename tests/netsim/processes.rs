@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use narun_core::confinement::Enforced;
-use narun_core::ids::{RunId, ServiceName, VolumeId};
+use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_core::network::Directory;
 use narun_core::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
 use narun_core::time::Mono;
@@ -66,6 +66,7 @@ struct State {
     /// Counts node attachments and detachments.
     visits: u64,
     evidence: Evidence,
+    prepared: prepared::Prepared,
 }
 
 struct Run {
@@ -97,6 +98,7 @@ impl Keeper {
             node: None,
             visits: 0,
             evidence: Evidence::default(),
+            prepared: prepared::Prepared::default(),
         };
         let proxies = HostProxies::new(host, trace.clone());
         Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, proxies, state: Mutex::new(state) }))
@@ -198,6 +200,7 @@ impl Keeper {
         let (visit, generation) = {
             let mut state = self.lock();
             state.node = None;
+            state.prepared.clear();
             state.visits += 1;
             (state.visits, state.generation)
         };
@@ -226,6 +229,7 @@ impl Keeper {
         }
         state.runs.keys().for_each(|run| self.0.proxies.ended(run));
         state.runs.clear();
+        state.prepared.clear();
         self.0.trace.record(&self.0.host, "keeper lost", &[]);
         if !again {
             state.node = None;
@@ -266,6 +270,7 @@ impl Keeper {
             self.0.trace.violated("verified bytes only", &format!("on {}: {text}", self.0.host));
         }
         state.evidence.launched(&plan);
+        state.prepared.launched(&plan, self.0.clock.read().mono);
         let words = if plan.instead.is_empty() { &plan.args } else { &plan.instead };
         let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(words)) else {
             return self.0.trace.violated("plans carry arguments", &format!("{}: {:?}", plan.instance, plan.args));
@@ -488,6 +493,18 @@ impl Processes for SimProcesses {
         }
     }
 
+    fn prepare(&mut self, plan: LaunchPlan, until: Mono) {
+        if self.ask(&format!("prepare {} revision {}", plan.instance, plan.revision), &[]) {
+            self.keeper.prepare(plan, until);
+        }
+    }
+
+    fn discard(&mut self, instance: InstanceId) {
+        if self.ask(&format!("discard {instance}"), &[]) {
+            self.keeper.discard(&instance);
+        }
+    }
+
     fn check(&mut self, plan: LaunchPlan) {
         if self.ask(&format!("check {} {:?} revision {}", plan.instance, plan.run, plan.revision), &[]) {
             self.keeper.check(plan);
@@ -533,4 +550,5 @@ impl Processes for SimProcesses {
     }
 }
 
+mod prepared;
 mod tests;

@@ -24,7 +24,7 @@ use narun_sys::cause::Cause;
 use super::redaction::Redaction;
 use super::report::{Report, Reported};
 use super::serve::boot_clock;
-use super::spawn::{self, Ends, Grouping, SpawnContext, SpawnError, Spawned, Tree, Watched};
+use super::spawn::{self, Ends, Exec, Grouping, SpawnContext, SpawnError, Spawned, Tree, Watched};
 use super::told::Told;
 use crate::forward::Forward;
 use crate::logs::frame::{CHUNK_LEN_MAX, Stream};
@@ -170,6 +170,7 @@ impl Instance {
     /// Forks a run. `number` identifies its file descriptors in epoll, and `own` lists the processes of its service.
     pub(super) fn start(
         plan: LaunchPlan,
+        exec: Exec,
         redaction: Redaction,
         number: u64,
         own: &[i32],
@@ -182,7 +183,7 @@ impl Instance {
         let shortcut = if has_init { None } else { plain_step::shortcut(&plan) };
         let is_plain_step = shortcut.is_some();
         let Spawned { child, tree, ends, report, mut missing } =
-            spawn::spawn(&plan, shortcut, own, network.as_ref(), context)?;
+            spawn::spawn(&plan, exec, shortcut, own, network.as_ref(), context)?;
         if plan.network.is_some() && !network::is_available() {
             missing.push(network::NEEDS_ROOT.to_owned());
         }
@@ -221,6 +222,15 @@ impl Instance {
             left_behind: None,
             is_plain_step,
         })
+    }
+
+    /// Makes a parked child the run of `plan`, and lets it exec. Returns false if the child is gone.
+    pub(super) fn release(&mut self, plan: &LaunchPlan) -> bool {
+        let variables = plan.run_variables();
+        let is_sent = self.report.as_ref().is_some_and(|report| report.release(&variables));
+        self.plan.set_run_variables(variables);
+        (self.plan.run, self.started_at) = (plan.run, wall_now());
+        is_sent
     }
 
     /// The processes in the run's cgroup, or only the first process if there is no cgroup.

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | 3 | 0.4.0 | `Hello` to `Extend`; the fields of a plan up to `lease_until`, except `open_files` and `disk_max` |
 //! | 8 | 0.12.1 | `Check` to `Resize`; the other fields of a plan; a job's report |
-//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets` to `Thaw`, `Notified` |
+//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets` to `Discard`, `Notified` |
 //!
 //! Only a keeper of the node's own version gets launches and start checks, so a new field of a plan needs no version
 //! test unless it matters to a command or a refresh in a running instance (`client/retiring.rs`).
@@ -168,6 +168,22 @@ pub(super) enum Request {
         #[n(0)]
         name: RunId,
         #[n(1)]
+        instance: InstanceId,
+    },
+    /// Performs all launch steps before the exec, for a later [`Request::Launch`] of the same plan. It replaces the
+    /// instance's prepared run, has no response, and does not outlast the connection.
+    #[n(18)]
+    Prepare {
+        #[n(0)]
+        plan: Box<LaunchPlan>,
+        /// When the keeper discards the run by itself, on the boot clock.
+        #[n(1)]
+        until: Mono,
+    },
+    /// Discards the prepared run of an instance, if it has one.
+    #[n(19)]
+    Discard {
+        #[n(0)]
         instance: InstanceId,
     },
 }

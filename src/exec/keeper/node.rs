@@ -19,11 +19,13 @@ pub(super) struct Node {
     queue: VecDeque<(Event, Vec<OwnedFd>)>,
     /// The negotiated protocol version.
     pub(super) version: Option<u32>,
+    /// Whether the keeper waits for the socket to become writable.
+    pub(super) awaits_room: bool,
 }
 
 impl Node {
     pub(super) fn new(socket: Socket) -> Self {
-        Self { socket, queue: VecDeque::new(), version: None }
+        Self { socket, queue: VecDeque::new(), version: None, awaits_room: false }
     }
 
     /// Whether the version was negotiated. No other events are sent before that.

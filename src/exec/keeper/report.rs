@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 use narun_core::confinement::Enforced;
 
 use crate::launch::{REPORT_ENFORCED, REPORT_FAILED, REPORT_LEN_MAX, REPORT_NOTIFY, REPORT_PORTS, REPORT_READY};
+use crate::park::RELEASE_LEN_MAX;
 use crate::sandbox::network::PORTS_PART;
 
 /// The socket on which a child reports the progress of its start.
@@ -50,6 +51,12 @@ impl Report {
     /// Discards the messages of a child that has been reaped.
     pub(super) fn forget(&self) {
         while !matches!(self.next(), Reported::Nothing | Reported::Closed) {}
+    }
+
+    /// Lets a parked child exec with these variables. Returns whether the packet was sent.
+    pub(super) fn release(&self, variables: &[(String, String)]) -> bool {
+        let packet = minicbor::to_vec(variables).expect("encoding into memory does not fail");
+        packet.len() <= RELEASE_LEN_MAX && socket::send(self.0.as_raw_fd(), &packet, MsgFlags::MSG_NOSIGNAL).is_ok()
     }
 
     /// Receives the next message without blocking.

@@ -1,6 +1,7 @@
 //! The keeper's single-threaded event loop. Shell.
 
 mod freeze;
+mod prepared;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +37,8 @@ pub(super) const INSTANCES_MAX: usize = 4096;
 /// The maximum number of events per `epoll_wait`.
 const EVENTS_MAX: usize = 256;
 
-/// The number of node requests served before yielding to the instances' output.
+/// The number of node requests served before yielding to the instances' output. Launches of prepared runs take only
+/// microseconds and do not count.
 const REQUESTS_MAX: usize = 64;
 
 /// The number of instances per `Holding` message: small enough that most messages fit in one packet.
@@ -80,6 +82,7 @@ pub(super) struct Keeper {
     epoll: Epoll,
     node: Option<Node>,
     instances: BTreeMap<RunId, Instance>,
+    prepared: prepared::Prepared,
     /// The runs whose child has not been reaped, by the child's PID.
     children: BTreeMap<Pid, RunId>,
     /// The runs whose child was reaped but whose process tree has not exited.
@@ -157,6 +160,7 @@ impl Keeper {
             epoll,
             node: None,
             instances: BTreeMap::new(),
+            prepared: prepared::Prepared::default(),
             children: BTreeMap::new(),
             ending: BTreeSet::new(),
             kills: BTreeSet::new(),
@@ -203,7 +207,8 @@ impl Keeper {
                 }
             }
             self.act_on_time(Instant::now());
-            self.escapees.end(self.instances.values(), self.setup.networks.worker());
+            self.advance_prepared();
+            self.escapees.end(self.instances.values().chain(self.prepared.instances()), self.setup.networks.worker());
             self.flush_node();
             if let Some(outcome) = self.ended() {
                 self.setup.networks.close();
@@ -215,7 +220,7 @@ impl Keeper {
     /// The keeper's result, once a shutdown is complete or has timed out.
     fn ended(&self) -> Option<Result<(), KeeperError>> {
         let by = self.ending_by?;
-        let alive = || self.instances.values().filter(|instance| instance.is_alive());
+        let alive = || self.instances.values().chain(self.prepared.instances()).filter(|instance| instance.is_alive());
         if alive().next().is_none() && self.escapees.are_gone() {
             return Some(Ok(()));
         }
@@ -231,8 +236,8 @@ impl Keeper {
         let recheck = (!self.ending.is_empty()).then(|| Instant::now() + TREE_RECHECK);
         let lease = self.leases.values().min().map(|until| Instant::now() + until.since(boot_clock()));
         let echo = self.echoes.values().min().copied();
-        let freeze = self.next_freeze_deadline();
-        [kill, orphaned, self.ending_by, recheck, lease, echo, freeze, self.notified_at, self.retell_at]
+        let (freeze, prepared) = (self.next_freeze_deadline(), self.prepared.next_deadline());
+        [kill, orphaned, self.ending_by, recheck, lease, echo, freeze, prepared, self.notified_at, self.retell_at]
             .into_iter()
             .flatten()
             .min()
@@ -295,6 +300,7 @@ impl Keeper {
         let now = Instant::now();
         tracing::info!(instances = self.instances.len(), ?grace_max, "shutting down");
         self.break_freezes("the node is shutting down");
+        self.discard_all();
         for (run, instance) in self.instances.iter_mut().filter(|(_, one)| one.is_alive() && !one.plan().is_proxy()) {
             self.kills.extend(instance.stop(now, grace_max).map(|at| (at, *run)));
         }
@@ -337,6 +343,8 @@ impl Keeper {
                     self.ending.insert(run);
                 }
                 self.finish(run);
+            } else {
+                self.reaped_prepared(child, status);
             }
         }
     }
@@ -373,6 +381,7 @@ impl Keeper {
             let _ = self.epoll.delete(&node);
             self.break_freezes("the node disconnected");
             self.freezes.clear();
+            self.discard_all();
             if node.is_greeted() {
                 self.alone_since = Some(Instant::now());
                 // Complete any stops that the node has started.
@@ -387,10 +396,16 @@ impl Keeper {
     }
 
     fn serve_node(&mut self) {
-        for _ in 0..REQUESTS_MAX {
+        let mut served = 0;
+        while served < REQUESTS_MAX {
             let Some(node) = &self.node else { return };
             match node.receive() {
-                Ok(Some((request, given))) => self.obey(request, given),
+                Ok(Some((request, given))) => {
+                    let is_release =
+                        matches!(&request, Request::Launch { plan } if self.prepared.is_parked(&plan.instance));
+                    served += usize::from(!is_release);
+                    self.obey(request, given);
+                }
                 Ok(None) => return,
                 Err(error) => return self.drop_node(&error.to_string()),
             }
@@ -414,6 +429,9 @@ impl Keeper {
             Ok(left) => left,
             Err(error) => return self.drop_node(&error.to_string()),
         };
+        if std::mem::replace(&mut node.awaits_room, left) == left {
+            return;
+        }
         let write = if left { EpollFlags::EPOLLOUT } else { EpollFlags::empty() };
         let mut interest = EpollEvent::new(EpollFlags::EPOLLIN | write, Token::Node.number());
         if let Err(error) = self.epoll.modify(&*node, &mut interest) {
@@ -426,7 +444,10 @@ impl Keeper {
             Request::Hello { oldest, newest } => self.greet(oldest, newest),
             _ if !self.node.as_ref().is_some_and(Node::is_greeted) => self.drop_node("request before handshake"),
             Request::Launch { plan } | Request::Check { plan } => self.launch(*plan),
+            Request::Prepare { plan, until } => self.prepare(*plan, until),
+            Request::Discard { instance } => self.discard(&instance),
             Request::Signal { run, signal, why } => {
+                self.prepared.take_fallback(&run);
                 if let Some(plan) = self.instances.get(&run).map(Instance::plan).filter(|plan| plan.check.is_none()) {
                     self.break_freeze(&plan.instance.clone(), "the instance was stopped during the freeze");
                 }
@@ -440,6 +461,7 @@ impl Keeper {
                 }
             }
             Request::Kill { run } => {
+                self.prepared.take_fallback(&run);
                 if let Some(instance) = self.instances.get_mut(&run).filter(|instance| instance.is_alive()) {
                     if let (Some(text), Some((log, _))) =
                         (instance.kill_notice(), self.logs.get_mut(&instance.plan().log_dir))

@@ -220,10 +220,19 @@ pub(super) struct SpawnContext {
     pub(super) sockets: Sockets,
 }
 
+/// When a child executes its program.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Exec {
+    Immediate,
+    /// After its release (`park`).
+    Parked,
+}
+
 /// Forks the run of `plan`. `own` lists the existing processes of its service. The outcome arrives on the report
 /// socket.
 pub(super) fn spawn(
     plan: &LaunchPlan,
+    exec: Exec,
     shortcut: Option<Shortcut>,
     own: &[i32],
     network: Option<&NetworkHandle>,
@@ -257,6 +266,7 @@ pub(super) fn spawn(
         plan,
         invocation: &invocation,
         may_wait: true,
+        is_parked: exec == Exec::Parked,
         group: None,
         is_born_in_group: false,
         spaces: CloneFlags::empty(),
@@ -338,7 +348,7 @@ fn borrow_run(
     let (Grouping::Groups { by_birth: true, .. }, Some(Watched { group, .. })) = (grouping, watched) else {
         return Ok(None);
     };
-    if !borrow::IS_KNOWN || !could_borrow(outputs.plan) {
+    if !borrow::IS_KNOWN || outputs.is_parked || !could_borrow(outputs.plan) {
         return Ok(None);
     }
     // A script's interpreter could be on any file system. Errors with the binary are reported by the fork.

@@ -230,6 +230,12 @@ pub(crate) fn restrict(asked: &Asked<'_>, enforced: &mut Enforced) -> Result<(),
     Ok(())
 }
 
+/// The paths of a specification's groups and rules. Relative paths start at the working directory.
+pub(crate) fn named_paths(landlock: &Landlock) -> impl Iterator<Item = &str> {
+    let of_groups = landlock.groups.iter().flat_map(|group| groups::paths(*group)).map(|(path, _)| -> &str { path });
+    of_groups.chain(landlock.paths.iter().map(|rule| rule.path.as_str()))
+}
+
 /// Whether this kernel can restrict connections to pathname Unix sockets.
 pub(crate) fn restricts_sockets() -> bool {
     version().is_ok_and(|version| version >= SOCKETS)

@@ -19,6 +19,7 @@ mod session;
 mod slots;
 pub mod triggers;
 mod under_way;
+mod upcoming;
 mod updates;
 
 #[cfg(test)]
@@ -31,6 +32,7 @@ use rand_chacha::ChaCha8Rng;
 
 pub use self::runs::{HeldAttempt, Permit, attempt_of};
 pub use self::slots::CronPlan;
+pub use self::upcoming::{EXPECTED_AFTER, EXPECTED_BEFORE};
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
@@ -115,6 +117,8 @@ pub struct Runner {
     unsettled: BTreeSet<CronKey>,
     /// Cron jobs to examine in the next settle.
     dirty: BTreeSet<CronKey>,
+    /// See [`Runner::take_examined`].
+    examined: BTreeSet<CronKey>,
     /// When to examine each cron job again, indexed by time and by cron job.
     alarms: BTreeSet<(Mono, CronKey)>,
     alarm_of: BTreeMap<CronKey, Mono>,
@@ -181,6 +185,7 @@ impl Runner {
             is_to_sweep: false,
             unsettled: BTreeSet::new(),
             dirty: BTreeSet::new(),
+            examined: BTreeSet::new(),
             alarms: BTreeSet::new(),
             alarm_of: BTreeMap::new(),
             jobs: JobRunner::default(),
@@ -359,6 +364,7 @@ impl Runner {
         }
         let mut due = self.settle_runs(now, key, spec, rng, acts);
         due = earlier(due, self.settle_slots(now, key, spec, rng, acts));
+        due = earlier(due, self.settle_upcoming(now, key, spec));
         let pause =
             self.cron_jobs.get(key).map(|cron_job| cron_job.questions.paused_until()).filter(|pause| *pause > now.mono);
         due = earlier(due, pause);

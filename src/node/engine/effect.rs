@@ -45,12 +45,22 @@ pub enum Effect {
         /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// Set the full member list: accept and maintain connections to these nodes, and reject and close all others.
+    /// Set the full member list: accept connections from these nodes, and reject and close all others.
     Members(Vec<Arc<Peer>>),
+    /// Set the members to stay connected to. `None`, the default, means all.
+    Connections(Option<BTreeSet<NodeKey>>),
     /// Respond to a request.
     Reply { id: u64, response: Result<Response, Refusal> },
     /// Start a process.
     Launch(Box<LaunchPlan>),
+    /// Prepare the process of a run that is not claimed yet. Only a [`Launch`](Self::Launch) executes its program.
+    Prepare {
+        plan: Box<LaunchPlan>,
+        /// When the keeper discards the process, on the boot clock.
+        until: Mono,
+    },
+    /// Discard the prepared process of an instance.
+    Discard { instance: InstanceId },
     /// Check whether a process could be started. The plan has a [`check`](LaunchPlan::check).
     Check(Box<LaunchPlan>),
     /// Probe the health of a running program.

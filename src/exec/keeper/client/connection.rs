@@ -297,6 +297,12 @@ impl Connection {
         {
             return Some(self.fail(plan, error));
         }
+        // The launch reports the error.
+        if let Request::Prepare { plan, .. } = &mut request
+            && decrypt(plan, &self.vault).is_err()
+        {
+            request = Request::Discard { instance: plan.instance.clone() };
+        }
         self.sending = Some((request, given));
         None
     }
@@ -365,7 +371,9 @@ impl Connection {
             tracing::warn!(%error, keeper = self.place.dir.number(), "lost the connection to the keeper");
         }
         // A plan is resent from `pending`, so that its decrypted secrets are not kept.
-        let is_plan = |request: &Request| matches!(request, Request::Launch { .. } | Request::Check { .. });
+        let is_plan = |request: &Request| {
+            matches!(request, Request::Launch { .. } | Request::Check { .. } | Request::Prepare { .. })
+        };
         if let Some(unsent) = self.sending.take().filter(|(request, _)| !is_plan(request)) {
             self.outbox.push_front(unsent);
         }

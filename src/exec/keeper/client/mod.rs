@@ -168,6 +168,11 @@ impl KeeperClient {
 pub trait Processes {
     /// Starts a process.
     fn launch(&mut self, plan: LaunchPlan);
+    /// Prepares a process for a later launch of the same plan, until this time on the boot clock. It replaces the
+    /// instance's prepared process. Nothing is reported, and nothing of the program runs.
+    fn prepare(&mut self, plan: LaunchPlan, until: Mono);
+    /// Discards the prepared process of an instance, if there is one.
+    fn discard(&mut self, instance: InstanceId);
     /// Checks whether a process could be started, without starting it. The result arrives as
     /// [`ProcessEvent::Checked`](narun_core::plan::ProcessEvent::Checked), unless the keeper is lost first.
     fn check(&mut self, plan: LaunchPlan);
@@ -191,6 +196,14 @@ pub trait Processes {
 impl Processes for KeeperClient {
     fn launch(&mut self, plan: LaunchPlan) {
         self.ask(request_of(Box::new(plan)));
+    }
+
+    fn prepare(&mut self, plan: LaunchPlan, until: Mono) {
+        self.ask(Request::Prepare { plan: Box::new(plan), until });
+    }
+
+    fn discard(&mut self, instance: InstanceId) {
+        self.ask(Request::Discard { instance });
     }
 
     fn check(&mut self, plan: LaunchPlan) {

@@ -2,7 +2,7 @@
 //!
 //! Starts go to the current keeper, and a request about a run goes to the keeper that holds the run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::select_all;
@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Kept, LaunchPlan, Limitation, ProcessEvent};
+use narun_core::time::Mono;
 use narun_sys::events::EventSender;
 
 use super::connection::{Connection, Losses, Update};
@@ -27,6 +28,8 @@ pub(super) struct Router {
     queue: mpsc::UnboundedReceiver<Ask>,
     inputs: EventSender<ProcessEvent>,
     preparation: Preparation,
+    /// The plans in `preparation` that are not launches but [`Request::Prepare`], with their deadlines.
+    ahead: BTreeMap<InstanceId, (RunId, Mono)>,
     ports: Ports,
     names: RunNames,
     /// The events of the current step, which are delivered before the next one.
@@ -51,6 +54,7 @@ impl Router {
             queue,
             inputs,
             preparation: Preparation::new(),
+            ahead: BTreeMap::new(),
             ports: Ports::default(),
             names: RunNames::default(),
             events: Vec::new(),
@@ -82,10 +86,7 @@ impl Router {
                 update = self.current.next() => self.update_current(update),
                 (index, update) = next_of(&mut self.retiring) => self.update_retiring(index, update),
                 prepared = self.preparation.next() => for (plan, outcome) in prepared {
-                    match outcome {
-                        Ok(()) => self.send_plan(plan),
-                        Err(error) => self.events.push(failed(&plan, error)),
-                    }
+                    self.looked_up(plan, outcome);
                 },
                 ask = self.queue.recv() => match ask {
                     Some(ask) => self.ask(ask),
@@ -122,11 +123,17 @@ impl Router {
         {
             return self.events.push(failed(&plan, "stopped before it could start".to_owned()));
         }
+        match &request {
+            Request::Launch { plan } | Request::Prepare { plan, .. } => self.cancel_ahead(&plan.instance),
+            Request::Discard { instance } => self.cancel_ahead(instance),
+            _ => {}
+        }
         match request {
-            Request::Launch { plan } | Request::Check { plan } => {
-                if let Some(plan) = self.preparation.start(plan) {
-                    self.send_plan(plan);
-                }
+            Request::Launch { plan } | Request::Check { plan } => self.look_up(plan),
+            Request::Prepare { .. } | Request::Discard { .. } if self.current.version <= VERSION_0_12 => {}
+            Request::Prepare { plan, until } => {
+                self.ahead.insert(plan.instance.clone(), (plan.run, until));
+                self.look_up(plan);
             }
             Request::Signal { run, .. }
             | Request::Kill { run }
@@ -146,6 +153,31 @@ impl Router {
                 self.events.push(ProcessEvent::Checked { run: name, error: Some(error.to_owned()) });
             }
             request => self.current.send(request),
+        }
+    }
+
+    fn look_up(&mut self, plan: Box<LaunchPlan>) {
+        if let Some(plan) = self.preparation.start(plan) {
+            self.looked_up(plan, Ok(()));
+        }
+    }
+
+    fn looked_up(&mut self, plan: Box<LaunchPlan>, outcome: Result<(), String>) {
+        let is_ahead = self.ahead.get(&plan.instance).is_some_and(|(run, _)| *run == plan.run);
+        let ahead = if is_ahead { self.ahead.remove(&plan.instance) } else { None };
+        match (ahead, outcome) {
+            (Some((_, until)), Ok(())) => self.current.send(Request::Prepare { plan, until }),
+            // The launch repeats the look-up, and reports the error.
+            (Some(_), Err(_)) => {}
+            (None, Ok(())) => self.send_plan(plan),
+            (None, Err(error)) => self.events.push(failed(&plan, error)),
+        }
+    }
+
+    /// Drops a [`Request::Prepare`] that waits for a look-up, so that it cannot follow a later request.
+    fn cancel_ahead(&mut self, instance: &InstanceId) {
+        if let Some((run, _)) = self.ahead.remove(instance) {
+            self.preparation.cancel(&run);
         }
     }
 
@@ -242,6 +274,9 @@ impl Router {
         // Requests that were meant for the lost keeper must not reach the next one.
         while let Ok(ask) = self.queue.try_recv() {
             self.ask(ask);
+        }
+        for (run, _) in std::mem::take(&mut self.ahead).into_values() {
+            self.preparation.cancel(&run);
         }
         let Losses { runs, mut plans } = self.current.take_losses();
         if !self.current.is_shutting_down() {

@@ -15,7 +15,7 @@ use crate::keeper::instance::{Instance, Part, StateChange};
 use crate::keeper::message::{Event, VERSION_0_12};
 use crate::keeper::node::Node;
 use crate::keeper::redaction::Redaction;
-use crate::keeper::spawn::Grouping;
+use crate::keeper::spawn::{Exec, Grouping};
 use crate::logs::deferred;
 use crate::logs::frame::Stream;
 use crate::logs::happened::Happened;
@@ -96,11 +96,14 @@ impl Keeper {
         if self.instances.len() >= INSTANCES_MAX && plan.check.is_none() {
             return Err(format!("this host has reached the limit of {INSTANCES_MAX} instances"));
         }
-        let (run, log_dir) = (plan.run, plan.log_dir.clone());
+        let log_dir = plan.log_dir.clone();
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
             return Err("its lease expired before it could start".to_owned());
         }
         crate::logs::mark_if_unredacted(&plan)?;
+        if plan.check.is_none() && self.release(&plan) {
+            return Ok(());
+        }
         let network = self.setup.networks.request(&plan)?;
         self.open_log(&plan.instance, &log_dir).map_err(|e| e.to_string())?;
         self.next_number += 1;
@@ -116,13 +119,19 @@ impl Keeper {
         };
         let beside = plan.probe().and_then(|probe| self.instances.get(&probe.run));
         let redaction = Redaction::of(&plan, beside.map(Instance::redaction));
-        let mut instance = match Instance::start(plan, redaction, number, &own, network, &mut self.setup.context) {
-            Ok(instance) => instance,
+        match Instance::start(plan, Exec::Immediate, redaction, number, &own, network, &mut self.setup.context) {
+            Ok(instance) => self.add(instance),
             Err(error) => {
                 self.close_log(&log_dir);
                 return Err(error.to_string());
             }
-        };
+        }
+        Ok(())
+    }
+
+    /// Enters a starting run in the table. Its log must be open.
+    pub(super) fn add(&mut self, mut instance: Instance) {
+        let (run, number) = (instance.plan().run, instance.number());
         for part in Part::ALL {
             Self::wait_on(&self.epoll, &instance, number, part);
         }
@@ -134,7 +143,6 @@ impl Keeper {
         self.numbers.insert(number, run);
         self.children.insert(instance.child(), run);
         self.instances.insert(run, instance);
-        Ok(())
     }
 
     fn wait_on(epoll: &Epoll, instance: &Instance, number: u64, part: Part) {
@@ -148,7 +156,7 @@ impl Keeper {
         }
     }
 
-    fn open_log(&mut self, instance: &InstanceId, dir: &PathBuf) -> Result<(), LaterVersion> {
+    pub(super) fn open_log(&mut self, instance: &InstanceId, dir: &PathBuf) -> Result<(), LaterVersion> {
         if let Some((_, users)) = self.logs.get_mut(dir) {
             *users += 1;
             return Ok(());
@@ -180,7 +188,7 @@ impl Keeper {
         self.retell_at.get_or_insert_with(|| Instant::now() + RETELL_EVERY);
     }
 
-    fn close_log(&mut self, dir: &PathBuf) {
+    pub(super) fn close_log(&mut self, dir: &PathBuf) {
         if let Some((log, users)) = self.logs.get_mut(dir) {
             *users -= 1;
             // A log that has lost output stays open until it has recorded the loss.
@@ -324,7 +332,8 @@ impl Keeper {
             && instance.plan().check.is_none()
             && let Some((pid, at)) = instance.launched()
         {
-            tracing::info!(instance = %instance.plan().instance, %run, pid, "launched");
+            let prepared = self.prepared.take_fallback(&run).is_some();
+            tracing::info!(instance = %instance.plan().instance, %run, pid, prepared, "launched");
             if let Some((log, _)) =
                 self.logs.get_mut(&instance.plan().log_dir).filter(|_| instance.plan().is_ledger_run)
             {
@@ -359,8 +368,8 @@ impl Keeper {
                 self.retell_at.get_or_insert_with(|| Instant::now() + RETELL_EVERY);
             }
         }
-        let number = self.numbers.iter().find(|(_, numbered)| **numbered == run).map(|(number, _)| *number);
-        if let (Some(mut forward), Some(number)) = (instance.take_forward(), number) {
+        let number = instance.number();
+        if let Some(mut forward) = instance.take_forward() {
             forward.end();
             if !forward.is_over() {
                 self.lingering.insert(number, forward);
@@ -371,7 +380,6 @@ impl Keeper {
         }
         let said = instance.first_words();
         let (log_dir, name) = (instance.plan().log_dir.clone(), instance.plan().instance.to_string());
-        let number = instance.number();
         let check = instance.plan().check.is_some().then(|| instance.plan().clone());
         let report = instance.left_behind().cloned();
         // Remove the run's temporary directories.
@@ -405,6 +413,11 @@ impl Keeper {
                 self.end_beside(run);
                 tracing::info!(instance = name, %run, code = ended.code, signal = ended.signal, "exited");
                 self.tell(Event::Exited { run, ended, report });
+            }
+            StateChange::Failed(error) if let Some(plan) = self.prepared.take_fallback(&run) => {
+                tracing::debug!(instance = name, %run, error, "cannot use the prepared run; starting it again");
+                self.instances.remove(&run);
+                self.launch(plan);
             }
             StateChange::Failed(error) => {
                 if is_check {

@@ -316,7 +316,10 @@ impl Engine {
             ProcessEvent::Launched { run, at, .. } if runs.attempts.all.contains_key(&run) => {
                 runs.runner.started(now, run, at);
                 runs.own.started(&run, at);
-                self.volumes.look();
+                // Jobs start by the thousand, and most have no volumes.
+                if runs.attempts.all[&run].job.as_ref().is_none_or(|job| job.spec.has_volumes()) {
+                    self.volumes.look();
+                }
             }
             ProcessEvent::LaunchFailed { run, error } if runs.attempts.set(run, Phase::Ended) => {
                 runs.runner.failed_to_start(now, run, error);

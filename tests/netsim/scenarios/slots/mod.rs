@@ -6,6 +6,7 @@ mod members;
 mod notifications;
 mod outages;
 mod policies;
+mod prepared;
 mod restores;
 mod takeovers;
 mod upgrades;

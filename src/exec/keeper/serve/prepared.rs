@@ -1,0 +1,184 @@
+//! Runs that are prepared ahead of their claim. Shell.
+//!
+//! ```text
+//! queued --forked--> parked --a launch with the same plan--> (in the table) --fails before the exec--> ordinary start
+//!                       \--discarded, expired or exited--> discarded --reaped--> (gone)
+//! ```
+//!
+//! A prepared run is not in the table, is never reported and writes nothing to its log. Whatever goes wrong with it, the
+//! launch falls back to an ordinary start, which reports the error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use nix::unistd::Pid;
+
+use narun_core::ids::{InstanceId, RunId};
+use narun_core::plan::LaunchPlan;
+use narun_core::prepared::PREPARED_MAX;
+use narun_core::time::Mono;
+
+use super::{Keeper, TREE_RECHECK, boot_clock};
+use crate::keeper::instance::Instance;
+use crate::keeper::redaction::Redaction;
+use crate::keeper::spawn::Exec;
+
+/// Twice the file descriptors of a run, so that preparations stop at half of the keeper's limit and never cause a
+/// launch to fail.
+const DESCRIPTORS_PER_RUN: u64 = 10;
+
+#[derive(Default)]
+pub(super) struct Prepared {
+    /// Plans that are not forked yet, with their deadlines.
+    queued: BTreeMap<InstanceId, (LaunchPlan, Mono)>,
+    parked: BTreeMap<InstanceId, Parked>,
+    /// The deadlines of the parked runs.
+    deadlines: BTreeSet<(Mono, InstanceId)>,
+    /// Killed runs whose processes have not exited.
+    discarded: Vec<Instance>,
+    /// The plans of released runs, until they have executed their program or were asked to stop.
+    released: BTreeMap<RunId, LaunchPlan>,
+}
+
+struct Parked {
+    /// Unlike the plan in `instance`, this one has the values of the secrets.
+    plan: LaunchPlan,
+    instance: Instance,
+    until: Mono,
+}
+
+impl Prepared {
+    /// The runs that have processes but are not in the table.
+    pub(super) fn instances(&self) -> impl Iterator<Item = &Instance> + Clone {
+        self.parked.values().map(|parked| &parked.instance).chain(&self.discarded)
+    }
+
+    /// Whether an instance has a process that waits for its launch.
+    pub(super) fn is_parked(&self, instance: &InstanceId) -> bool {
+        self.parked.contains_key(instance)
+    }
+
+    /// Takes the plan with which a released run would be started again.
+    pub(super) fn take_fallback(&mut self, run: &RunId) -> Option<LaunchPlan> {
+        self.released.remove(run)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let queued = (!self.queued.is_empty()).then_some(now);
+        let expiry = self.deadlines.first().map(|(until, _)| now + until.since(boot_clock()));
+        let recheck = (!self.discarded.is_empty()).then(|| now + TREE_RECHECK);
+        [queued, expiry, recheck].into_iter().flatten().min()
+    }
+
+    fn take(&mut self, instance: &InstanceId) -> Option<Parked> {
+        self.queued.remove(instance);
+        let parked = self.parked.remove(instance)?;
+        self.deadlines.remove(&(parked.until, instance.clone()));
+        Some(parked)
+    }
+}
+
+impl Keeper {
+    /// Queues the preparation of a run, in place of any other of its instance.
+    pub(super) fn prepare(&mut self, plan: LaunchPlan, until: Mono) {
+        self.discard(&plan.instance);
+        if plan.can_be_prepared() && self.prepared.queued.len() + self.prepared.parked.len() < PREPARED_MAX {
+            self.prepared.queued.insert(plan.instance.clone(), (plan, until));
+        }
+    }
+
+    pub(super) fn discard(&mut self, instance: &InstanceId) {
+        if let Some(parked) = self.prepared.take(instance) {
+            self.kill_parked(parked.instance);
+        }
+    }
+
+    pub(super) fn discard_all(&mut self) {
+        self.prepared.queued.clear();
+        while let Some(instance) = self.prepared.parked.keys().next().cloned() {
+            self.discard(&instance);
+        }
+    }
+
+    /// Discards expired runs, and forks one queued run. The next one waits a round, so that launches come first.
+    pub(super) fn advance_prepared(&mut self) {
+        if self.prepared.next_deadline().is_none() {
+            return;
+        }
+        let now = boot_clock();
+        while let Some((_, instance)) = self.prepared.deadlines.first().filter(|(until, _)| *until <= now).cloned() {
+            self.discard(&instance);
+        }
+        self.prepared.discarded.retain_mut(|instance| !instance.is_ending() || instance.finish().is_none());
+        if let Some((instance, (plan, until))) = self.prepared.queued.pop_first()
+            && now < until
+            && let Err(error) = self.park(plan, until)
+        {
+            tracing::debug!(%instance, error, "cannot prepare a run");
+        }
+    }
+
+    fn park(&mut self, plan: LaunchPlan, until: Mono) -> Result<(), String> {
+        let runs = self.instances.len() + self.prepared.parked.len() + self.prepared.discarded.len();
+        if self.ending_by.is_some() || runs as u64 >= self.setup.context.open_files.1 / DESCRIPTORS_PER_RUN {
+            return Err("the keeper is shutting down or short of file descriptors".to_owned());
+        }
+        let is_in_use = |one: &Instance| one.is_alive() && one.plan().instance == plan.instance;
+        if self.foreign.has(&plan.instance) || self.instances.values().any(is_in_use) {
+            return Err("another run uses the working directory".to_owned());
+        }
+        self.open_log(&plan.instance, &plan.log_dir).map_err(|error| error.to_string())?;
+        self.next_number += 1;
+        let (redaction, context) = (Redaction::of(&plan, None), &mut self.setup.context);
+        match Instance::start(plan.clone(), Exec::Parked, redaction, self.next_number, &[], None, context) {
+            Ok(instance) => {
+                self.prepared.deadlines.insert((until, plan.instance.clone()));
+                self.prepared.parked.insert(plan.instance.clone(), Parked { plan, instance, until });
+                Ok(())
+            }
+            Err(error) => {
+                self.close_log(&plan.log_dir);
+                Err(error.to_string())
+            }
+        }
+    }
+
+    /// Lets the process that was prepared for this plan execute the program. Returns false if there is none. The
+    /// instance has no prepared run afterwards.
+    pub(super) fn release(&mut self, plan: &LaunchPlan) -> bool {
+        let Some(Parked { plan: prepared, mut instance, .. }) = self.prepared.take(&plan.instance) else {
+            return false;
+        };
+        if !plan.is_prepared_by(&prepared) || !instance.release(plan) {
+            self.kill_parked(instance);
+            return false;
+        }
+        self.prepared.released.insert(plan.run, plan.clone());
+        self.add(instance);
+        true
+    }
+
+    /// Handles the exit of a child that is not in the table.
+    pub(super) fn reaped_prepared(&mut self, child: Pid, status: i32) {
+        let parked = self.prepared.parked.values().find(|parked| parked.instance.child() == child);
+        if let Some(instance) = parked.map(|parked| parked.plan.instance.clone())
+            && let Some(Parked { plan, instance, .. }) = self.prepared.take(&instance)
+        {
+            tracing::debug!(instance = %plan.instance, "a prepared run has exited");
+            self.close_log(&plan.log_dir);
+            self.prepared.discarded.push(instance);
+        }
+        // The PID of a reaped child may have been reused.
+        if let Some(instance) = self.prepared.discarded.iter_mut().find(|one| one.child() == child && !one.is_ending())
+        {
+            instance.reaped(status);
+        }
+    }
+
+    fn kill_parked(&mut self, mut instance: Instance) {
+        instance.kill_tree();
+        self.close_log(&instance.plan().log_dir);
+        self.prepared.discarded.push(instance);
+    }
+}
