@@ -103,8 +103,11 @@ fn copies_follow_their_budget_and_get_the_last_lines_of_a_node_that_stops() {
     deploy(&cluster, "shy", "n2", "", "echo hello");
     has_copied(&cluster[0], "shy", "hello");
     has_copied(&cluster[0], "noisy", "end");
+    deploy(&cluster, "shy-and-deleted", "n2", "", "echo bye");
+    has_copied(&cluster[0], "shy-and-deleted", "bye");
+    cluster[0].ok(&["service", "delete", "shy-and-deleted", "-y"]);
     cluster[0].ok(&["settings", "set", "logs.copy-mb", "0"]);
-    eventually("the copy to be removed", || copies_on(&cluster[0], "shy").is_empty().then_some(()));
+    eventually("the copies to be removed", || copies_on(&cluster[0], "shy").is_empty().then_some(()));
     let secret = ["job", "run", "--node", "n2", "--config"];
     let unredacted = cluster.file("job.yaml", "name: shows\nshowSecrets: true\ncommand: /bin/echo\nargs: [raw]");
     assert_eq!(cluster[0].ok(&[&secret[..], &[&unredacted]].concat()), "raw\n");

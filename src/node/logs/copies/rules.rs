@@ -1,5 +1,7 @@
 //! Which nodes hold the copies of a node's logs, how large the copies may be, and what is removed first. Pure.
 
+use std::time::Duration;
+
 use narun_core::ids::{NodeKey, ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_engine::compat::Feature;
@@ -11,6 +13,13 @@ const HOLDERS: usize = 2;
 
 /// One job may use this fraction of the budget for all jobs, so that it does not displace all the others.
 const JOB_SHARE: u64 = 8;
+
+/// How long the logs of a former member are kept: long enough to investigate its failure after a holiday weekend.
+const GONE_KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// How long a node keeps copies that it should no longer hold, while their source is up. That gives the source time to
+/// supply the new holder.
+const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(3_600);
 
 /// The size limits of copies on one holder, in compressed bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -34,21 +43,31 @@ pub(super) enum Policy {
 }
 
 pub(super) fn policy(view: &View, service: &ServiceName) -> Policy {
-    let settings = &view.settings.own;
+    let (settings, spec) = (&view.settings.own, view.service(service.as_str()).map(|service| &service.current.spec));
+    let declared = spec.map(|it| Declared { copy_mb: it.logs.copy_mb.map(u64::from), shows_secrets: it.shows_secrets });
+    policy_of(service, declared, settings.count(Setting::LogCopies), settings.count(Setting::JobLogCopies))
+}
+
+/// What a specification says about copies.
+struct Declared {
+    copy_mb: Option<u64>,
+    shows_secrets: bool,
+}
+
+/// `spec` is `None` for a deleted service. The sizes are the settings for services and for jobs, in MiB.
+fn policy_of(service: &ServiceName, spec: Option<Declared>, default: Option<u64>, jobs: Option<u64>) -> Policy {
     if service.as_str() == PROXY_SERVICE {
         return Policy::Off;
     }
     if job_digits(service).is_some() {
-        return match settings.count(Setting::JobLogCopies).unwrap_or_default() << 20 {
+        return match jobs.unwrap_or_default() << 20 {
             0 => Policy::Off,
             all => Policy::Copied(Budget { own: all / JOB_SHARE, jobs: Some(all) }),
         };
     }
-    let Some(spec) = view.service(service.as_str()).map(|service| &service.current.spec) else {
-        return Policy::Deleted;
-    };
-    let default = settings.count(Setting::LogCopies).filter(|_| !spec.shows_secrets);
-    match spec.logs.copy_mb.map(u64::from).or(default).unwrap_or_default() << 20 {
+    let Some(spec) = spec else { return if default == Some(0) { Policy::Off } else { Policy::Deleted } };
+    let default = default.filter(|_| !spec.shows_secrets);
+    match spec.copy_mb.or(default).unwrap_or_default() << 20 {
         0 => Policy::Off,
         own => Policy::Copied(Budget { own, jobs: None }),
     }
@@ -79,6 +98,50 @@ fn next_after(source: NodeKey, mut nodes: Vec<NodeKey>) -> Vec<NodeKey> {
     nodes
 }
 
+/// What a node that has copies is to their source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Standing {
+    /// The source may send more.
+    Holder,
+    /// The source has other holders, has only just joined, or belongs to a cluster that this node has left.
+    Surplus,
+    Down,
+    /// The source is a former member.
+    Gone,
+}
+
+/// What a node does with the copies from one source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Duty {
+    Keep,
+    /// Keep them, and send them to the source's holders.
+    PassOn,
+    Remove,
+}
+
+impl Standing {
+    /// `status` is `None` if the source is not a member.
+    pub(super) fn of(status: Option<NodeStatus>, is_former: bool, is_holder: bool) -> Self {
+        match status {
+            None if is_former => Self::Gone,
+            None => Self::Surplus,
+            Some(NodeStatus::Down) => Self::Down,
+            Some(NodeStatus::Alive) if !is_holder => Self::Surplus,
+            Some(_) => Self::Holder,
+        }
+    }
+
+    /// The duty once the standing has lasted for `span`.
+    pub(super) fn duty(self, span: Duration) -> Duty {
+        match self {
+            Self::Surplus if span >= SURPLUS_KEPT_FOR => Duty::Remove,
+            Self::Gone if span >= GONE_KEPT_FOR => Duty::Remove,
+            Self::Holder | Self::Surplus => Duty::Keep,
+            Self::Down | Self::Gone => Duty::PassOn,
+        }
+    }
+}
+
 /// Selects the oldest of some files, so that the others fit in `budget`. Each file is its time, its size and its name.
 pub(super) fn surplus<At: Ord, Name: Ord>(mut files: Vec<(At, Name, u64)>, budget: u64) -> Vec<Name> {
     let mut total: u64 = files.iter().map(|(.., len)| len).sum();
@@ -104,6 +167,41 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_budget_comes_from_the_specification_or_else_the_setting() {
+        let copied = |mb: u64| Policy::Copied(Budget { own: mb << 20, jobs: None });
+        for (fields, setting, expected) in [
+            (Some((None, false)), 16, copied(16)),
+            (Some((None, false)), 0, Policy::Off),
+            (Some((Some(2), false)), 0, copied(2)),
+            (Some((Some(0), false)), 16, Policy::Off),
+            (Some((None, true)), 16, Policy::Off),
+            (Some((Some(2), true)), 16, copied(2)),
+            (None, 16, Policy::Deleted),
+            (None, 0, Policy::Off),
+        ] {
+            let spec = fields.map(|(copy_mb, shows_secrets)| Declared { copy_mb, shows_secrets });
+            let found = policy_of(&"web".parse().unwrap(), spec, Some(setting), Some(256));
+            assert_eq!(found, expected, "{fields:?} with {setting}");
+        }
+    }
+
+    #[test]
+    fn copies_are_removed_only_once_their_source_has_other_holders_or_is_long_gone() {
+        let spans = [Duration::ZERO, SURPLUS_KEPT_FOR, GONE_KEPT_FOR];
+        for (status, is_former, is_holder, expected) in [
+            (Some(NodeStatus::Alive), false, true, [Duty::Keep; 3]),
+            (Some(NodeStatus::Alive), false, false, [Duty::Keep, Duty::Remove, Duty::Remove]),
+            (Some(NodeStatus::Suspect), false, false, [Duty::Keep; 3]),
+            (Some(NodeStatus::Down), false, false, [Duty::PassOn; 3]),
+            (None, true, false, [Duty::PassOn, Duty::PassOn, Duty::Remove]),
+            (None, false, true, [Duty::Keep, Duty::Remove, Duty::Remove]),
+        ] {
+            let standing = Standing::of(status, is_former, is_holder);
+            assert_eq!(spans.map(|span| standing.duty(span)), expected, "{status:?} {is_former} {is_holder}");
+        }
+    }
 
     proptest! {
         #[test]

@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep};
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::time::Wall;
 use narun_engine::settings::Setting;
-use narun_engine::view::{NodeStatus, View};
+use narun_engine::view::View;
 use narun_exec::logs::blocks::Block;
 use narun_exec::logs::tail::Position;
 use narun_exec::logs::{segment_name, segments};
 
-use super::rules::{Policy, holders, policy};
+use super::rules::{Duty, Policy, Standing, holders, policy};
 use super::send::Upload;
 use super::store::{FIRST_BLOCK, dir_of, sources};
 use super::wire::{Append, LOGS_PER_FRAME, Step};
@@ -32,13 +32,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// The shortest pause between two passes. The members' records change with every start of an instance.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// How long the logs of a former member are kept: long enough to investigate its failure after a holiday weekend.
-const GONE_KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
-
-/// How long a node keeps copies that it should no longer hold, while their source is up. That gives the source time to
-/// supply the new holder.
-const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(3_600);
 
 #[derive(Default)]
 struct Upkeep {
@@ -93,23 +86,25 @@ impl Copies {
     async fn maintain(&self, view: &Arc<View>, source: NodeKey, upkeep: &mut Upkeep) -> io::Result<()> {
         let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
         let (me, holders, now) = (view.me.key, holders(view, source), SystemClock.now().wall);
-        // An unknown source is a member that has just joined, or one of a cluster that this node has left.
-        let is_unknown = status.is_none() && !view.former.contains_key(&source);
-        if !is_unknown && (status != Some(NodeStatus::Alive) || holders.contains(&me)) {
+        let standing = Standing::of(status, view.former.contains_key(&source), holders.contains(&me));
+        let (span, gone_at) = match standing {
+            Standing::Surplus => (upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed(), None),
+            Standing::Gone => {
+                let at = self.with_store(move |store| store.mark_gone(source, now)).await?;
+                (now.since(at), Some(at))
+            }
+            Standing::Holder | Standing::Down => (Duration::ZERO, None),
+        };
+        if standing != Standing::Surplus {
             upkeep.surplus_since.remove(&source);
-        } else if upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed() >= SURPLUS_KEPT_FOR {
-            return self.with_store(move |store| store.remove_source(source)).await;
         }
-        let gone_at = match status {
-            Some(NodeStatus::Down) => None,
-            None if !is_unknown => Some(self.with_store(move |store| store.mark_gone(source, now)).await?),
-            _ => {
+        match standing.duty(span) {
+            Duty::Remove => return self.with_store(move |store| store.remove_source(source)).await,
+            Duty::Keep => {
                 upkeep.passed_on.remove(&source);
                 return Ok(());
             }
-        };
-        if gone_at.is_some_and(|at| now.since(at) >= GONE_KEPT_FOR) {
-            return self.with_store(move |store| store.remove_source(source)).await;
+            Duty::PassOn => {}
         }
         let policies = view.clone();
         self.with_store(move |store| {
