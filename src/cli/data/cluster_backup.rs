@@ -3,7 +3,7 @@
 //! A restore imports everything stopped, restores the volumes, and then starts what was running. A service whose
 //! volumes cannot be restored stays stopped, so that it never starts on empty ones. The command can be repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use narun_api::data::targets::cluster::{EXPORT, IDENTITY};
 use narun_client::Client;
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
-use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 
-use super::export_format::{Catalog, ExportedService};
+use super::backup_choice::{Volumes, choose, is_per_node, plan_volumes};
+use super::export_format::Catalog;
 use super::import::{Change, Import, failed, text};
 use super::volume_transfer::finished;
 use crate::connection::Connection;
@@ -103,15 +103,6 @@ pub(crate) struct Rebuild {
     yes: bool,
 }
 
-/// The restore of one instance's volumes from one snapshot.
-struct Volumes<'a> {
-    service: &'a ExportedService,
-    instance: &'a str,
-    /// One volume, or all in the snapshot.
-    volume: Option<&'a str>,
-    snapshot: &'a StoredSnapshot,
-}
-
 #[derive(Serialize)]
 struct Restored<'a> {
     id: &'a str,
@@ -122,7 +113,7 @@ impl Rebuild {
     pub(super) async fn run(self, name: &str, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let stored = client.stored_snapshots(name).await?;
-        let (label, backup) = self.choose(name, &stored)?;
+        let (label, backup) = choose(name, self.backup.as_deref(), &stored)?;
         note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
         let export = download(&client, name, label, EXPORT).await?;
@@ -134,7 +125,7 @@ impl Rebuild {
         let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
         let running: BTreeSet<String> = running.map(|service| service.service).collect();
         let catalog = package.catalog.clone();
-        let (mut volumes, mut problems) = self.volumes(&catalog, (label, backup), &stored);
+        let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
         for service in running.iter().filter(|name| volumes.iter().any(|it| it.service.name == **name)) {
             note(format!("warning: `{service}` is running and keeps its volumes; stop it to restore them"));
         }
@@ -178,67 +169,6 @@ impl Rebuild {
         failed(&changes, if self.dry_run { "would not be restored" } else { "could not be restored" })
     }
 
-    /// The requested backup, or the newest.
-    fn choose<'a>(
-        &self,
-        name: &str,
-        stored: &'a [StoredSnapshot],
-    ) -> Result<(&'a StoredSnapshot, &'a ClusterBackup), Failure> {
-        let backups = stored.iter().filter_map(|label| Some((label, label.backup.as_ref()?)));
-        let mut wanted =
-            backups.filter(|(label, _)| self.backup.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&label.id)));
-        wanted.next_back().ok_or_else(|| {
-            Failure::failed(format!(
-                "`{name}` has no {}backup of a cluster",
-                if self.backup.is_some() { "such " } else { "" }
-            ))
-            .hint(format!("`narun backup-target snapshots {name}` lists its content"))
-        })
-    }
-
-    /// Plans the restores. Also returns why some services cannot get all their volumes.
-    fn volumes<'a>(
-        &self,
-        catalog: &'a Catalog,
-        (label, backup): (&StoredSnapshot, &ClusterBackup),
-        stored: &'a [StoredSnapshot],
-    ) -> (Vec<Volumes<'a>>, BTreeMap<String, String>) {
-        let is_wanted =
-            |it: &&StoredSnapshot| backup.snapshots.contains(&it.id) || (self.newest && it.key == label.key);
-        let mut chosen = BTreeMap::new();
-        for snapshot in stored.iter().filter(is_wanted) {
-            let Some((instance, volume)) = snapshot.volume.as_ref().and_then(|it| it.split_once('/')) else { continue };
-            let name = instance.rsplit_once('-').map(|(name, _)| name);
-            let Some(service) = catalog.services.iter().find(|it| Some(it.name.as_str()) == name) else { continue };
-            let Ok(spec) = ServiceSpec::from_yaml(&service.spec) else { continue };
-            if spec.volumes.iter().any(|it| it.name.as_str() == volume) {
-                // The list is oldest first, so the newest snapshot stays.
-                let key = (instance, snapshot.node.as_ref().filter(|_| is_per_node(service)), volume);
-                chosen.insert(key, Volumes { service, instance, volume: Some(volume), snapshot });
-            }
-        }
-        let mut volumes: Vec<Volumes<'_>> = chosen.into_values().collect();
-        let lacking =
-            backup.incomplete.iter().filter(|name| volumes.iter().all(|it| it.service.name != **name) || !self.newest);
-        let why = "the backup lacks some of its volumes; try --newest, or an earlier --backup";
-        let mut problems: BTreeMap<_, _> = lacking.map(|name| (name.clone(), why.to_owned())).collect();
-        if let Some(id) = backup.snapshots.iter().find(|id| stored.iter().all(|it| it.id != **id)) {
-            let has_volumes =
-                |it: &&ExportedService| ServiceSpec::from_yaml(&it.spec).is_ok_and(|spec| spec.has_volumes());
-            let why = format!("snapshot {id} of the backup is missing, and may be of this service");
-            problems.extend(catalog.services.iter().filter(has_volumes).map(|it| (it.name.clone(), why.clone())));
-        }
-        // The volumes of one snapshot are restored together.
-        let has_one_source = |instance: &str, volumes: &[Volumes<'_>]| {
-            let mut ids = volumes.iter().filter(|it| it.instance == instance).map(|it| &it.snapshot.id);
-            ids.next().is_some_and(|first| ids.all(|id| id == first))
-        };
-        let whole: Vec<bool> = volumes.iter().map(|it| has_one_source(it.instance, &volumes)).collect();
-        volumes.iter_mut().zip(whole).filter(|(_, is_whole)| *is_whole).for_each(|(it, _)| it.volume = None);
-        volumes.dedup_by(|a, b| a.volume.is_none() && a.instance == b.instance);
-        (volumes, problems)
-    }
-
     async fn restore(&self, client: &Client, target: &str, one: &Volumes<'_>) -> Result<(), Failure> {
         client.adopt_snapshot(target, &one.snapshot.id).await?;
         let old = one.snapshot.node.as_deref().unwrap_or_default();
@@ -265,16 +195,6 @@ impl Rebuild {
         };
         finished(client, started?, None).await.map(drop)
     }
-}
-
-/// Returns whether several nodes have instances with the same name.
-fn is_per_node(service: &ExportedService) -> bool {
-    ServiceSpec::from_yaml(&service.spec).is_ok_and(|spec| match (&spec.mode, &spec.placement) {
-        (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
-        (_, Placement::EachNode { .. }) => !spec.singleton,
-        (_, Placement::Named(places)) => places.len() > 1 && !spec.singleton,
-        (_, Placement::Cluster { .. }) => false,
-    })
 }
 
 /// Starts the services and workflows that were active in the old cluster.

@@ -1,6 +1,7 @@
 //! Commands for stored data: files, secrets, volumes, images, backups and exports.
 
 pub(crate) mod backup;
+mod backup_choice;
 pub(crate) mod backup_target;
 mod bucket;
 pub(crate) mod certificate;

@@ -1,0 +1,153 @@
+//! Selects the backup of a cluster, and the snapshots, that `narun restore --target` restores. Pure.
+
+use std::collections::BTreeMap;
+
+use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
+use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
+
+use super::export_format::{Catalog, ExportedService};
+use crate::console::failure::Failure;
+
+/// The restore of one instance's volumes from one snapshot.
+pub(super) struct Volumes<'a> {
+    pub(super) service: &'a ExportedService,
+    pub(super) instance: &'a str,
+    /// One volume, or all in the snapshot.
+    pub(super) volume: Option<&'a str>,
+    pub(super) snapshot: &'a StoredSnapshot,
+}
+
+/// The requested backup, or the newest.
+pub(super) fn choose<'a>(
+    name: &str,
+    id: Option<&str>,
+    stored: &'a [StoredSnapshot],
+) -> Result<(&'a StoredSnapshot, &'a ClusterBackup), Failure> {
+    let backups = stored.iter().filter_map(|label| Some((label, label.backup.as_ref()?)));
+    let mut wanted = backups.filter(|(label, _)| id.is_none_or(|id| id.eq_ignore_ascii_case(&label.id)));
+    wanted.next_back().ok_or_else(|| {
+        Failure::failed(format!("`{name}` has no {}backup of a cluster", if id.is_some() { "such " } else { "" }))
+            .hint(format!("`narun backup-target snapshots {name}` lists its content"))
+    })
+}
+
+/// Plans the restores of a backup, or with `newest` of its cluster's newest snapshots. Also
+/// returns why some services cannot get all their volumes.
+pub(super) fn plan_volumes<'a>(
+    catalog: &'a Catalog,
+    (label, backup): (&StoredSnapshot, &ClusterBackup),
+    stored: &'a [StoredSnapshot],
+    newest: bool,
+) -> (Vec<Volumes<'a>>, BTreeMap<String, String>) {
+    let is_wanted = |it: &&StoredSnapshot| backup.snapshots.contains(&it.id) || (newest && it.key == label.key);
+    let mut chosen = BTreeMap::new();
+    for snapshot in stored.iter().filter(is_wanted) {
+        let Some((instance, volume)) = snapshot.volume.as_ref().and_then(|it| it.split_once('/')) else { continue };
+        let name = instance.rsplit_once('-').map(|(name, _)| name);
+        let Some(service) = catalog.services.iter().find(|it| Some(it.name.as_str()) == name) else { continue };
+        let Ok(spec) = ServiceSpec::from_yaml(&service.spec) else { continue };
+        if spec.volumes.iter().any(|it| it.name.as_str() == volume) {
+            // The list is oldest first, so the newest snapshot stays.
+            let key = (instance, snapshot.node.as_ref().filter(|_| is_per_node(service)), volume);
+            chosen.insert(key, Volumes { service, instance, volume: Some(volume), snapshot });
+        }
+    }
+    let mut volumes: Vec<Volumes<'_>> = chosen.into_values().collect();
+    let lacking = backup.incomplete.iter().filter(|name| volumes.iter().all(|it| it.service.name != **name) || !newest);
+    let why = "the backup lacks some of its volumes; try --newest, or an earlier --backup";
+    let mut problems: BTreeMap<_, _> = lacking.map(|name| (name.clone(), why.to_owned())).collect();
+    if let Some(id) = backup.snapshots.iter().find(|id| stored.iter().all(|it| it.id != **id)) {
+        let has_volumes = |it: &&ExportedService| ServiceSpec::from_yaml(&it.spec).is_ok_and(|spec| spec.has_volumes());
+        let why = format!("snapshot {id} of the backup is missing, and may be of this service");
+        problems.extend(catalog.services.iter().filter(has_volumes).map(|it| (it.name.clone(), why.clone())));
+    }
+    // The volumes of one snapshot are restored together.
+    let has_one_source = |instance: &str, volumes: &[Volumes<'_>]| {
+        let mut ids = volumes.iter().filter(|it| it.instance == instance).map(|it| &it.snapshot.id);
+        ids.next().is_some_and(|first| ids.all(|id| id == first))
+    };
+    let whole: Vec<bool> = volumes.iter().map(|it| has_one_source(it.instance, &volumes)).collect();
+    volumes.iter_mut().zip(whole).filter(|(_, is_whole)| *is_whole).for_each(|(it, _)| it.volume = None);
+    volumes.dedup_by(|a, b| a.volume.is_none() && a.instance == b.instance);
+    (volumes, problems)
+}
+
+/// Returns whether several nodes have instances with the same name.
+pub(super) fn is_per_node(service: &ExportedService) -> bool {
+    ServiceSpec::from_yaml(&service.spec).is_ok_and(|spec| match (&spec.mode, &spec.placement) {
+        (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
+        (_, Placement::EachNode { .. }) => !spec.singleton,
+        (_, Placement::Named(places)) => places.len() > 1 && !spec.singleton,
+        (_, Placement::Cluster { .. }) => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn snapshot(id: &str, volume: &str, node: &str, key: &str) -> StoredSnapshot {
+        let fields = json!({ "id": id, "taken_at": "", "volume": volume, "node": node, "size": 0, "key": key });
+        serde_json::from_value(fields).unwrap()
+    }
+
+    fn backup(id: &str, snapshots: &[&str], incomplete: &[&str]) -> StoredSnapshot {
+        let backup = json!({ "id": id, "taken_at": "", "snapshots": snapshots, "incomplete": incomplete, "omitted_secrets": [] });
+        serde_json::from_value(json!({ "id": id, "taken_at": "", "size": 0, "key": "own", "backup": backup })).unwrap()
+    }
+
+    /// The restores of the newest backup as `INSTANCE[/VOLUME]=ID`, and the services that stay stopped.
+    fn planned(placement: &str, stored: &[StoredSnapshot], newest: bool) -> (Vec<String>, Vec<String>) {
+        let spec = format!("{{name: db, tag: v1, volumes: [{{name: a, path: a}}, {{name: b, path: b}}], {placement}}}");
+        let services = [json!({ "name": "db", "spec": spec, "stopped": false, "images": [] })];
+        let catalog = json!({ "format": 1, "narun": "", "at": "", "services": services, "files": [], "secrets": [] });
+        let catalog: Catalog = serde_json::from_value(catalog).unwrap();
+        let (volumes, problems) = plan_volumes(&catalog, choose("s3", None, stored).ok().unwrap(), stored, newest);
+        let shown = |it: &Volumes<'_>| {
+            format!(
+                "{}{}={}",
+                it.instance,
+                it.volume.map(|name| format!("/{name}")).unwrap_or_default(),
+                it.snapshot.id
+            )
+        };
+        (volumes.iter().map(shown).collect(), problems.into_keys().collect())
+    }
+
+    #[test]
+    fn the_newest_backup_is_chosen_unless_one_is_named() {
+        let stored = [backup("aa", &[], &[]), backup("bb", &[], &[]), snapshot("cc", "db-0/a", "n1", "own")];
+        let chosen = |id| choose("s3", id, &stored).ok().map(|(label, _)| label.id.as_str());
+        assert_eq!([None, Some("AA"), Some("cc")].map(chosen), [Some("bb"), Some("aa"), None]);
+    }
+
+    #[test]
+    fn later_snapshots_count_only_on_request_and_only_from_the_same_cluster() {
+        let stored = [
+            snapshot("1", "db-0/a", "n1", "own"),
+            snapshot("1", "db-0/b", "n1", "own"),
+            backup("b", &["1"], &[]),
+            snapshot("2", "db-0/a", "n2", "own"),
+            snapshot("3", "db-0/b", "n1", "other"),
+        ];
+        assert_eq!(planned("", &stored, false).0, ["db-0=1"]);
+        assert_eq!(planned("", &stored, true).0, ["db-0/a=2", "db-0/b=1"]);
+    }
+
+    #[test]
+    fn each_node_gets_its_own_snapshot_of_an_instance_that_several_have() {
+        let stored =
+            [snapshot("1", "db-0/a", "n1", "own"), snapshot("2", "db-0/a", "n2", "own"), backup("b", &["1", "2"], &[])];
+        assert_eq!(planned("nodes: [{name: n1}, {name: n2}]", &stored, false).0, ["db-0/a=1", "db-0/a=2"]);
+    }
+
+    #[test]
+    fn a_service_stays_stopped_if_the_backup_lacks_its_volumes() {
+        let incomplete = [snapshot("1", "db-0/a", "n1", "own"), backup("b", &[], &["db"])];
+        assert_eq!(planned("", &incomplete, false).1, ["db"]);
+        assert_eq!(planned("", &incomplete, true), (vec!["db-0=1".to_owned()], Vec::new()));
+        assert_eq!(planned("", &[backup("b", &["1"], &[])], false).1, ["db"]);
+    }
+}
