@@ -68,7 +68,8 @@ impl Chunker {
                 serials.extend(parent.table(index)?.iter().map(|chunk| start_of(&chunk.id)).zip(pack.first..));
             }
         }
-        let (hasher, packer) = (key.chunk_hasher(), Packer::start(store, key, first_new));
+        let shared = is_retired.iter().filter(|is_retired| !**is_retired).count();
+        let (hasher, packer) = (key.chunk_hasher(), Packer::start(store, key, first_new, shared));
         let buffer = vec![0; BUFFER_LEN];
         Ok(Self { hasher, parent, is_retired, first_new, new: Vec::new(), serials, packer, buffer, progress })
     }

@@ -19,6 +19,13 @@ use crate::{Error, Key, Object, Store, parallel};
 /// The size at which a pack is closed. A writer holds two packs in memory, and a record lists every pack.
 const PACK_LEN: usize = 16 << 20;
 
+/// The number of packs after which their size doubles, so that a record can list those of a volume of terabytes. Packs
+/// stay small beside the writer's index, which grows with the volume.
+const PACKS_PER_DOUBLING: usize = 4_096;
+
+/// How often the size doubles: up to 256 MiB, which a slow link still transfers within minutes.
+const DOUBLINGS_MAX: usize = 4;
+
 /// The amount of content in a batch. It makes the cost of waking a thread negligible.
 const BATCH_LEN: usize = 512 << 10;
 
@@ -53,7 +60,8 @@ impl Batch {
 }
 
 impl Packer {
-    pub(super) fn start(store: Arc<dyn Store>, key: &Key, first: u64) -> Self {
+    /// `first` is the first serial, and `shared` the number of packs that the snapshot may share with its parent.
+    pub(super) fn start(store: Arc<dyn Store>, key: &Key, first: u64, shared: usize) -> Self {
         let salt: Salt = random();
         let start_sealer = |_| {
             let ((input, batches), (sealed, output), cipher) = (sync_channel(1), sync_channel(1), key.cipher(&salt));
@@ -62,7 +70,7 @@ impl Packer {
         };
         let (sealers, outputs): (Vec<_>, Vec<_>) = (0..parallel::computing()).map(start_sealer).unzip();
         let ((closed, packs), cipher) = (sync_channel(0), key.cipher(&salt));
-        thread::spawn(move || collect(&cipher, first, &outputs, &closed));
+        thread::spawn(move || collect(&cipher, (first, shared), &outputs, &closed));
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let stops = is_abandoned.clone();
         let uploader = thread::spawn(move || {
@@ -134,7 +142,12 @@ fn seal(cipher: &Cipher, batches: &Receiver<Batch>, sealed: &SyncSender<Batch>) 
     }
 }
 
-fn collect(cipher: &Cipher, first: u64, sealers: &[Receiver<Batch>], packs: &SyncSender<Batch>) {
+/// The size of the next pack of a snapshot that has `count` packs.
+fn pack_len(count: usize) -> usize {
+    PACK_LEN << (count / PACKS_PER_DOUBLING).min(DOUBLINGS_MAX)
+}
+
+fn collect(cipher: &Cipher, (first, mut count): (u64, usize), sealers: &[Receiver<Batch>], packs: &SyncSender<Batch>) {
     let close = |mut pack: Batch| {
         let start = pack.bytes.len();
         pack.chunks.iter().for_each(|chunk| chunk.write_row(&mut pack.bytes));
@@ -144,15 +157,39 @@ fn collect(cipher: &Cipher, first: u64, sealers: &[Receiver<Batch>], packs: &Syn
     let mut pack = Batch::new(first);
     for batch in sealers.iter().cycle().map_while(|sealer| sealer.recv().ok()) {
         if pack.chunks.is_empty() {
-            pack.bytes.reserve(PACK_LEN + 2 * BATCH_LEN);
+            pack.bytes.reserve(pack_len(count) + 2 * BATCH_LEN);
         }
         pack.chunks.extend(batch.chunks);
         pack.bytes.extend_from_slice(&batch.bytes);
-        if pack.bytes.len() >= PACK_LEN && !close(pack.take()) {
-            return;
+        if pack.bytes.len() >= pack_len(count) {
+            count += 1;
+            if !close(pack.take()) {
+                return;
+            }
         }
     }
     if !pack.chunks.is_empty() {
         close(pack);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{KEY, Memory, noise};
+
+    #[test]
+    fn the_packs_that_a_record_can_list_hold_four_terabytes() {
+        assert!((0..32_000).map(|count| pack_len(count) as u64).sum::<u64>() > 4 << 40);
+    }
+
+    #[test]
+    fn packs_grow_with_their_number() {
+        let mut packer = Packer::start(Arc::new(Memory::default()), &KEY, 0, PACKS_PER_DOUBLING - 1);
+        let chunk = noise(1, 16 << 10);
+        let id = KEY.chunk_hasher().id(&chunk);
+        (0..50 * 64).for_each(|_| packer.add(id, &chunk).unwrap());
+        let sizes: Vec<u64> = packer.finish().unwrap().iter().map(|pack| pack.object.size >> 20).collect();
+        assert_eq!(sizes[..2], [16, 32]);
     }
 }
