@@ -11,7 +11,7 @@ pub mod resolve;
 
 mod attributes;
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -189,6 +189,42 @@ impl Folder {
     /// Renames a program's file that is in the way, and reports that on standard error, which is the program's log.
     /// `path` is the file's path for that message.
     pub fn set_aside(&self, name: &OsStr, path: &Path) -> io::Result<()> {
+        let other = self.name_aside(name)?;
+        self.rename(name, (self, &other))?;
+        let new_path = path.with_file_name(other);
+        let (path, new_path) = (path.display(), new_path.display());
+        // `eprintln` would panic if the log has no reader.
+        let _ = writeln!(io::stderr(), "narun: renamed `{path}` to `{new_path}` to place a file there");
+        Ok(())
+    }
+
+    /// Moves an entry into another directory. An entry of that name there becomes `NAME.before`. The name is never
+    /// absent, unless the file system cannot exchange entries.
+    pub fn displace(&self, name: &OsStr, into: &Self) -> io::Result<()> {
+        if into.metadata(name).is_none() {
+            return self.rename(name, (into, name));
+        }
+        let other = into.name_aside(name)?;
+        self.rename(name, (into, &other))?;
+        let Err(error) = into.exchange(name, &other) else { return Ok(()) };
+        into.rename(&other, (self, name))?;
+        if error.raw_os_error() != Some(libc::EINVAL) {
+            return Err(error);
+        }
+        into.rename(name, (into, &other))?;
+        self.rename(name, (into, name))
+    }
+
+    fn exchange(&self, one: &OsStr, other: &OsStr) -> io::Result<()> {
+        let (one, other) = (CString::new(one.as_encoded_bytes())?, CString::new(other.as_encoded_bytes())?);
+        let (folder, flags) = (self.0.as_raw_fd(), libc::RENAME_EXCHANGE);
+        // SAFETY: both names are terminated and outlive the call. `nix` has renameat2(2) only for glibc.
+        let result = unsafe { libc::syscall(libc::SYS_renameat2, folder, one.as_ptr(), folder, other.as_ptr(), flags) };
+        Ok(Errno::result(result).map(drop)?)
+    }
+
+    /// The first free name among `NAME.before`, `NAME.before-2` and so on.
+    fn name_aside(&self, name: &OsStr) -> io::Result<OsString> {
         let names = (1_u32..).map(|number| {
             let mut other = name.to_owned();
             other.push(".before");
@@ -198,14 +234,7 @@ impl Folder {
             other
         });
         let other = names.take(ASIDE_MAX).find(|other| self.metadata(other).is_none());
-        let other =
-            other.ok_or_else(|| io::Error::new(io::ErrorKind::AlreadyExists, "another file is in its place"))?;
-        self.rename(name, (self, &other))?;
-        let new_path = path.with_file_name(other);
-        let (path, new_path) = (path.display(), new_path.display());
-        // `eprintln` would panic if the log has no reader.
-        let _ = writeln!(io::stderr(), "narun: renamed `{path}` to `{new_path}` to place a file there");
-        Ok(())
+        other.ok_or_else(|| io::Error::new(io::ErrorKind::AlreadyExists, "another file is in its place"))
     }
 
     /// Opens the directory for calls that do not accept `O_PATH`.

@@ -1,9 +1,11 @@
 //! Copies files into and out of the volumes of any node, over `/narun/volumes/1`. Shell.
 //!
-//! A stream carries one [`Request`], then a tar archive in [`Frame`]s in the direction of the copy. The transport
+//! A stream carries one [`Request`], then an archive in [`Frame`]s in the direction of the copy. The transport
 //! admits only members, and the API has authorized the user.
 
+use std::fs::DirBuilder;
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +23,14 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use narun_core::ids::{NodeKey, VolumeId};
 use narun_core::layout::Layout;
 use narun_folders::beneath::Folder;
-use narun_folders::exchange::{Unpack, pack, unpack};
+use narun_folders::exchange::{Unpack, inside, pack, unpack};
+use narun_folders::quota;
+use narun_folders::remove::remove;
 use narun_gossip::transport::{Protocol, Transport};
 
 use crate::logs::serve::read_frame;
 use crate::logs::wire::encode;
+use crate::volume_files::ABOVE_MODE;
 
 /// The size of a piece of a stream. It fits in a frame.
 const PIECE_LEN: usize = 32 << 10;
@@ -52,13 +57,31 @@ pub struct VolumePath {
     pub path: String,
 }
 
+/// What a stream into a volume contains.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+pub enum Writing {
+    /// A tar archive from a user.
+    #[n(0)]
+    Archive {
+        /// See [`Unpack::keeps_replaced`].
+        #[n(0)]
+        keeps_replaced: bool,
+    },
+    /// A member's transfer of the path from a snapshot.
+    #[n(1)]
+    Restore {
+        /// The user ID that owned the snapshot's volume.
+        #[n(0)]
+        owner: u32,
+    },
+}
+
 #[derive(minicbor::Encode, minicbor::Decode)]
 enum Request {
     #[n(0)]
     Read(#[n(0)] VolumePath),
-    /// The flag is [`Unpack::keeps_replaced`].
     #[n(1)]
-    Write(#[n(0)] VolumePath, #[n(1)] bool),
+    Write(#[n(0)] VolumePath, #[n(1)] Writing),
 }
 
 #[derive(minicbor::Encode, minicbor::Decode)]
@@ -92,8 +115,8 @@ impl Frame {
 pub trait VolumeFiles: Send + Sync {
     /// A tar archive of a file or directory.
     fn read(&self, node: NodeKey, from: VolumePath) -> BoxFuture<'_, io::Result<Pieces>>;
-    /// Unpacks a tar archive, and returns the number of files.
-    fn write(&self, node: NodeKey, to: VolumePath, keeps: bool, archive: Pieces) -> BoxFuture<'_, io::Result<u64>>;
+    /// Unpacks a stream, and returns the number of files.
+    fn write(&self, node: NodeKey, to: VolumePath, how: Writing, archive: Pieces) -> BoxFuture<'_, io::Result<u64>>;
 }
 
 /// Runs `work` on a blocking thread, and streams what it writes. Its writes fail once the stream is dropped.
@@ -168,8 +191,8 @@ impl VolumeCopies {
                 Ok(archive) => return send(archive, &mut writing).await,
                 Err(error) => Frame::failed(&error),
             },
-            Request::Write(to, keeps) => {
-                let written = self.write(self.me, to, keeps, received(reading)).await;
+            Request::Write(to, how) => {
+                let written = self.write(self.me, to, how, received(reading)).await;
                 written.map_or_else(|error| Frame::failed(&error), Frame::End)
             }
         };
@@ -206,14 +229,20 @@ impl VolumeFiles for VolumeCopies {
         })
     }
 
-    fn write(&self, node: NodeKey, to: VolumePath, keeps: bool, archive: Pieces) -> BoxFuture<'_, io::Result<u64>> {
+    fn write(&self, node: NodeKey, to: VolumePath, how: Writing, archive: Pieces) -> BoxFuture<'_, io::Result<u64>> {
         Box::pin(async move {
             if node == self.me {
                 let (top, _permit) = self.open(&to.volume)?;
-                let how = Unpack { inherits_owner: nix::unistd::geteuid().is_root(), keeps_replaced: keeps };
-                return consume(archive, move |source| unpack(source, &top, Path::new(&to.path), how)).await;
+                let (layout, inherits_owner) = (self.layout.clone(), nix::unistd::geteuid().is_root());
+                let write = move |source: &mut dyn Read| match how {
+                    Writing::Archive { keeps_replaced } => {
+                        unpack(source, &top, Path::new(&to.path), Unpack { inherits_owner, keeps_replaced })
+                    }
+                    Writing::Restore { owner } => restore(source, &layout, &top, &to, owner),
+                };
+                return consume(archive, write).await;
             }
-            let (mut reading, mut writing) = tokio::io::split(self.ask(node, &Request::Write(to, keeps)).await?);
+            let (mut reading, mut writing) = tokio::io::split(self.ask(node, &Request::Write(to, how)).await?);
             let sending = async {
                 // The response has the cause of a failure, or else reading it fails too.
                 let _ = send(archive, &mut writing).await;
@@ -225,6 +254,24 @@ impl VolumeFiles for VolumeCopies {
             }
         })
     }
+}
+
+/// Restores a path by way of a private directory among the staged volumes, which a node clears when it starts.
+fn restore(source: &mut dyn Read, layout: &Layout, top: &Folder, to: &VolumePath, owner: u32) -> io::Result<u64> {
+    let staged = layout.staged_volumes();
+    let (path, staging) = (inside(Path::new(&to.path))?, staged.join(format!(".path-{}", nix::unistd::gettid())));
+    DirBuilder::new().recursive(true).mode(ABOVE_MODE).create(&staged)?;
+    // It exists only if an earlier removal has failed.
+    let _ = remove(&staging);
+    DirBuilder::new().mode(0o700).create(&staging)?;
+    let folder = Folder::open(&staging)?;
+    // A rename works only within the project of a quota.
+    quota::include(&layout.volume(&to.volume), &folder)?;
+    let restored = narun_snapshots::receive_over(source, &folder, top, &path, owner);
+    if let Err(error) = remove(&staging) {
+        tracing::warn!(path = %staging.display(), %error, "cannot remove staged files");
+    }
+    Ok(restored?.files)
 }
 
 async fn send(mut archive: Pieces, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {

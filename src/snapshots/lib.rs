@@ -25,6 +25,6 @@ pub use bucket::{Bucket, Series, Upload};
 pub use error::Error;
 pub use keys::{Key, Keys};
 pub use nodes::NodeStore;
-pub use read::{Kind, Listed, Restore, Snapshot, Totals, receive};
+pub use read::{Kind, Listed, Restore, Snapshot, Totals, receive, receive_over};
 pub use store::{Object, Progress, Store};
 pub use write::{Writer, Written};

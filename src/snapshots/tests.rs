@@ -369,3 +369,49 @@ fn a_transfer_cannot_write_outside_its_directory() {
 fn tempdir_in(parent: &TempDir) -> TempDir {
     tempfile::tempdir_in(parent.path()).unwrap()
 }
+
+#[test]
+fn a_path_is_restored_whole_with_its_attributes_or_not_at_all() {
+    let mut volume = Volume::new();
+    fs::create_dir_all(volume.at("own/deep/er")).unwrap();
+    fs::write(volume.at("own/deep/er/data"), noise(1, 100_000)).unwrap();
+    if nix::unistd::geteuid().is_root() {
+        std::os::unix::fs::chown(volume.at("own/deep/er/data"), Some(1_234), Some(5_678)).unwrap();
+    }
+    fs::write(volume.at("own/deep/note"), "old").unwrap();
+    let (expected, snapshot) = (described(&volume.at("own/deep/er")), volume.snapshot().1);
+    let restore = |path: &str, cut: usize| {
+        let (mut transfer, staging) = (Vec::new(), tempdir().unwrap());
+        snapshot.send(&[path.into()], &mut transfer).unwrap();
+        let source = &mut &transfer[..transfer.len() - cut];
+        let (top, owner) = (folder(volume.dir.path()), snapshot.owner().unwrap());
+        receive_over(source, &folder(staging.path()), &top, Path::new(path), owner).map(|it| it.files)
+    };
+    fs::write(volume.at("own/deep/note"), "new").unwrap();
+    fs::remove_file(volume.at("own/deep/er/data")).unwrap();
+    let changed = described(volume.dir.path());
+    assert!(restore("own/deep", 5).is_err());
+    assert_eq!(described(volume.dir.path()), changed);
+
+    assert_eq!(restore("own/deep", 0).unwrap(), 4);
+    let notes = ["own/deep/note", "own/deep.before/note"].map(|path| fs::read_to_string(volume.at(path)).unwrap());
+    assert_eq!(notes, ["old", "new"]);
+    assert_eq!(described(&volume.at("own/deep/er")), expected);
+
+    fs::remove_dir_all(volume.at("own")).unwrap();
+    restore("own/deep/er/data", 0).unwrap();
+    assert_eq!(described(&volume.at("own/deep/er")), expected);
+
+    if nix::unistd::geteuid().is_root() {
+        std::os::unix::fs::chown(volume.dir.path(), Some(42), None).unwrap();
+        restore("own", 0).unwrap();
+        let owners = ["own/deep/note", "own/deep/er/data"].map(|path| fs::metadata(volume.at(path)).unwrap().uid());
+        assert_eq!(owners, [42, 1_234]);
+    }
+
+    let outside = tempdir().unwrap();
+    fs::remove_dir_all(volume.at("own")).unwrap();
+    symlink(outside.path(), volume.at("own")).unwrap();
+    assert!(restore("own/deep", 0).is_err());
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+}

@@ -1,7 +1,7 @@
 //! Restores, moves and failovers of volumes, and copies of their files.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::PathBuf;
 
 use serde_json::Value;
@@ -79,6 +79,11 @@ fn a_snapshot_is_restored_in_place_into_another_service_and_to_a_folder() {
     node.run(&["volume", "restore", "db-0", "-y"]).refused(1, &["has no snapshot"]);
     fs::create_dir(file(node, "db", "deep")).unwrap();
     fs::write(file(node, "db", "deep/note"), "before").unwrap();
+    if crate::host::is_root() {
+        chown(file(node, "db", "deep/note"), Some(1_234), None).unwrap();
+    }
+    let owner_and_time = || fs::metadata(file(node, "db", "deep/note")).map(|it| (it.uid(), it.mtime_nsec())).unwrap();
+    let original = owner_and_time();
     let id = snapshot(&cluster, "db");
     fs::write(file(node, "db", "deep/note"), "after").unwrap();
 
@@ -89,6 +94,7 @@ fn a_snapshot_is_restored_in_place_into_another_service_and_to_a_folder() {
     assert_eq!(node.json(&["volume", "files", &id, "deep"])[0]["name"], "note");
     node.run(&["volume", "restore", "db-0", "--path", "missing"]).refused(1, &["missing"]);
     node.ok(&["volume", "restore", "db-0", "--path", "deep/note"]);
+    assert_eq!(owner_and_time(), original);
     assert_eq!(["deep/note", "deep/note.before"].map(|name| read(node, "db", name)), ["before", "after"]);
 
     node.run(&["volume", "restore", "db-0"]).refused(1, &["confirmation is required"]);

@@ -18,7 +18,7 @@ use narun_engine::access::Intent;
 use narun_engine::transfers::TransferRequest;
 use narun_engine::view::{NodeStatus, VolumeState, VolumeView};
 use narun_folders::exchange::inside;
-use narun_node::volume_copy::{Pieces, VolumePath, produce};
+use narun_node::volume_copy::{Pieces, VolumePath, Writing, produce};
 use narun_snapshots::{Error, Kind, Listed, Snapshot};
 
 use super::transfers::{instance_id, request};
@@ -39,7 +39,7 @@ pub(crate) async fn download(
     respond(&state, state.volumes.read(node, from).await.map_err(refusal)?).await
 }
 
-/// `POST /v1/instances/{instance}/files`: unpacks a tar archive in a volume
+/// `POST /v1/instances/{instance}/files`: unpacks a tar archive in a volume, or restores a path in it
 pub(crate) async fn upload(
     State(state): State<ApiState>,
     Path(instance): Path<String>,
@@ -48,14 +48,22 @@ pub(crate) async fn upload(
 ) -> Result<Json<FilesCopied>, ApiError> {
     let (mut pieces, archive) = futures::channel::mpsc::channel(PIECES_MAX);
     let write = async {
-        let (instance, keeps) = (instance_id(&instance)?, wanted.keep);
+        let (instance, keeps, snapshot) = (instance_id(&instance)?, wanted.keep, wanted.snapshot.clone());
         let (node, to) = locate(&state, &instance, wanted).await?;
         let transfers = request(&state, TransferRequest::List).await?;
         if let Some(open) = transfers.iter().find(|it| it.instance == instance && it.stage.is_open()) {
             let text = format!("a {} of `{instance}` is in progress, and would discard the files", open.kind.word());
             return Err(Refusal::new(RefusalCode::Conflict, text));
         }
-        let files = state.volumes.write(node, to, keeps, archive.boxed()).await.map_err(refusal)?;
+        let (how, content) = match snapshot {
+            // Only the node supplies owners and attributes. A client could otherwise create set-user-ID files.
+            Some(snapshot) => {
+                drop(archive);
+                transfer_of(&state, &snapshot, &to.path).await?
+            }
+            None => (Writing::Archive { keeps_replaced: keeps }, archive.boxed()),
+        };
+        let files = state.volumes.write(node, to, how, content).await.map_err(refusal)?;
         let mut later = request(&state, TransferRequest::List).await?;
         later.retain(|it| it.instance == instance && transfers.iter().all(|earlier| earlier.id != it.id));
         if let Some(new) = later.first() {
@@ -78,6 +86,19 @@ pub(crate) async fn upload(
     };
     let (files, ()) = tokio::join!(write, feed);
     Ok(Json(FilesCopied { files: files? }))
+}
+
+/// A transfer of a path in the snapshot `ID` or `ID/VOLUME`.
+async fn transfer_of(state: &ApiState, snapshot: &str, path: &str) -> Result<(Writing, Pieces), Refusal> {
+    let (id, volume) = snapshot.split_once('/').map_or((snapshot, None), |(id, name)| (id, Some(name.to_owned())));
+    let (snapshot, path) =
+        open(state, id, &SnapshotFilesWanted { volume, path: path.to_owned(), format: None }).await?;
+    if path.as_os_str().is_empty() {
+        return Err(invalid("the path names the whole volume").hint("restore the instance instead"));
+    }
+    snapshot.stat(&path)?;
+    let how = Writing::Restore { owner: snapshot.owner()? };
+    Ok((how, until_revoked(state, produce(move |sink| snapshot.send(&[path], sink).map_err(of_snapshot)))))
 }
 
 /// `GET /v1/snapshots/{id}/files`

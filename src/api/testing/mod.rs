@@ -561,7 +561,7 @@ impl narun_node::volume_copy::VolumeFiles for NoVolumeFiles {
         &self,
         _: NodeKey,
         _: narun_node::volume_copy::VolumePath,
-        _: bool,
+        _: narun_node::volume_copy::Writing,
         _: narun_node::volume_copy::Pieces,
     ) -> BoxFuture<'_, std::io::Result<u64>> {
         Box::pin(async { Ok(0) })

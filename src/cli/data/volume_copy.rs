@@ -83,7 +83,7 @@ impl Cp {
         };
         let (owner, volume) = split_volume(owner);
         let instance = instance_named(client, owner).await?;
-        let wanted = VolumeFilesWanted { volume, node, path: path.to_owned(), keep: false };
+        let wanted = VolumeFilesWanted { volume, node, path: path.to_owned(), keep: false, snapshot: None };
         let copied = if is_upload {
             let failed = |error: io::Error| Failure::failed(format!("cannot read `{source}`: {error}"));
             fs::symlink_metadata(&source).map_err(failed)?;

@@ -45,7 +45,7 @@ pub(crate) struct Restore {
     /// The instance to restore, or one of its volumes
     #[arg(value_name = "INSTANCE[/VOLUME]")]
     instance: String,
-    /// The snapshot [default: the instance's newest]
+    /// The snapshot [default: the instance's newest, or the last one of volumes that were just lost with their node]
     #[arg(long, value_name = "ID")]
     snapshot: Option<String>,
     /// Run the instance on this node afterwards
@@ -132,6 +132,16 @@ impl Restore {
             all.retain(|it| volume.is_none_or(|volume| volume == it.volume));
         }
         all.sort_by(|one, other| (one.origin, &one.taken_at).cmp(&(other.origin, &other.taken_at)));
+        if let Some(new) = all.last().filter(|it| !it.volume_lost)
+            && let Some(old) = all.iter().rfind(|it| it.volume_lost && it.origin == new.origin && it.id != new.id)
+        {
+            let text = format!("`{instance}` has snapshots of lost volumes, and of the volumes that replaced them");
+            let hint = format!(
+                "`--snapshot {}` selects the lost data, and `--snapshot {}` the data since then",
+                old.id, new.id
+            );
+            return Err(Failure::failed(text).hint(hint));
+        }
         let newest: BTreeMap<String, Snapshot> = all.into_iter().map(|it| (it.volume.clone(), it)).collect();
         match newest.len() {
             0 => Err(Failure::failed(format!("no such snapshot of `{}`", self.instance))
@@ -142,12 +152,6 @@ impl Restore {
         }
     }
 
-    fn wanted(&self, snapshot: &Snapshot, format: SnapshotFormat) -> SnapshotFilesWanted {
-        note(format!("`{}` from {}", snapshot.volume, origin(&snapshot.id, &snapshot.taken_at)));
-        let (volume, path) = (Some(snapshot.volume.clone()), self.path.clone().unwrap_or_default());
-        SnapshotFilesWanted { volume, path, format: Some(format) }
-    }
-
     async fn download(&self, client: &Client, snapshots: &[Snapshot], to: &Path) -> Result<u64, Failure> {
         if fs::read_dir(to).is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(Failure::failed(format!("`{}` is not empty", to.display())).hint("name a new directory"));
@@ -155,7 +159,10 @@ impl Restore {
         let failed = |error: io::Error| Failure::failed(format!("cannot restore into `{}`: {error}", to.display()));
         let mut files = 0;
         for snapshot in snapshots {
-            let content = client.snapshot_content(&snapshot.id, &self.wanted(snapshot, SnapshotFormat::Narun)).await?;
+            announce(snapshot);
+            let (volume, path) = (Some(snapshot.volume.clone()), self.path.clone().unwrap_or_default());
+            let wanted = SnapshotFilesWanted { volume, path, format: Some(SnapshotFormat::Narun) };
+            let content = client.snapshot_content(&snapshot.id, &wanted).await?;
             let folder =
                 if snapshots.len() > 1 { to.join(inside(&snapshot.volume).map_err(failed)?) } else { to.to_owned() };
             let receive = move |source: &mut dyn io::Read| {
@@ -180,22 +187,27 @@ impl Restore {
         volume: Option<String>,
     ) -> Result<u64, Failure> {
         let path = inside(self.path.as_deref().unwrap_or_default()).map_err(Failure::failed)?;
-        let (Some(above), [snapshot]) = (path.parent(), snapshots) else {
+        let (Some(_), [snapshot]) = (path.parent(), snapshots) else {
             return Err(Failure::failed("--path names the whole volume").hint("omit it"));
         };
-        let content = client.snapshot_content(&snapshot.id, &self.wanted(snapshot, SnapshotFormat::Tar)).await?;
-        let volume = volume.or_else(|| Some(snapshot.volume.clone()));
-        let to =
-            VolumeFilesWanted { volume, node: self.from.clone(), path: format!("{}/", above.display()), keep: true };
-        let (content, progress) = with_progress(&snapshot.volume, content);
-        let copied = client.put_volume_files(instance, &to, content).await;
-        progress.done();
-        Ok(copied?.files)
+        announce(snapshot);
+        let to = VolumeFilesWanted {
+            volume: volume.or_else(|| Some(snapshot.volume.clone())),
+            node: self.from.clone(),
+            path: path.display().to_string(),
+            keep: true,
+            snapshot: Some(format!("{}/{}", snapshot.id, snapshot.volume)),
+        };
+        Ok(client.put_volume_files(instance, &to, Box::pin(futures::stream::empty())).await?.files)
     }
 }
 
 fn inside(path: &str) -> io::Result<PathBuf> {
     narun_folders::exchange::inside(Path::new(path))
+}
+
+fn announce(snapshot: &Snapshot) {
+    note(format!("`{}` from {}", snapshot.volume, origin(&snapshot.id, &snapshot.taken_at)));
 }
 
 fn origin(id: &str, taken_at: &str) -> String {

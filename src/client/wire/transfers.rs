@@ -91,6 +91,10 @@ pub struct VolumeFilesWanted {
     pub path: String,
     /// Rename what an upload replaces to `NAME.before`.
     pub keep: bool,
+    /// Instead of an upload, restore `path` from this snapshot (`ID` or `ID/VOLUME`): atomically, with owners and
+    /// attributes. What it replaces is renamed to `NAME.before`. The body is ignored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
 }
 
 /// `POST /v1/instances/{instance}/files`

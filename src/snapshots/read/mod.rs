@@ -1,9 +1,11 @@
 //! Reads a snapshot. Shell.
 //!
 //! `packs` fetches and decrypts chunks. `restore` writes a directory pack by pack, so that each pack is read once.
-//! `stream` delivers files one after the other instead. Both create files with `tree`.
+//! `stream` delivers files one after the other instead. Both create files with `tree`. `replace` puts a path
+//! from a stream into a directory that is in use.
 
 mod packs;
+mod replace;
 mod restore;
 mod stream;
 mod tree;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use narun_core::time::Wall;
 
 pub(crate) use self::packs::Packs;
+pub use self::replace::receive_over;
 pub use self::restore::Restore;
 pub use self::stream::receive;
 use self::stream::{Content, InOrder};
@@ -103,6 +106,11 @@ impl Snapshot {
     /// Describes one file. Paths are relative to the volume.
     pub fn stat(&self, path: &Path) -> Result<Listed, Error> {
         self.entry(path).map(|entry| listed(&entry))
+    }
+
+    /// The user ID that owned the volume.
+    pub fn owner(&self) -> Result<u32, Error> {
+        self.entry(Path::new("")).map(|top| top.owner.0)
     }
 
     /// The content of a directory, or the one file at the path.
