@@ -112,18 +112,17 @@ fn the_process_of_the_holder_that_leads_dies_and_another_fires_its_slots() {
 }
 
 #[test]
-fn a_leader_that_stalls_for_a_second_is_not_replaced() {
-    scenario_with_ledger("a_leader_that_stalls_for_a_second_is_not_replaced", 5, async |mut world| {
+fn a_voter_that_alone_loses_its_connection_to_the_leader_causes_no_election() {
+    let name = "a_voter_that_alone_loses_its_connection_to_the_leader_causes_no_election";
+    scenario_with_ledger(name, 3, async |mut world| {
         let old = leader(&world).expect("one leads");
         let term = standing(&world, old).term;
-        for _ in 0..5 {
-            // Together with the gap between two heartbeats, this outlasts the leader's lease.
-            world.stall(old, true);
-            world.run_for(Duration::from_secs(1)).await;
-            world.stall(old, false);
-            world.run_for(Duration::from_millis(2_070)).await;
-        }
-        assert_eq!((leader(&world), standing(&world, old).term), (Some(old), term));
+        let (leading, voter) = (world.hosts[old].key, world.hosts[(old + 1) % 3].key);
+        world.fabric.cut(leading, voter);
+        world.fabric.cut(voter, leading);
+        // A connection over a cut link closes within 15 s. From then on, the leader is down for that voter.
+        world.run_for(Duration::from_secs(30)).await;
+        assert_eq!([0, 1, 2].map(|host| standing(&world, host).term), [term; 3]);
     });
 }
 
