@@ -3,7 +3,7 @@
 //! The node that takes a snapshot writes one immutable [`Snapshot`] document. The holders then fetch its blobs and say
 //! so in their [`Report`], and the document is marked as completed. Only a completed snapshot can be restored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -73,6 +73,10 @@ pub struct Snapshot {
     /// How long the instance was frozen or stopped.
     #[n(9)]
     pub paused_ms: u64,
+    /// Whether it was taken with `consistency: none`, so that its files may be from different instants.
+    #[n(10)]
+    #[cbor(default)]
+    pub is_unpaused: bool,
 }
 
 /// Why a snapshot was taken.
@@ -165,6 +169,10 @@ pub struct Report {
     /// Why the node cannot fetch a blob of a snapshot.
     #[n(2)]
     pub trouble: Option<String>,
+    /// The volumes whose deleted snapshots the node could not remove from a bucket, each with the error.
+    #[n(3)]
+    #[cbor(default)]
+    pub unpruned: BTreeMap<VolumeId, String>,
 }
 
 /// An attempt to take a snapshot of some of an instance's volumes.

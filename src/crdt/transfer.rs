@@ -66,6 +66,10 @@ pub struct Transfer {
     /// Why the transfer has failed or was cancelled.
     #[n(12)]
     pub reason: Option<String>,
+    /// For a move of volumes that have started empty, the snapshots of the lost data that they have replaced.
+    #[n(13)]
+    #[cbor(default)]
+    pub lost: Vec<SnapshotId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
@@ -235,6 +239,7 @@ mod tests {
             boot: 0,
             displaced: Vec::new(),
             reason: None,
+            lost: Vec::new(),
         })
     }
 

@@ -76,7 +76,7 @@ impl Snapshots for SimSnapshots {
             Task::Freeze { name, .. } | Task::Thaw { name, .. } => {
                 return self.respond(10, Input::Process(ProcessEvent::Checked { run: name, error: None }));
             }
-            Task::Forget { .. } => Event::Forgotten { is_done: true },
+            Task::Forget { .. } => Event::Forgotten(Ok(())),
         };
         self.respond(300, Input::Snapshots(event));
     }

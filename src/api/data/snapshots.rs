@@ -199,7 +199,7 @@ fn is_wanted(wanted: &SnapshotsWanted, service: &ServiceName) -> bool {
     wanted.service.as_ref().is_none_or(|name| name == service.as_str())
 }
 
-fn told(SnapshotView { source, holders, is_local }: &SnapshotView) -> Snapshot {
+fn told(SnapshotView { source, holders, is_local, is_of_lost_data }: &SnapshotView) -> Snapshot {
     let snapshot = &source.snapshot;
     Snapshot {
         id: snapshot.id.to_string(),
@@ -217,6 +217,7 @@ fn told(SnapshotView { source, holders, is_local }: &SnapshotView) -> Snapshot {
         holders: holders.iter().map(|(name, _)| name.to_string()).collect(),
         targets: source.buckets.iter().map(ServiceName::to_string).collect(),
         local: *is_local,
+        volume_lost: *is_of_lost_data,
         readable: source.is_readable(),
     }
 }

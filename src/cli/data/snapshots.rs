@@ -70,7 +70,7 @@ enum Command {
     ///
     /// SIZE is that of the files, and ADDED is what the snapshot has added to each copy. JSON keys: id, volume,
     /// instance, service, origin, node, taken_at, cause, files, size, added, paused_ms, holders, targets, local,
-    /// readable.
+    /// volume_lost, readable.
     #[command(after_long_help = "Example:\n  narun volume snapshots list db-0")]
     List(List),
     /// Read every copy of snapshots back, and verify it

@@ -33,6 +33,8 @@ pub struct Snapshot {
     pub targets: Vec<String>,
     /// Whether only the volume's own node has the snapshot, so that it is no backup.
     pub local: bool,
+    /// Whether the volume was lost with a removed node, and has not been restored. Retention spares such a snapshot.
+    pub volume_lost: bool,
     /// Whether a target, or a holder that is up, has the snapshot.
     pub readable: bool,
 }

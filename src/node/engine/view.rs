@@ -633,6 +633,8 @@ pub enum ProblemCode {
     BackupOverdue,
     /// Only a volume's own node holds its newest snapshot.
     BackupLocal,
+    /// Deleted snapshots could not be removed from a bucket.
+    BackupPruneFailed,
     /// No member and no bucket has a snapshot.
     SnapshotLost,
     /// The last backup of the cluster to a target with a schedule has failed.
@@ -702,6 +704,7 @@ impl ProblemCode {
             Self::BackupFailed => ("backup-failed", "volume"),
             Self::BackupOverdue => ("backup-overdue", "volume"),
             Self::BackupLocal => ("backup-local", "volume"),
+            Self::BackupPruneFailed => ("backup-prune-failed", "volume"),
             Self::SnapshotLost => ("snapshot-lost", "volume"),
             Self::ClusterBackupFailed => ("cluster-backup-failed", "backup"),
             Self::ClusterBackupOverdue => ("cluster-backup-overdue", "backup"),

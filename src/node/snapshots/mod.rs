@@ -72,12 +72,16 @@ impl Reader {
     }
 
     async fn forget(&self, id: SnapshotId, volume: &VolumeId, buckets: &[ServiceName]) -> Result<(), Refusal> {
+        let mut result = Ok(());
         for bucket in buckets {
-            let series = self.series(bucket, volume).await?;
-            let keys = targets::keys(&self.node, &self.vault).await?;
-            blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune())).await?;
+            result = result.and(self.forget_in(id, volume, bucket).await);
         }
-        Ok(())
+        result
+    }
+
+    async fn forget_in(&self, id: SnapshotId, volume: &VolumeId, bucket: &ServiceName) -> Result<(), Refusal> {
+        let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);
+        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune())).await.map(drop)
     }
 }
 
@@ -133,8 +137,9 @@ impl Snapshots for SnapshotShell {
                     if let Err(refusal) = &forgotten {
                         tracing::warn!(%id, %volume, error = refusal.message, "cannot remove a snapshot from a bucket");
                     }
+                    let event = Event::Forgotten(forgotten.map_err(|refusal| refusal.message));
                     // Fails only if the runtime has stopped.
-                    let _ = inputs.send(Input::Snapshots(Event::Forgotten { is_done: forgotten.is_ok() })).await;
+                    let _ = inputs.send(Input::Snapshots(event)).await;
                 });
             }
         }

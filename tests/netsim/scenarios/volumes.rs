@@ -1,6 +1,15 @@
 //! Volumes: an instance never starts without its data, unless the user deletes the volume.
 
-use narun_engine::input::{Request, WhichVolumes};
+use std::collections::BTreeSet;
+
+use narun_core::ids::InstanceId;
+use narun_core::refusal::Refusal;
+use narun_crdt::snapshot::{Cause, SnapshotId};
+use narun_crdt::transfer::{Kind, Stage};
+use narun_engine::input::{Departing, Request, WhichVolumes};
+use narun_engine::snapshots::{self, Take};
+use narun_engine::transfers::{Places, TransferRequest, TransferView};
+use narun_spec::backup::{Backup, Consistency, Failover, Retention};
 
 use super::*;
 use crate::operations::anywhere;
@@ -64,5 +73,110 @@ fn an_instance_waits_for_the_node_with_its_volume() {
             })
             .await;
         at_rest(&mut world, &[]).await;
+    });
+}
+
+/// Runs `story` with a ledger, and passes it the host of `db`, whose volume has this schedule, and another host.
+fn with_backups(name: &str, schedule: &str, failover: Option<Failover>, story: impl AsyncFn(&mut World, usize, usize)) {
+    for seed in seeds(1) {
+        let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim {name} -- --nocapture");
+        let story = &story;
+        let plan = Plan { seed, hosts: 4, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
+        simulate(plan, &replay, |mut world| async move {
+            world.found(4).await;
+            world.run_for(Duration::from_secs(15)).await;
+            let mut deployment = Deployment::new("db", "m1", anywhere(1)).volume("data");
+            let keep = Retention { last: 2, daily: 0, weekly: 0, monthly: 0 };
+            deployment.volumes[0].backup =
+                Some(Backup { schedule: Some(schedule.to_owned()), keep, ..Backup::default() });
+            deployed(&mut world, 0, Deployment { failover, ..deployment }).await;
+            world.run_for(Duration::from_secs(15)).await;
+            let home = hosts(&world)[0];
+            story(&mut world, home, (home + 1) % 4).await;
+        });
+    }
+}
+
+/// The IDs of the snapshots that a host knows, oldest first.
+fn snapshot_ids(world: &World, host: usize) -> Vec<SnapshotId> {
+    world.view(host).snapshots.all.iter().map(|it| it.source.snapshot.id).collect()
+}
+
+fn places() -> Places {
+    Places { instance: InstanceId { service: service_name("db"), index: 0 }, from: None, to: None }
+}
+
+async fn transfers(world: &mut World, host: usize, request: TransferRequest) -> Result<Vec<TransferView>, Refusal> {
+    match world.ask(host, Request::Transfer(Box::new(request))).await.expect("the node runs")? {
+        Response::Transfers(transfers) => Ok(transfers),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Repeats a transfer until no simulated disk makes it fail.
+async fn transferred(world: &mut World, host: usize, request: TransferRequest) {
+    for _ in 0..5 {
+        transfers(world, host, request.clone()).await.unwrap();
+        world.run_for(Duration::from_secs(30)).await;
+        if transfers(world, host, TransferRequest::List).await.unwrap()[0].stage == Stage::Done {
+            return;
+        }
+    }
+    panic!("{request:?} does not finish");
+}
+
+#[test]
+fn the_snapshots_of_an_empty_replacement_do_not_displace_those_of_the_lost_data() {
+    with_backups("the_snapshots_of_an_empty_replacement", "*/10 * * * * *", None, async |world, home, other| {
+        let has_two = |world: &World| (snapshot_ids(world, other).len() >= 2).then_some(()).ok_or("too few".into());
+        world.until(REST, "two snapshots", has_two).await;
+        world.kill(home).await;
+        world.run_for(Duration::from_secs(30)).await;
+        let lost = snapshot_ids(world, other);
+        let node = world.hosts[home].name.clone();
+        world.ask(other, Request::RemoveNode { node, how: Departing::forced(true) }).await.unwrap().unwrap();
+        let mut later = BTreeSet::new();
+        let has_expired = |world: &World| {
+            later.extend(snapshot_ids(world, other).into_iter().filter(|id| !lost.contains(id)));
+            (later.len() > 4).then_some(()).ok_or(format!("{later:?}"))
+        };
+        world.until(REST, "snapshots of the empty volume", has_expired).await;
+        assert!(snapshot_ids(world, other).starts_with(&lost));
+        let restore =
+            |snapshot, dry_run| TransferRequest::Restore { places: places(), volume: None, snapshot, dry_run };
+        let planned = transfers(world, other, restore(None, true)).await.unwrap();
+        assert_eq!(planned[0].sources[0].snapshot.map(|(id, _)| id), lost.last().copied());
+
+        transferred(world, other, TransferRequest::Move { places: places(), dry_run: false }).await;
+        assert!(snapshot_ids(world, other).starts_with(&lost));
+        let refusal = transfers(world, other, restore(None, true)).await.unwrap_err();
+        assert_eq!(refusal.code, RefusalCode::Conflict, "{refusal:?}");
+
+        transferred(world, other, restore(lost.last().copied(), false)).await;
+        let is_expired =
+            |world: &World| (!snapshot_ids(world, other).contains(&lost[0])).then_some(()).ok_or("no".into());
+        world.until(REST, "retention applies again", is_expired).await;
+    });
+}
+
+#[test]
+fn a_failover_skips_a_snapshot_that_was_taken_without_the_declared_pause() {
+    let failover = Some(Failover { after_seconds: 10 });
+    with_backups("a_failover_skips_a_snapshot", "0 0 29 2 *", failover, async |world, home, other| {
+        for (count, consistency) in [(1, None), (2, Some(Consistency::None))] {
+            // A simulated last pass may fail.
+            while snapshot_ids(world, other).len() < count {
+                let which =
+                    WhichVolumes { service: service_name("db"), index: None, name: None, node: None, unused: false };
+                let take = Take { which, to: Vec::new(), consistency, is_full: false, cause: Cause::Request };
+                world.ask(other, Request::Snapshots(snapshots::Request::Take(Box::new(take)))).await.unwrap().unwrap();
+                world.run_for(Duration::from_secs(15)).await;
+            }
+        }
+        let frozen = snapshot_ids(world, other)[0];
+        world.kill(home).await;
+        world.until(REST, "db elsewhere", |world| (hosts(world).len() == 1).then_some(()).ok_or("no".into())).await;
+        let done = transfers(world, other, TransferRequest::List).await.unwrap().remove(0);
+        assert_eq!((done.kind, done.sources[0].snapshot.map(|(id, _)| id)), (Kind::Failover, Some(frozen)));
     });
 }

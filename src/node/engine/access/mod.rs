@@ -10,6 +10,7 @@ pub(crate) mod deploy_steps;
 pub mod oidc;
 mod rules;
 mod scoped;
+mod snapshots;
 pub(crate) mod tokens;
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(3_600);
 /// Maximum finished attempts in a node's record.
 const FINISHED_MAX: usize = 500;
 
-/// Maximum blobs of a snapshot on nodes, which its document lists: about 500 GiB of packs.
+/// Maximum blobs of a snapshot on nodes, which its document lists: about 4 TiB of packs.
 const BLOBS_MAX: usize = 32_000;
 
 #[derive(Debug, Default)]
@@ -264,7 +264,7 @@ impl Engine {
 
     pub(crate) fn apply_snapshot_event(&mut self, event: Event, out: &mut Out) {
         let id = match &event {
-            Event::Forgotten { is_done } => return self.snapshot_forgotten(*is_done, out),
+            Event::Forgotten(result) => return self.snapshot_forgotten(result.as_ref().err(), out),
             Event::Progress(id, _) | Event::Stored(id, _) => *id,
             Event::Read(id, _) | Event::Written(id, _) | Event::Uploaded(id, _) => *id,
         };
@@ -525,6 +525,7 @@ impl Engine {
             buckets: to.buckets.clone(),
             content,
             paused_ms: u64::try_from(run.paused.as_millis()).unwrap_or(u64::MAX),
+            is_unpaused: run.consistency == Consistency::None,
         };
         let snapshots: Vec<Snapshot> = run.volumes.iter().zip(contents).map(snapshot).collect();
         let needed: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.content.blobs).map(|blob| blob.hash).collect();

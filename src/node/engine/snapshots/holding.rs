@@ -142,7 +142,7 @@ impl Engine {
         for document in self.snapshots.documents.values().filter(|it| it.stage != Stage::Released) {
             let snapshot = &document.snapshot;
             let chosen = if snapshot.on_nodes { self.chosen_holders(snapshot, &all) } else { continue };
-            let has_it = |node: &NodeKey| self.cluster.connected().contains(node) && self.is_held_by(node, snapshot);
+            let has_it = |node: &NodeKey| self.cluster.reachable().contains(node) && self.is_held_by(node, snapshot);
             let is_safe = (!chosen.is_empty() && chosen.iter().all(has_it)) || bug!(SnapshotsNotHandedOver);
             let interest = match document.stage {
                 Stage::Copying if chosen.contains(&self.me) => Interest::Fetch,
@@ -185,7 +185,7 @@ impl Engine {
 
     /// The missing blobs that are being fetched or come next, those of new snapshots first.
     fn next_fetches(&self) -> Vec<BlobHash> {
-        let is_offered = |hash: &&BlobHash| self.known.holders(hash).any(|it| self.cluster.connected().contains(it));
+        let is_offered = |hash: &&BlobHash| self.known.holders(hash).any(|it| self.cluster.reachable().contains(it));
         let of = |interest| {
             let missing = self.snapshots.holding.missing.iter().filter(move |(_, it)| **it == interest);
             missing.map(|(hash, _)| hash).filter(is_offered).take(FETCHES_MAX)
@@ -201,7 +201,7 @@ impl Engine {
         let meant: Vec<&BlobHash> = scope.map_or_else(|| pinned.keys().collect(), |scope| scope.iter().collect());
         for hash in meant.into_iter().filter(|hash| self.copies.holds(hash)).copied().chain(self.next_fetches()) {
             let Some(size) = pinned.get(&hash) else { continue };
-            let holders = self.known.holders(&hash).filter(|node| self.cluster.connected().contains(node));
+            let holders = self.known.holders(&hash).filter(|node| self.cluster.reachable().contains(node));
             let is_repair = missing.get(&hash) == Some(&Interest::Repair);
             needs.insert(hash, Need { size: *size, holders: holders.copied().collect(), is_repair, ..Need::default() });
         }

@@ -210,6 +210,7 @@ impl Engine {
             held: self.snapshots.holding.held.clone(),
             attempts: self.snapshots.attempts.reported(),
             trouble: self.snapshots.holding.trouble.clone(),
+            unpruned: self.snapshots.unpruned(),
         };
         if self.cluster.is_member(&self.me) {
             self.say(Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()), out);
@@ -255,7 +256,7 @@ impl Engine {
         self.snapshots.of(volume).filter(|it| !is_per_node || it.node == *node).collect()
     }
 
-    fn backup_of(&self, volume: &VolumeId) -> Option<&Backup> {
+    pub(crate) fn backup_of(&self, volume: &VolumeId) -> Option<&Backup> {
         let current = &self.services.get(&volume.instance.service)?.current;
         let declared = current.spec.volumes.iter().find(|it| it.name == volume.name);
         declared.filter(|_| current.revision.origin == volume.origin)?.backup.as_ref()

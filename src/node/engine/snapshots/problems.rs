@@ -35,6 +35,14 @@ impl Engine {
             message: format!("no node or backup target has {count} of the snapshots of volume `{}`", volume.name),
             hint: format!("`narun volume snapshots list {volume}` shows them; delete them, and take a new one"),
         }));
+        let reports = self.snapshots.reports.iter().filter(|(node, _)| self.cluster.is_member(node));
+        let unpruned: BTreeMap<_, _> = reports.flat_map(|(_, report)| &report.unpruned).collect();
+        problems.extend(unpruned.into_iter().map(|(volume, error)| Problem {
+            subject: volume.instance.to_string(),
+            code: ProblemCode::BackupPruneFailed,
+            message: format!("cannot remove old snapshots of volume `{}` from a backup target: {error}", volume.name),
+            hint: "the bucket grows until this is fixed; see `narun backup-target check`; narun retries".to_owned(),
+        }));
         problems
     }
 

@@ -1,7 +1,7 @@
 //! Starts the snapshots that the schedules of this node's volumes ask for. Pure.
 //!
 //! Only the latest slot counts, so a node that was down takes one snapshot when it returns. The ledger gives each slot
-//! to one node.
+//! to one node, unless every node has volumes of its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Engine {
         }
         for ((instance, slot), volumes) in due {
             if self.is_per_node(&instance.service) {
-                // No other node can have these volumes.
+                // No other node can have these volumes, and the stored document of a snapshot names its slot.
                 self.begin_slot(volumes, slot);
                 continue;
             }
@@ -90,13 +90,13 @@ impl Engine {
         }
     }
 
-    fn is_free_for_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
+    pub(super) fn is_free_for_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
         // The snapshot of an attempt that was interrupted may still be completed.
         let copying = self.snapshots.documents.values().filter(|it| it.stage == Stage::Copying);
         let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == self.me && it.volume == *volume);
         !own.any(|it| it.cause == Cause::Slot(slot))
             && self.may_change_snapshots()
-            && self.runs.runner().is_upgraded()
+            && (self.is_per_node(&volume.instance.service) || self.runs.runner().is_upgraded())
             && self.is_home(&self.me, volume)
             && !self.is_transferring(&volume.instance)
             && !self.snapshots.attempts.has(&volume.instance)

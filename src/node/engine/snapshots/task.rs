@@ -57,9 +57,7 @@ pub enum Event {
     Written(SnapshotId, Result<Vec<Content>, String>),
     /// The uploads that have failed.
     Uploaded(SnapshotId, Vec<FailedUpload>),
-    Forgotten {
-        is_done: bool,
-    },
+    Forgotten(Result<(), String>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,22 +1,28 @@
 //! The order of an attempt's steps, and what a failure at each of them leaves behind.
 
+use narun_blobs::event::BlobEvent;
 use narun_core::ids::{BlobHash, InstanceId};
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Blob;
 use narun_crdt::snapshot::Content;
+use narun_spec::backup::Consistency;
 
 use super::task::{Event, Step, Task};
 use super::*;
 use crate::effect::{Effect, Response};
 use crate::input::{FilesEvent, Input, WhichVolumes};
 use crate::solo_cluster::name;
-use crate::tests::Node;
+use crate::targets::tests::{ask, put};
+use crate::tests::{Node, exchange, two_nodes};
 use crate::view::ProblemCode;
 
 const PACK: Blob = Blob { hash: BlobHash([9; 32]), size: 10 };
 
 fn database(backup: &str, rest: &str) -> Node {
-    let mut node = Node::founder();
+    with_database(Node::founder(), backup, rest)
+}
+
+fn with_database(mut node: Node, backup: &str, rest: &str) -> Node {
     node.deploy(&format!("{{name: db, tag: v1, volumes: [{{name: data, path: data, backup: {backup}}}], {rest}}}"))
         .unwrap();
     node.obey();
@@ -182,4 +188,124 @@ fn retention_keeps_the_last_snapshot_of_a_lost_volume() {
     node.wait(Duration::from_secs(1));
     let kept: Vec<_> = node.engine.snapshots.of(&own.volume).map(|it| it.id).collect();
     assert_eq!(kept, [own.id, SnapshotId([2; 6]), SnapshotId([4; 6])]);
+}
+
+fn volume() -> VolumeId {
+    VolumeId { instance: InstanceId { service: name("db"), index: 0 }, origin: 0, name: "data".parse().unwrap() }
+}
+
+/// Starts a snapshot whose root is `PACK`, and which shares the pack `shared` with its parent.
+fn share(node: &mut Node, cause: Cause, shared: Blob) -> SnapshotId {
+    let id = SnapshotId([1; 6]);
+    node.engine.take_snapshot(id, vec![volume()], cause, Consistency::None);
+    node.wait(Duration::from_millis(10));
+    assert_eq!(serve(node, "", "finish"), ["read", "finish"]);
+    let content = Content { root: PACK.hash, blobs: vec![PACK, shared], files: 1, size: 1, added: 10 };
+    node.input(Input::Snapshots(Event::Written(id, Ok(vec![content]))));
+    id
+}
+
+/// Volumes with this placement need no ledger.
+const PER_NODE: &str = "nodes: [{name: all}]";
+
+const SHARED: Blob = Blob { hash: BlobHash([8; 32]), size: 10 };
+
+/// Enters a snapshot that only the target `s3` has.
+fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
+    put(node, "s3", "key", false).unwrap();
+    let snapshot = Snapshot {
+        id: SnapshotId([1; 6]),
+        volume: volume(),
+        node: node.engine.me,
+        node_name: "n1".to_owned(),
+        at: node.now.wall,
+        cause,
+        on_nodes: false,
+        buckets: vec![name("s3")],
+        content: Content { root: PACK.hash, blobs: vec![PACK], files: 1, size: 1, added: 10 },
+        paused_ms: 0,
+        is_unpaused: false,
+    };
+    let id = snapshot.id;
+    node.request(crate::input::Request::Snapshots(Request::Adopt(Box::new(snapshot)))).unwrap();
+    id
+}
+
+#[test]
+fn a_node_that_is_no_holder_keeps_the_shared_packs_while_a_snapshot_is_copied() {
+    let (a, mut b) = two_nodes();
+    let mut a = with_database(a, "{}", "nodes: [{name: n1}]");
+    b.wait(Duration::from_secs(2));
+    b.input(Input::Blob(BlobEvent::Stored(SHARED.hash, SHARED.size)));
+    exchange(&mut a, &mut b);
+    share(&mut a, Cause::Move(NodeKey([7; 32])), SHARED);
+    assert!(!b.engine.snapshots.pins(&SHARED.hash));
+    exchange(&mut a, &mut b);
+    assert!(b.engine.snapshots.pins(&SHARED.hash));
+}
+
+#[test]
+fn a_snapshot_fails_soon_if_no_node_has_a_shared_pack() {
+    let mut node = database("{}", "");
+    let id = share(&mut node, Cause::Request, SHARED);
+    node.wait(Duration::from_secs(60));
+    assert!(
+        matches!(state(&node, id), State::Failed(why) if why.contains("deleted or lost")),
+        "{:?}",
+        state(&node, id)
+    );
+}
+
+#[test]
+fn a_slot_is_not_taken_again_while_its_interrupted_snapshot_may_be_completed() {
+    let mut node = database("{}", PER_NODE);
+    share(&mut node, Cause::Slot(Wall(1)), SHARED);
+    node.engine.snapshots.attempts = attempts::Attempts::default();
+    assert_eq!([1, 2].map(|slot| node.engine.is_free_for_slot(&volume(), Wall(slot))), [false, true]);
+}
+
+#[test]
+fn a_node_takes_a_slot_of_its_own_volume_once_without_a_claim_even_if_it_restarts() {
+    let mut node = database("{schedule: '@hourly', consistency: none}", PER_NODE);
+    node.jump(Duration::from_secs(3_600));
+    assert!(serve(&mut node, "", "").contains(&"finish".to_owned()));
+    let mut again = Node::start(1, None, node.stored.clone(), node.now.mono.0);
+    again.now.wall = node.now.wall;
+    again.input(Input::Files(FilesEvent::Volumes { present: [volume()].into(), deleted: [].into() }));
+    again.wait(Duration::from_secs(15));
+    assert!(!serve(&mut again, "", "").contains(&"read".to_owned()));
+    again.jump(Duration::from_secs(3_600));
+    assert!(serve(&mut again, "", "").contains(&"read".to_owned()));
+}
+
+#[test]
+fn failed_pruning_is_a_problem_until_a_retry_succeeds() {
+    let mut node = database("{}", "");
+    let id = in_bucket(&mut node, Cause::Request);
+    node.request(crate::input::Request::Snapshots(Request::Delete { id, volume: None })).unwrap();
+    for result in [Err("access denied".to_owned()), Ok(())] {
+        let tasks = node.take(|effect| matches!(effect, Effect::Snapshots(Task::Forget { .. })).then_some(()));
+        assert_eq!(tasks.len(), 1);
+        node.input(Input::Snapshots(Event::Forgotten(result.clone())));
+        // The problem lasts while the retry runs.
+        node.jump(Duration::from_secs(1_000));
+        let problems = node.engine.snapshot_problems();
+        let found: Vec<_> = problems.into_iter().map(|it| (it.code, it.message.contains("access denied"))).collect();
+        assert_eq!(found, Vec::from_iter(result.is_err().then_some((ProblemCode::BackupPruneFailed, true))));
+    }
+}
+
+#[test]
+fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it() {
+    let mut node = database("{}", "");
+    let id = in_bucket(&mut node, Cause::Backup);
+    node.jump(Duration::from_secs(24 * 3_600));
+    assert_eq!(node.engine.snapshots.with_id(id).count(), 1);
+    for (snapshots, kept) in [(vec![id], 1), (Vec::new(), 0)] {
+        let (at, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new());
+        let backups = Some(vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }]);
+        ask(&mut node, crate::targets::Request::Report { name: name("s3"), run: None, backups }).unwrap();
+        node.wait(Duration::from_secs(1));
+        assert_eq!(node.engine.snapshots.with_id(id).count(), kept);
+    }
 }

@@ -9,10 +9,11 @@ use std::time::Duration;
 use narun_core::ids::VolumeId;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::{Cause, Snapshot, SnapshotId};
 
 use super::task::Task;
-use super::{Document, Stage};
+use super::{Document, Snapshots, Stage};
 use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
@@ -29,11 +30,25 @@ const INCOMPLETE_KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
 /// The pause after a bucket has not removed a snapshot.
 const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(900);
 
+/// Maximum volumes whose failed pruning a node reports. They usually share one cause.
+const UNPRUNED_MAX: usize = 100;
+
 /// The removal of snapshots from buckets. One runs at a time, because each prunes.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
     running: Option<DocKey>,
-    again_at: BTreeMap<DocKey, Mono>,
+    /// The time of the next attempt, and the error of the last.
+    failed: BTreeMap<DocKey, (Mono, String)>,
+}
+
+impl Snapshots {
+    pub(super) fn unpruned(&self) -> BTreeMap<VolumeId, String> {
+        let all = self.forgetting.failed.iter().filter_map(|(key, (_, error))| {
+            let document = self.documents.get(key).filter(|it| it.stage == Stage::Released)?;
+            Some((document.snapshot.volume.clone(), error.clone()))
+        });
+        all.collect::<BTreeMap<_, _>>().into_iter().take(UNPRUNED_MAX).collect()
+    }
 }
 
 impl Engine {
@@ -44,10 +59,7 @@ impl Engine {
         }
         let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
         let (pinned, expired) = (self.pinned_snapshots(), self.expired());
-        let is_all_connected = || self.cluster.connected().len() + 1 >= self.cluster.members().len();
-        // A backup of the cluster names its snapshots only at its end, so they do not age while it runs.
-        let started = self.targets.view().values().filter_map(|it| Some(it.open_run()?.started)).min();
-        let backup_age = |at: Wall| started.unwrap_or(self.now.wall).since(at);
+        let is_all_connected = || self.cluster.reachable().len() + 1 >= self.cluster.members().len();
         for (key, Document { snapshot, stage }) in &self.snapshots.documents {
             let age = self.now.wall.since(snapshot.at);
             let is_unneeded = match (stage, snapshot.cause) {
@@ -67,7 +79,7 @@ impl Engine {
                 (Stage::Complete, Cause::Slot(_)) => expired.contains(&(&snapshot.volume, snapshot.id)),
                 (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.looks_after(snapshot),
                 (Stage::Complete, Cause::Backup) => {
-                    backup_age(snapshot.at) > BACKUP_KEPT_FOR && self.looks_after(snapshot)
+                    self.backup_age(snapshot) > BACKUP_KEPT_FOR && self.looks_after(snapshot)
                 }
             };
             unneeded.extend(is_unneeded.then(|| key.clone()));
@@ -75,6 +87,19 @@ impl Engine {
         whole.iter().for_each(|key| self.complete_snapshot(key, out));
         unneeded.iter().for_each(|key| self.release_snapshot(key, out));
         self.forget_in_buckets(out);
+    }
+
+    /// The age of a snapshot for a backup of the cluster, as of the latest backup that has listed the bucket.
+    ///
+    /// A backup names its snapshots only at its end, and both sides of a partition may write the target's document. So
+    /// only a later listing proves that no backup in the bucket needs the snapshot.
+    fn backup_age(&self, snapshot: &Snapshot) -> Duration {
+        let targets = self.targets.view();
+        let listed = snapshot.buckets.iter().filter_map(|name| targets.get(name)).map(|target| {
+            let newest = target.history.backups.iter().map(|backup| backup.at).max().unwrap_or(snapshot.at);
+            target.open_run().map_or(newest, |run| run.started.min(newest))
+        });
+        listed.min().unwrap_or(self.now.wall).since(snapshot.at)
     }
 
     /// Whether this node does what a snapshot needs: it has taken the snapshot, or stands in for a former member.
@@ -111,14 +136,14 @@ impl Engine {
         for volume in self.known.volumes_on(&self.me).iter().map(|held| &held.id) {
             let Some(backup) = self.backup_of(volume).filter(|_| self.is_home(&self.me, volume)) else { continue };
             let mut series = self.series(&self.me, volume);
-            series.retain(|it| matches!(it.cause, Cause::Slot(_)));
+            series.retain(|it| matches!(it.cause, Cause::Slot(_)) && !self.is_of_lost_data(it));
             let times: Vec<Wall> = series.iter().map(|it| it.at).collect();
             let kept = backup.keep.selects(&times, backup.timezone);
             // While a target is out of reach, new snapshots do not replace the last one that it has.
             let off_node = series.iter().rposition(|it| self.is_held_elsewhere(it) && !self.is_local(it));
             let in_buckets =
                 backup.to.buckets.iter().map(|name| series.iter().rposition(|it| it.buckets.contains(name)));
-            // Snapshots of an empty replacement do not displace the last one of the lost data.
+            // Snapshots of an empty replacement do not displace the last one of a deleted volume.
             let lost = series.iter().rposition(|it| self.is_of_lost_volume(it));
             let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes), lost]).flatten().collect();
             let surplus = series.iter().enumerate().filter(|(at, _)| !kept.contains(at) && !last.contains(at));
@@ -149,10 +174,12 @@ impl Engine {
 
     fn forget_in_buckets(&mut self, out: &mut Out) {
         let now = self.now.mono;
-        self.snapshots.forgetting.again_at.retain(|_, at| *at > now);
-        let Forgetting { running: None, again_at } = &self.snapshots.forgetting else { return };
+        let Snapshots { documents, forgetting, .. } = &mut self.snapshots;
+        forgetting.failed.retain(|key, _| documents.get(key).is_some_and(|it| it.stage == Stage::Released));
+        let Forgetting { running: None, failed } = &self.snapshots.forgetting else { return };
+        let is_due = |key: &DocKey| failed.get(key).is_none_or(|(at, _)| *at <= now);
         let mut released = self.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
-        let next = released.find(|(key, it)| !again_at.contains_key(key) && self.looks_after(&it.snapshot));
+        let next = released.find(|(key, it)| is_due(key) && self.looks_after(&it.snapshot));
         let Some((key, Document { snapshot, .. })) = next else { return };
         let buckets = self.snapshot_source(snapshot).buckets;
         out.act_when_durable(Effect::Snapshots(Task::Forget {
@@ -163,11 +190,13 @@ impl Engine {
         self.snapshots.forgetting.running = Some(key.clone());
     }
 
-    pub(super) fn snapshot_forgotten(&mut self, is_done: bool, out: &mut Out) {
+    pub(super) fn snapshot_forgotten(&mut self, error: Option<&String>, out: &mut Out) {
         let Some(key) = self.snapshots.forgetting.running.take() else { return };
         self.snapshots.is_dirty = true;
-        if !is_done {
-            self.snapshots.forgetting.again_at.insert(key, self.now.mono + FORGET_AGAIN_AFTER);
+        self.snapshots.forgetting.failed.remove(&key);
+        self.checkup.hurry(self.now.mono);
+        if let Some(error) = error {
+            self.snapshots.forgetting.failed.insert(key, (self.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
         } else if self.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
             self.delete_snapshot_document(&key, out);
         }

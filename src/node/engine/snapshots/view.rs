@@ -24,6 +24,8 @@ pub struct SnapshotView {
     pub holders: Vec<(NodeName, bool)>,
     /// Whether only the volume's own node has the snapshot, so that it is no backup.
     pub is_local: bool,
+    /// Whether its volume was lost with a removed node, and has not been restored.
+    pub is_of_lost_data: bool,
 }
 
 impl SnapshotsView {
@@ -79,7 +81,8 @@ impl Engine {
         let named = |node| Some((self.name_of(&node)?.clone(), self.is_up(&node)));
         let mut holders: Vec<_> = self.snapshot_holders(snapshot).into_iter().filter_map(named).collect();
         holders.sort();
-        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local: self.is_local(snapshot) }
+        let (is_local, is_of_lost_data) = (self.is_local(snapshot), self.is_of_lost_data(snapshot));
+        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local, is_of_lost_data }
     }
 
     pub(super) fn is_local(&self, snapshot: &Arc<Snapshot>) -> bool {

@@ -103,8 +103,11 @@ impl Engine {
             Request::Delete { name, force } => return self.delete_backup_target(&name, force, out),
             Request::Open(name) => return self.backup_target(&name).map(|_| self.sealed_keys([&secret_of(&name)])),
             Request::Keys => {
-                self.all_know("snapshots", Feature::Snapshots)?;
                 let mut keys: Vec<_> = self.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
+                // The caller creates the first key. An old member that joins later must not block existing backups.
+                if keys.is_empty() {
+                    self.all_know("snapshots", Feature::Snapshots)?;
+                }
                 keys.sort();
                 return Ok(self.sealed_keys(keys.into_iter().map(|(_, name)| name)));
             }

@@ -1,25 +1,26 @@
 use std::time::Duration;
 
+use narun_core::ids::SecretName;
 use narun_core::refusal::Refusal;
-use narun_crdt::target::{Location, Run, RunState, secret_of};
+use narun_crdt::target::{KEY_AREA, Location, Run, RunState, secret_of};
 
 use super::runs::RETRY_AFTER;
 use super::{Request, Response};
 use crate::input::{NewSecret, SealedSecret};
 use crate::solo_cluster::name;
-use crate::tests::{Node, exchange, two_nodes};
+use crate::tests::{Node, exchange, hear_version, two_nodes};
 use crate::{effect, input};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal> {
+pub(crate) fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal> {
     match node.request(input::Request::BackupTargets(Box::new(request)))? {
         effect::Response::BackupTargets(response) => Ok(response),
         other => panic!("{other:?}"),
     }
 }
 
-fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
+pub(crate) fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
     let new = NewSecret { name: secret_of(&name(target)), description: None, services: None, nodes: None };
     let (version, readers) = node.engine.next_sealing(&new)?;
     let sealed =
@@ -93,4 +94,36 @@ fn only_one_of_two_nodes_starts_a_scheduled_backup() {
     exchange(&mut a, &mut b);
     [&mut a, &mut b].into_iter().for_each(|node| node.wait(Duration::from_millis(1_100)));
     assert_eq!([last(&a), last(&b)].iter().flatten().count(), 1);
+}
+
+#[test]
+fn a_slot_of_the_cluster_is_not_taken_again_after_a_restart() {
+    let mut node = Node::founder();
+    put(&mut node, "s3", "key", false).unwrap();
+    schedule(&mut node, "0 3 * * *").unwrap();
+    node.jump(24 * HOUR);
+    finish(&mut node, RunState::Complete);
+    let mut again = Node::start(1, None, node.stored.clone(), node.now.mono.0);
+    again.now.wall = node.now.wall;
+    again.wait(Duration::from_secs(20));
+    assert_eq!(last(&again), last(&node));
+    again.jump(24 * HOUR);
+    assert!(last(&again).unwrap().state.is_open());
+}
+
+#[test]
+fn a_member_of_an_earlier_version_blocks_only_the_first_key_of_snapshots() {
+    for has_key in [false, true] {
+        let (mut a, b) = two_nodes();
+        if has_key {
+            let name = SecretName::internal(KEY_AREA, "first");
+            let new = NewSecret { name, description: None, services: None, nodes: None };
+            let (version, readers) = a.engine.next_sealing(&new).unwrap();
+            let readers = readers.into_iter().map(|(it, _)| it).collect();
+            a.request(input::Request::PutSecret(Box::new(SealedSecret { new, version, readers, sealed: vec![1] })))
+                .unwrap();
+        }
+        hear_version(&mut a, &b, "0.4.0");
+        assert_eq!(ask(&mut a, Request::Keys).is_ok(), has_key);
+    }
 }

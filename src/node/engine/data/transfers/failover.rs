@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
 use narun_core::time::Mono;
+use narun_crdt::snapshot::Snapshot;
 use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
 use narun_ledger::command::{CommandError, Reply};
 use narun_ledger::generation::Purpose;
 use narun_ledger::question::Answer;
 use narun_ledger::run::Fence;
+use narun_spec::backup::Consistency;
 
 use super::GenerationCall;
 use super::holds::excludes;
@@ -165,7 +167,11 @@ impl Engine {
     /// The snapshots and the node of a failover from the node `lost`.
     pub(super) fn plan_failover(&self, service: &Service, lost: NodeKey) -> Result<(Vec<Source>, NodeKey), Blocked> {
         let (spec, instance) = (&service.current.spec, only_instance(&service.name));
-        let sources = self.newest_sources(service, &instance, Some(lost));
+        // No user checks the result, so a snapshot without a pause counts only if the deployer has declared that safe.
+        let is_consistent = |it: &Snapshot| {
+            !it.is_unpaused || self.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
+        };
+        let sources = self.newest_sources_among(service, &instance, Some(lost), is_consistent);
         if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name)) {
             return Err(Blocked::NoSnapshot(missing.name.clone()));
         }

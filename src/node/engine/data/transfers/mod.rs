@@ -9,10 +9,12 @@
 //! ```
 //!
 //! `requests` starts a transfer from the snapshots that `sources` selects, and `steps` advances it. `holds` keeps
-//! instances away from incomplete and outdated data, and `failover` has the rules for singletons.
+//! instances away from incomplete and outdated data, and `failover` has the rules for singletons. `lost` recognizes the
+//! snapshots of data that empty volumes have replaced.
 
 mod failover;
 mod holds;
+mod lost;
 mod requests;
 mod sources;
 mod steps;
@@ -131,6 +133,7 @@ impl Engine {
         self.dirty.services.insert(instance.service.clone());
         self.dirty.rows.insert(instance.service.clone());
         self.transfers.active.insert(instance);
+        self.snapshots.look();
     }
 
     /// Reads the stored documents.

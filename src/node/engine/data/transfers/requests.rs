@@ -293,7 +293,7 @@ impl Engine {
         }
         let mut sources = match snapshot {
             Some(snapshot) => self.sources_in(service, snapshot, &volumes)?,
-            None => self.newest_sources(service, instance, current.0),
+            None => self.default_sources(service, instance, current.0)?,
         };
         sources.retain(|source| volumes.contains(&&source.volume));
         if sources.is_empty() {
@@ -331,12 +331,13 @@ impl Engine {
         ((from, from_name), to): (Current, NodeKey),
         sources: Vec<Source>,
     ) -> Transfer {
+        let origin = service.current.revision.origin;
         Transfer {
             generation: self.transfers.generation(instance).saturating_add(1),
             id,
             stage: if kind == Kind::Move { Stage::Copying } else { Stage::Loading },
             kind,
-            origin: service.current.revision.origin,
+            origin,
             from,
             from_name,
             to,
@@ -345,6 +346,7 @@ impl Engine {
             boot: 0,
             displaced: Vec::new(),
             reason: None,
+            lost: if kind == Kind::Move { self.lost_snapshots(instance, origin) } else { Vec::new() },
         }
     }
 }

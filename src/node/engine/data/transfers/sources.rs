@@ -33,6 +33,16 @@ impl Engine {
         instance: &InstanceId,
         from: Option<NodeKey>,
     ) -> Vec<Source> {
+        self.newest_sources_among(service, instance, from, |_| true)
+    }
+
+    pub(super) fn newest_sources_among(
+        &self,
+        service: &Service,
+        instance: &InstanceId,
+        from: Option<NodeKey>,
+        is_eligible: impl Fn(&Snapshot) -> bool,
+    ) -> Vec<Source> {
         let (spec, origin) = (&service.current.spec, service.current.revision.origin);
         let last = self.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
         let last = last.filter(|last| last.origin == origin && last.stage >= Stage::Done);
@@ -49,7 +59,11 @@ impl Engine {
         };
         let snapshots = |volume: &Volume| -> Vec<&Arc<Snapshot>> {
             let id = VolumeId { instance: instance.clone(), origin, name: volume.name.clone() };
-            self.snapshots.of(&id).rev().filter(|it| is_of_instance(it) && self.is_readable(it)).collect()
+            self.snapshots
+                .of(&id)
+                .rev()
+                .filter(|it| is_eligible(it) && is_of_instance(it) && self.is_readable(it))
+                .collect()
         };
         let schedule = |volume: &Volume| volume.backup.as_ref().and_then(|backup| backup.schedule.clone());
         let is_lost = from.is_none_or(|from| !self.is_up(&from));

@@ -185,11 +185,17 @@ impl Engine {
                 hint = format!("a move has not finished there; `narun node remove {shown}` returns to its source");
             }
             (None, Some(failover)) => match self.plan_failover(service, node) {
-                Ok(_) => hint += &format!("; `failover` does so after {} s", failover.after_seconds),
+                Ok((own, _)) if own == sources => {
+                    hint += &format!("; `failover` does so after {} s", failover.after_seconds);
+                }
+                Ok(_) => {
+                    let after = failover.after_seconds;
+                    hint += &format!("; after {after} s, `failover` uses the newest one without `consistency: none`");
+                }
                 Err(Blocked::NoNode) => message += "; no failover is possible, because no other node can run it",
                 Err(Blocked::NoSnapshot(volume)) => {
                     message +=
-                        &format!("; no failover is possible, because `{volume}` has no snapshot that can be read");
+                        &format!("; no failover is possible, because `{volume}` has no consistent snapshot in reach");
                 }
             },
             (None, None) => {}
