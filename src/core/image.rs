@@ -28,6 +28,11 @@ pub struct Image {
 }
 
 impl Image {
+    /// A single executable file.
+    pub fn of_binary(platform: Platform, Blob { hash, size }: Blob, file_name: &str) -> Self {
+        Self { platform, hash, size, file_name: file_name.to_owned(), release: None, container: None }
+    }
+
     /// A container image by itself.
     pub fn of_container(platform: Platform, container: Container) -> Self {
         let (Blob { hash, size }, file_name) = (container.index, container.reference.to_string());

@@ -2,8 +2,8 @@
 //!
 //! A node of one version reads these from nodes of every later version, so fields may only be added.
 
-use narun_core::ids::{BlobHash, NodeKey};
-use narun_core::platform::Platform;
+use narun_core::ids::NodeKey;
+use narun_core::image::Image;
 use narun_core::time::Wall;
 use narun_core::version::Version;
 
@@ -19,25 +19,12 @@ pub struct Upgrade {
     pub version: Version,
     /// One for each platform.
     #[n(2)]
-    pub binaries: Vec<Binary>,
+    pub binaries: Vec<Image>,
     /// The node that verified the binaries.
     #[n(3)]
     pub author: NodeKey,
     #[n(4)]
     pub at: Wall,
-}
-
-/// A binary of narun in the blob store.
-#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
-#[cbor(map)]
-pub struct Binary {
-    #[n(0)]
-    pub platform: Platform,
-    #[n(1)]
-    pub hash: BlobHash,
-    /// In bytes.
-    #[n(2)]
-    pub size: u64,
 }
 
 /// An order to one process of a node. The body of [`DocKey::node_order`](crate::catalog::DocKey::node_order).
@@ -77,7 +64,7 @@ pub struct Report {
     /// Absent once the node's facts show the new version.
     #[n(0)]
     pub progress: Option<Progress>,
-    /// The last turn that the node has granted as the ledger's leader, until that turn has ended.
+    /// The last turn that the node has granted as the ledger's leader, or that it waits for, until that turn has ended.
     #[n(1)]
     pub granted: Option<Turn>,
     /// The last order to power off that this process has accepted.

@@ -3,6 +3,7 @@
 use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
+use narun_crdt::upgrade::Turn;
 
 use crate::job::{JobGrant, JobReport, NewJob, QueueSettings, QueueUpdate};
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
@@ -306,6 +307,15 @@ pub enum Command {
         #[n(2)]
         node: NodeKey,
     },
+    /// By a node that is about to switch binaries: enters its turn, if the last turn is `after` or there is none.
+    #[n(90)]
+    TakeTurn {
+        #[n(0)]
+        turn: Turn,
+        /// A turn that the node knows to have ended.
+        #[n(1)]
+        after: Option<Turn>,
+    },
 }
 
 impl Command {
@@ -318,6 +328,7 @@ impl Command {
             | Self::NoteStatus(_)
             | Self::ChangeState { .. }
             | Self::ClaimBackup { .. }
+            | Self::TakeTurn { .. }
             | Self::Generation(_)
             | Self::Depart(_)
             | Self::Stay(_) => true,
@@ -447,6 +458,9 @@ pub enum Reply {
     /// The state after a [`Command::ChangeState`], and why the change was not made, if it was not.
     #[n(60)]
     State(#[n(0)] Box<StateRow>, #[n(1)] Option<StateConflict>),
+    /// The last turn after a [`Command::TakeTurn`].
+    #[n(90)]
+    Turn(#[n(0)] Turn),
 }
 
 /// Why the state machine rejects a command.

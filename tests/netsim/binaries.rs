@@ -36,6 +36,9 @@ pub(crate) struct State {
     is_replaced: bool,
     pub(crate) switches: u32,
     pub(crate) power_offs: u32,
+    /// Whether a self-test lasts until [`Binaries::finish_test`].
+    pub(crate) is_test_slow: bool,
+    running_test: Option<(Outbox, Input)>,
 }
 
 impl Binaries {
@@ -46,6 +49,11 @@ impl Binaries {
     /// Whether the process that has ended is followed by another at once.
     pub(crate) fn is_replaced(&self) -> bool {
         self.state().is_replaced
+    }
+
+    pub(crate) fn finish_test(&self) {
+        let (outbox, outcome) = self.state().running_test.take().expect("a slow self-test is running");
+        outbox.put(outcome);
     }
 
     /// Starts a process, by the rules of the real binary.
@@ -84,7 +92,12 @@ impl Upgrades for SimUpgrades {
         match task {
             Task::Test(candidate) => {
                 let error = (state.flaw == Flaw::FailsSelfTest).then(|| "the self-test failed".to_owned());
-                return self.outbox.put(Input::Upgrade(Outcome::Tested { upgrade: candidate.upgrade, error }));
+                let outcome = Input::Upgrade(Outcome::Tested { upgrade: candidate.upgrade, error });
+                match state.is_test_slow {
+                    true => state.running_test = Some((self.outbox.clone(), outcome)),
+                    false => self.outbox.put(outcome),
+                }
+                return;
             }
             Task::Confirm => {
                 state.confirmed = Some(state.trial.take().expect("only a trial is confirmed").candidate.version);

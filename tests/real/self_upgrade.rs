@@ -124,7 +124,14 @@ fn serve(file: &str) -> String {
 
 #[test]
 fn a_node_returns_from_a_binary_that_fails_crashes_or_hangs() {
-    let cluster = Cluster::start(1);
+    // The installed binary is removed while the node runs.
+    let mut cluster = Cluster::empty();
+    let (mut node, installed) = (cluster.host("n1"), cluster.dir().join("installed"));
+    assert!(Command::new("cp").arg(exe()).arg(&installed).status().unwrap().success());
+    node.install(installed.clone());
+    cluster.admit(node);
+    cluster[0].install(exe());
+    fs::remove_file(installed).unwrap();
     let node = &cluster[0];
     node.ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);
     let (before, (binary, digest)) = (pids(node, "web", 1), new_binary(&cluster));
@@ -156,6 +163,18 @@ fn a_node_returns_from_a_binary_that_fails_crashes_or_hangs() {
             has_returned(upgrade.join().unwrap(), reason);
         });
     }
+
+    // A singleton starts again with the node, and this one is not ready again within the trial.
+    let slow = cluster.dir().join("slow");
+    let program = cluster.script("db", &format!("[ ! -e {} ] && exec sleep 600", slow.display()));
+    node.ok(&[
+        "deploy",
+        "--config",
+        &cluster.file("db.yaml", "{name: db, tag: v1, singleton: true}"),
+        "--wait",
+        &program,
+    ]);
+    fs::write(slow, "").unwrap();
 
     fs::remove_dir_all(&keepers).unwrap();
     assert_eq!(node.ok(&["upgrade", &binary, "--digest", &digest]), format!("all nodes run narun {NEW}\n"));

@@ -109,7 +109,7 @@ impl Process {
     /// Records the trial of a new binary, or else lets this binary succeed itself. The caller holds the lock.
     pub(crate) fn prepare(&self, successor: Successor) -> Successor {
         let Successor::New(trial) = &successor else { return successor };
-        match Shelf::of(&self.layout).change(|state| state.trial = Some((trial.clone(), self.own.clone()))).1 {
+        match Shelf::of(&self.layout).change(|state| state.trial = Some((trial.clone(), self.kept_copy()))).1 {
             Ok(()) => successor,
             Err(error) => {
                 tracing::error!(%error, "cannot record the trial of the new binary");
@@ -126,7 +126,7 @@ impl Process {
             Successor::New(trial) => {
                 let mut command = self.start(&Shelf::of(&self.layout).binary(&trial.candidate.version));
                 let error = replace::replace(command.arg("--switched"), Some(TRIAL_ENDS_WITHIN));
-                self.return_to(&self.own, &format!("cannot run the binary: {}", why(&error)))
+                self.return_to(&self.kept_copy(), &format!("cannot run the binary: {}", why(&error)))
             }
         };
         RunError::Replace(cause)
@@ -135,6 +135,11 @@ impl Process {
     /// Whether a failure of this process should bring back the previous binary.
     pub fn is_on_trial(&self) -> bool {
         self.previous.is_some() && replace::is_guarded()
+    }
+
+    /// The copy of this process's binary that was made before the self-test.
+    fn kept_copy(&self) -> PathBuf {
+        Shelf::of(&self.layout).binary(&Version::own())
     }
 
     fn return_to(&self, binary: &Path, reason: &str) -> io::Error {

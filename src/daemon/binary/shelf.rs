@@ -1,4 +1,4 @@
-//! The directory `versions`: the binaries that upgrades have brought, and their [`State`]. Shell.
+//! The directory `versions`: the binaries that upgrades have brought or may return to, and their [`State`]. Shell.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,6 +13,9 @@ use narun_engine::upgrades::task::Candidate;
 use super::state::State;
 
 const STATE: &str = "state";
+
+/// The binary of this process, even if its file has been removed.
+const OWN_BINARY: &str = "/proc/self/exe";
 
 #[derive(Clone, Debug)]
 pub(super) struct Shelf {
@@ -58,15 +61,29 @@ impl Shelf {
 
     /// Keeps an executable from the blob store, durably, and returns its new path.
     pub(super) fn keep(&self, candidate: &Candidate, executable: &Path) -> io::Result<PathBuf> {
-        let binary = self.binary(&candidate.version);
+        let link =
+            |binary: &Path| fs::hard_link(executable, binary).or_else(|_| fs::copy(executable, binary).map(drop));
+        self.put(&candidate.version, link)?;
+        self.verified(candidate)
+    }
+
+    /// Keeps the binary of this process, durably, so that a failed trial can return to it. A package manager or a user
+    /// may replace, overwrite or remove the installed file at any time.
+    pub(super) fn keep_own(&self, own: &Version) -> io::Result<()> {
+        let id = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
+        if id(&self.binary(own)).ok() == Some(id(Path::new(OWN_BINARY))?) {
+            return Ok(());
+        }
+        self.put(own, |binary| fs::copy(OWN_BINARY, binary).map(drop))
+    }
+
+    fn put(&self, version: &Version, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let binary = self.binary(version);
         let folder = binary.parent().expect("a binary has a directory");
         let _ = fs::remove_dir_all(folder);
         fs::create_dir_all(folder)?;
-        fs::hard_link(executable, &binary).or_else(|_| fs::copy(executable, &binary).map(drop))?;
-        for path in binary.ancestors().take(4) {
-            File::open(path)?.sync_all()?;
-        }
-        self.verified(candidate)
+        create(&binary)?;
+        binary.ancestors().take(4).try_for_each(|path| File::open(path)?.sync_all())
     }
 
     /// The path of a binary, if it is unchanged and belongs to this user.
@@ -86,7 +103,7 @@ impl Shelf {
         let state = self.state();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let version = entry.file_name().to_str().and_then(|name| name.parse::<Version>().ok());
-            if version.is_some_and(|version| version != *running && state.versions().all(|needed| *needed != version)) {
+            if version.is_some_and(|version| version != *running && state.versions().all(|needed| needed != version)) {
                 // The next start tries again.
                 let _ = fs::remove_dir_all(entry.path());
             }

@@ -65,8 +65,10 @@ impl State {
     }
 
     /// The versions whose binaries are needed.
-    pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.current.iter().chain(self.trial.iter().map(|(trial, _)| &trial.candidate)).map(|it| &it.version)
+    pub(super) fn versions(&self) -> impl Iterator<Item = Version> {
+        let trial = self.trial.as_ref().map(|(trial, _)| trial);
+        let candidates = self.current.iter().chain(trial.map(|trial| &trial.candidate));
+        candidates.map(|it| it.version.clone()).chain(trial.and_then(|trial| trial.previous.parse().ok()))
     }
 }
 
@@ -104,11 +106,11 @@ mod tests {
         state.trial.as_mut().unwrap().0.candidate.version = version(3);
 
         assert!(matches!(state.start(&version(3), &Arrival::OnTrial), Boot::OnTrial(_)));
-        assert_eq!(state.versions().collect::<Vec<_>>(), [&version(2), &version(3)]);
+        assert_eq!(state.versions().collect::<Vec<_>>(), [version(2), version(3), version(1)]);
         assert_eq!(state.newer_than(&version(1)).unwrap().version, version(2), "after a kill during the trial");
 
         assert!(matches!(state.start(&version(2), &Arrival::TrialFailed("crashed".into())), Boot::AfterFailure(_)));
-        assert_eq!(state.versions().collect::<Vec<_>>(), [&version(2)]);
+        assert_eq!(state.versions().collect::<Vec<_>>(), [version(2)]);
     }
 
     #[test]

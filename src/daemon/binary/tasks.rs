@@ -65,6 +65,7 @@ async fn test(layout: &Layout, candidate: Candidate) -> Result<(), String> {
     let kept = spawn_blocking(move || {
         shelf.tidy(&Version::own());
         let _ = std::fs::remove_dir_all(shelf.scratch());
+        shelf.keep_own(&Version::own())?;
         shelf.keep(&candidate, &executable)
     });
     let binary =

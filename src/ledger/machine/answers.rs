@@ -100,6 +100,7 @@ impl Machine {
                 run.and_then(|run| run.node).is_none_or(|node| node == *from)
             }
             Command::Report { node, .. } => node == from,
+            Command::TakeTurn { turn, .. } => turn.node == *from,
             Command::RequestRun { .. }
             | Command::Submit { .. }
             | Command::Cancel { .. }

@@ -11,9 +11,9 @@
 //! - Of the unfinished runs in a concurrency group, only the first has started steps.
 //!
 //! `sessions`, `leases`, `slots`, `attempts`, `jobs`, `workflow_runs`, `workflow_slots`, `workflow_groups`, `plans`,
-//! `commit_status`, `states` and `departures` apply the commands. `history` and `job_limits` limit what is kept,
-//! `state` is the content of a snapshot, and the indexes are derived from it. The `answers` modules, `survey`, `watch`
-//! and the event buffer serve queries.
+//! `commit_status`, `states`, `departures` and `turns` apply the commands. `history` and `job_limits` limit what is
+//! kept, `state` is the content of a snapshot, and the indexes are derived from it. The `answers` modules, `survey`,
+//! `watch` and the event buffer serve queries.
 
 mod answers;
 mod attempts;
@@ -37,6 +37,7 @@ mod snapshot;
 mod state;
 mod states;
 mod survey;
+mod turns;
 mod watch;
 mod workflow_answers;
 mod workflow_groups;
@@ -156,6 +157,7 @@ impl Machine {
             Command::ClaimBackup { volumes, slot, node } => self.claim_backup(entry, volumes, *slot, *node),
             Command::ChangeState { name, change } => self.change_state(entry, name, change),
             Command::Generation(command) => self.generation(entry, command),
+            Command::TakeTurn { turn, after } => Ok(self.take_turn(*turn, *after)),
             Command::Depart(departure) => self.depart(entry, *departure),
             Command::Stay(departure) => Ok(self.stay(departure)),
         }

@@ -58,6 +58,9 @@ pub(super) struct State {
     pub(super) states: BTreeMap<ServiceName, crate::states::StateRow>,
     #[cbor(n(70), skip_if = "crate::is_default")]
     pub(super) backups: BTreeMap<narun_core::ids::VolumeId, super::backups::BackupClaim>,
+    /// The last node that was allowed to switch to a new binary.
+    #[n(90)]
+    pub(super) turn: Option<narun_crdt::upgrade::Turn>,
 }
 
 /// The workflow runs, including finished runs that are still kept.

@@ -64,6 +64,8 @@ mod switch {
         SnapshotCompleteEarly,
         /// A node gives a snapshot up before its new holders have it.
         SnapshotsNotHandedOver,
+        /// A node switches to a new binary without entering its turn in the ledger.
+        TurnsNotOrdered,
     }
 
     pub(crate) fn is_on(bug: Bug) -> bool {

@@ -38,6 +38,8 @@ pub(crate) enum Call {
     Generation(crate::transfers::GenerationCall),
     /// The claim of a slot of these volumes' backup schedule.
     Backup(Vec<narun_core::ids::VolumeId>, narun_core::time::Wall),
+    /// The command that enters this node's turn in an upgrade.
+    Turn,
     /// The response does not matter.
     Ignored,
 }
@@ -86,6 +88,7 @@ impl Engine {
             (Call::Notifications(query), answer) => self.notifications_answered(query, answer, out),
             (Call::Generation(call), answer) => self.generation_answered(call, answer, out),
             (Call::Backup(volumes, slot), answer) => self.backup_claimed(volumes, slot, &answer),
+            (Call::Turn, answer) => self.turn_answered(&answer),
             (Call::Ignored, _) => {}
         }
     }

@@ -12,9 +12,11 @@ use narun_client::wire::upgrade::{
     UpgradeStarted,
 };
 use narun_core::ids::BlobHash;
+use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::release::Blob;
 use narun_core::version::Version;
-use narun_crdt::upgrade::{Action, Binary};
+use narun_crdt::upgrade::Action;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::settings::Setting;
@@ -70,7 +72,7 @@ pub(crate) async fn start(
     Ok((Extension(Subject(started.upgrade.version.clone().filter(|_| !asked.dry_run))), Json(started)))
 }
 
-async fn verified(state: &ApiState, asked: &UpgradeBinary) -> Result<(Version, Binary), Refusal> {
+async fn verified(state: &ApiState, asked: &UpgradeBinary) -> Result<(Version, Image), Refusal> {
     let hash: BlobHash = asked.hash.parse().map_err(invalid)?;
     let view = state.node.view();
     let keys = view.settings.own.text(Setting::UpgradeKeys).unwrap_or_default();
@@ -84,7 +86,7 @@ async fn verified(state: &ApiState, asked: &UpgradeBinary) -> Result<(Version, B
         tokio::task::yield_now().await;
     }
     let (platform, version) = inspection.finish()?;
-    Ok((version, Binary { platform, hash, size }))
+    Ok((version, Image::of_binary(platform, Blob { hash, size }, "narun")))
 }
 
 /// `DELETE /v1/upgrade`: no further node switches; those that have switched keep the new version

@@ -1,11 +1,13 @@
 //! Rolling upgrades, and orders to restart a node or to power off its host. Pure.
 //!
 //! The catalog names the version that all members are to run. Each node works towards it by itself (`own`) and reports
-//! its progress in the roster. The ledger's leader decides which node switches next (`order`). No client is involved
-//! after the request, and a node that was down takes part when it is back.
+//! its progress in the roster. The ledger's leader decides which node switches next (`order`), and that node enters its
+//! turn in the ledger (`permit`). No client is involved after the request, and a node that was down takes part when it
+//! is back.
 
 mod order;
 mod own;
+mod permit;
 mod requests;
 mod status;
 
@@ -15,12 +17,13 @@ pub mod task;
 use std::collections::BTreeMap;
 
 use narun_core::ids::NodeKey;
+use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::time::Mono;
 use narun_core::version::Version;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{Record, Subject};
-use narun_crdt::upgrade::{Binary, Progress, Report, Stage, Turn, Upgrade};
+use narun_crdt::upgrade::{Progress, Report, Stage, Turn, Upgrade};
 
 use crate::Engine;
 use crate::blobs::demand::Use;
@@ -30,6 +33,7 @@ use crate::view::{NodeStatus, Problem};
 use host_orders::HostOrders;
 use order::Lineup;
 use own::Own;
+use permit::Permit;
 use task::{Boot, Outcome};
 
 pub use order::NodeState;
@@ -42,6 +46,7 @@ pub(crate) struct Upgrades {
     current: Option<Upgrade>,
     reports: BTreeMap<NodeKey, Report>,
     own: Own,
+    permit: Permit,
     /// The version before this process's, until its trial has succeeded.
     previous: Option<String>,
     orders: HostOrders,
@@ -63,7 +68,7 @@ impl Upgrades {
     }
 
     /// The binaries that the cluster keeps for the nodes that still need them.
-    pub(crate) fn binaries(&self) -> &[Binary] {
+    pub(crate) fn binaries(&self) -> &[Image] {
         self.current.as_ref().map_or(&[], |upgrade| &upgrade.binaries)
     }
 
@@ -77,7 +82,7 @@ impl Upgrades {
     }
 
     pub(crate) fn next_deadline(&self, now: Mono) -> Option<Mono> {
-        self.own.next_deadline(now)
+        self.own.next_deadline(now).into_iter().chain(self.permit.next_deadline(now)).min()
     }
 
     fn progress(&self, node: &NodeKey) -> Option<&Progress> {
@@ -114,13 +119,8 @@ impl Engine {
     fn demand_binaries(&mut self) {
         let to_run = self.candidate().map(|candidate| candidate.hash);
         let uses = self.upgrades.current.iter().flat_map(|upgrade| {
-            upgrade.binaries.iter().map(|Binary { hash, size, .. }| Use {
-                hash: *hash,
-                size: *size,
-                author: upgrade.author,
-                to_run: to_run == Some(*hash),
-                parts: Vec::new(),
-            })
+            let uses = move |binary: &Image| Use::of_image(binary, upgrade.author, to_run == Some(binary.hash));
+            upgrade.binaries.iter().flat_map(uses)
         });
         let changed = self.demand.set_document(&DocKey::upgrade(), uses.collect());
         if !changed.is_empty() {
@@ -172,17 +172,18 @@ impl Engine {
             status.is_some_and(|status| status.state == UpgradeState::Running) || self.upgrades.orders.is_waiting();
     }
 
-    /// This node's open turn, or else the next one if this node leads the ledger.
+    /// The open turn that this node waits for or has granted, or else the next one if this node leads the ledger.
     fn turn_to_grant(&self) -> Option<Turn> {
         let upgrade = self.upgrades.current.as_ref()?;
         let lineup = self.lineup(upgrade);
         let granted = self.upgrades.reports.get(&self.me).and_then(|report| report.granted);
         let open = granted.filter(|turn| turn.upgrade == upgrade.id && lineup.turns.contains(&turn.node));
+        let open = self.awaited_turn(upgrade).or(open);
         if open.is_some() || !self.caught_up || self.runs.leader() != Some(self.me) {
             return open;
         }
         let is_reached = |node: &NodeKey| {
-            self.cluster.status(node).0 == NodeStatus::Alive && self.cluster.connected().contains(node)
+            self.cluster.status(node).0 == NodeStatus::Alive && self.cluster.reachable().contains(node)
         };
         lineup.next(&self.me, self.runs.voters(), is_reached).map(|node| Turn { upgrade: upgrade.id, node })
     }
@@ -192,12 +193,8 @@ impl Engine {
         members.sort_unstable();
         let members: Vec<_> = members.into_iter().map(|(_, key)| (key, self.node_state(upgrade, &key))).collect();
         let granted = self.upgrades.reports.values().filter_map(|report| report.granted);
-        let is_open = |node: &NodeKey| {
-            let has_ended = |state| matches!(state, NodeState::Done | NodeState::Failed | NodeState::Unsupported);
-            self.cluster.is_member(node) && !has_ended(self.node_state(upgrade, node))
-        };
-        let turns = granted.filter(|turn| turn.upgrade == upgrade.id).map(|turn| turn.node).filter(is_open).collect();
-        Lineup { members, turns }
+        let open = granted.filter(|turn| turn.upgrade == upgrade.id && self.is_unfinished(upgrade, *turn));
+        Lineup { members, turns: open.map(|turn| turn.node).collect() }
     }
 
     fn node_state(&self, upgrade: &Upgrade, node: &NodeKey) -> NodeState {

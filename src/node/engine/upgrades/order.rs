@@ -68,9 +68,9 @@ impl Lineup {
         first.filter(|node| node == leader || is_reached(node))
     }
 
-    /// Whether a node that is ready may switch now.
+    /// Whether a node that is ready may enter its turn in the ledger, which decides between several open turns.
     pub(super) fn is_turn_of(&self, node: &NodeKey) -> bool {
-        self.turns.first() == Some(node) && !self.has(NodeState::Switching) && !self.has(NodeState::Failed)
+        self.turns.contains(node) && !self.has(NodeState::Switching) && !self.has(NodeState::Failed)
     }
 }
 
@@ -116,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn the_turns_of_two_leaders_are_taken_one_after_the_other() {
-        let both = lineup(&[Done, Ready, Ready], &[1, 2]);
-        assert!(both.is_turn_of(&key(1)) && !both.is_turn_of(&key(2)));
+    fn either_turn_of_two_leaders_may_go_first() {
+        let both = lineup(&[Ready, Ready, Ready], &[1, 2]);
+        assert_eq!([0, 1, 2].map(|node| both.is_turn_of(&key(node))), [false, true, true]);
         assert!(!lineup(&[Done, Ready, Switching], &[1, 2]).is_turn_of(&key(1)));
     }
 }

@@ -133,7 +133,7 @@ impl Engine {
             Own::Failed(failure) if failure.upgrade == candidate.upgrade => {}
             Own::Ready(upgrade) if *upgrade == candidate.upgrade => {
                 let current = self.upgrades.current.as_ref();
-                if current.is_some_and(|upgrade| self.lineup(upgrade).is_turn_of(&self.me)) {
+                if current.is_some_and(|upgrade| self.lineup(upgrade).is_turn_of(&self.me)) && self.take_turn(out) {
                     self.leave_process(Some(candidate));
                 }
             }
@@ -146,7 +146,10 @@ impl Engine {
     }
 
     fn trial_for(&self, candidate: Candidate) -> Trial {
-        let ready = self.own_instances().filter(|(_, is_ready)| *is_ready).map(|(instance, _)| instance).collect();
+        // A singleton stops with this process, and its next start may take longer than the trial.
+        let is_singleton = |id: &InstanceId| self.services.get(&id.service).is_some_and(|it| it.current.spec.singleton);
+        let ready = self.own_instances().filter(|((id, _), is_ready)| *is_ready && !is_singleton(id));
+        let ready = ready.map(|(instance, _)| instance).collect();
         Trial { candidate, previous: self.version.clone(), ready, had_proxy_problem: self.proxies.problem().is_some() }
     }
 

@@ -3,10 +3,11 @@
 use rand::RngExt;
 
 use narun_core::ids::{NodeKey, NodeName};
+use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::version::Version;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::upgrade::{Action, Binary, Order, PowerOff, Upgrade};
+use narun_crdt::upgrade::{Action, Order, PowerOff, Upgrade};
 
 use super::{UpgradeState, UpgradeStatus};
 use crate::Engine;
@@ -38,7 +39,7 @@ impl UpgradeRequest {
 /// Verified binaries, which are complete and durable in this node's store.
 #[derive(Clone, Debug)]
 pub struct NewUpgrade {
-    pub binaries: Vec<(Version, Binary)>,
+    pub binaries: Vec<(Version, Image)>,
     /// Check everything and store nothing.
     pub dry_run: bool,
 }
@@ -112,7 +113,7 @@ impl Engine {
     }
 
     /// Refuses a downgrade, and an upgrade that some member could not take part in.
-    fn check_members(&self, version: &Version, binaries: &[Binary]) -> Result<(), Refusal> {
+    fn check_members(&self, version: &Version, binaries: &[Image]) -> Result<(), Refusal> {
         let names = |is_meant: &dyn Fn(&NodeKey) -> bool| {
             let members = self.cluster.members().iter().filter(|(key, _)| is_meant(key));
             Some(members.map(|(_, it)| format!("`{}`", it.name)).collect::<Vec<_>>().join(", "))
@@ -152,7 +153,7 @@ pub(crate) fn check_keys(text: &str) -> Result<(), String> {
 }
 
 /// The version of all the binaries, and the binaries by platform.
-fn one_version(mut given: Vec<(Version, Binary)>) -> Result<(Version, Vec<Binary>), Refusal> {
+fn one_version(mut given: Vec<(Version, Image)>) -> Result<(Version, Vec<Image>), Refusal> {
     given.sort_by(|(_, a), (_, b)| a.platform.cmp(&b.platform));
     for pair in given.windows(2) {
         let ((first, a), (second, b)) = (&pair[0], &pair[1]);

@@ -3,10 +3,13 @@
 use rand::RngExt;
 
 use narun_core::ids::BlobHash;
+use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::refusal::Refusal;
+use narun_core::release::Blob;
 use narun_core::version::Version;
-use narun_crdt::upgrade::{Action, Binary};
+use narun_crdt::upgrade::Action;
+use narun_engine::bugs::{Bug, Switch};
 use narun_engine::input::Request;
 use narun_engine::upgrades::{NewUpgrade, NodeState, UpgradeRequest, UpgradeResponse, UpgradeState, UpgradeStatus};
 use narun_ledger::job::{JobQuery, JobState};
@@ -32,8 +35,8 @@ async fn ask(world: &mut World, host: usize, request: UpgradeRequest) -> Result<
 
 /// Requests an upgrade, and returns whether that changed anything.
 async fn upgrade(world: &mut World, host: usize, version: &str, arch: &str) -> Result<bool, RefusalCode> {
-    let binary =
-        Binary { platform: Platform::new("linux", arch), hash: BlobHash::of(version.as_bytes()), size: 1 << 20 };
+    let blob = Blob { hash: BlobHash::of(version.as_bytes()), size: 1 << 20 };
+    let binary = Image::of_binary(Platform::new("linux", arch), blob, "narun");
     world.hosts[host].shelf.import(binary.hash, binary.size).await;
     let new = NewUpgrade { binaries: vec![(version.parse().unwrap(), binary)], dry_run: false };
     match ask(world, host, UpgradeRequest::Start(new)).await.map_err(|refusal| refusal.code)? {
@@ -215,6 +218,35 @@ fn crashes_during_an_upgrade_never_put_two_nodes_on_trial() {
             follow(&mut world, |world| upgraded(world).len() == 5).await;
         });
     }
+}
+
+/// The leader grants a turn on its side of a partition, and its successor grants others.
+fn cut_off_the_leader(name: &str) {
+    scenario_with_ledger(name, 5, async |mut world| {
+        let leader = leader(&world).unwrap();
+        let first = usize::from(leader == 0);
+        world.hosts[first].binaries.state().is_test_slow = true;
+        assert_eq!(upgrade(&mut world, leader, NEW, "amd64").await, Ok(true));
+        world.run_for(Duration::from_secs(10)).await;
+        split(&world, &[leader, first]);
+        world.hosts[first].binaries.finish_test();
+        follow(&mut world, |world| upgraded(world).len() == 3).await;
+        world.heal(&[]).await;
+        follow(&mut world, |world| upgraded(world).len() == 5).await;
+        assert_eq!(switches(&world), 5);
+    });
+}
+
+#[test]
+fn the_turn_of_a_leader_that_is_cut_off_waits_for_the_others() {
+    cut_off_the_leader("the_turn_of_a_leader_that_is_cut_off_waits_for_the_others");
+}
+
+#[test]
+#[should_panic(expected = "are on trial at once")]
+fn turns_outside_the_ledger_are_caught() {
+    let _bug = Switch::on(Bug::TurnsNotOrdered);
+    cut_off_the_leader("turns_outside_the_ledger_are_caught");
 }
 
 #[test]
