@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Checks the cloud-init file, the Helm chart and the release workflow, each with its own tool, and skips those whose
-# tool is not installed. With `image`, it instead builds the container image from target/package and runs a cluster of
-# two in it, which needs root, buildah and mmdebstrap. Debian's mirror is the only server that this contacts.
+# tool is not installed. As root on Debian, it unpacks cloud-init without installing it. With `image`, it instead builds
+# the container image from target/package and runs a cluster of two in it, which needs root, buildah and mmdebstrap.
+# Debian's mirror is the only server that this contacts.
 #
 #   scripts/check-packaging.sh [image]
 
@@ -9,7 +10,30 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 has() {
-    command -v "$1" >/dev/null || { echo "skipped: $1 is not installed" && return 1; }
+    command -v "$1" >/dev/null && return
+    [[ -z ${CI-} ]] || { echo "$1 is not installed" && exit 1; }
+    echo "skipped: $1 is not installed" && return 1
+}
+
+# Installing cloud-init would enable services that reconfigure the host at its next boot.
+check_cloud_init() {
+    local check=(schema --config-file packaging/cloud-init.yaml) packages package
+    if ((EUID != 0)) || ! command -v apt-get >/dev/null; then
+        ! has cloud-init || cloud-init "${check[@]}"
+        return
+    fi
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    # Where apt has the right to write.
+    chown _apt "$work"
+    mapfile -t packages < <(apt-get install --simulate --no-install-recommends cloud-init |
+        awk '$1 == "Inst" && $2 ~ /^python3-/ { print $2 }')
+    (cd "$work" && apt-get download -qq cloud-init "${packages[@]}")
+    for package in "$work"/*.deb; do
+        dpkg -x "$package" "$work/root"
+    done
+    PYTHONPATH=$work/root/usr/lib/python3/dist-packages unshare --net \
+        /usr/bin/python3 "$work/root/usr/bin/cloud-init" "${check[@]}"
 }
 
 check_files() {
@@ -17,7 +41,7 @@ check_files() {
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
     grep -qx "appVersion: \"$version\"" packaging/helm/narun/Chart.yaml ||
         { echo "the chart's appVersion is not $version" && exit 1; }
-    ! has cloud-init || cloud-init schema --config-file packaging/cloud-init.yaml
+    check_cloud_init
     ! has shellcheck || sed -n 's/^      //p' packaging/cloud-init.yaml | shellcheck -
     ! has helm || helm lint --strict --set image.repository=narun packaging/helm/narun
     ! has actionlint || actionlint .github/workflows/release.yml
@@ -35,7 +59,7 @@ check_image() {
     "${buildah[@]}" build --pull-never --format docker --build-arg BASE=localhost/base -t localhost/narun \
         -f packaging/container/Containerfile --build-context "packages=${CARGO_TARGET_DIR:-target}/package" packaging/container
     container=$("${buildah[@]}" from --pull-never localhost/narun)
-    # `buildah run` would need a runtime, or use chroot(2), which a keeper leaves when it enters a mount namespace.
+    # `buildah run` would need a runtime, or use chroot(2), in which a keeper cannot make its mounts private.
     # shellcheck disable=SC2016  # The inner shells expand them.
     unshare --net --mount --pid --fork --kill-child sh -ec '
         ip link set lo up
