@@ -199,6 +199,11 @@ impl Layout {
         self.root.join("logs")
     }
 
+    /// An empty file, which exists once the logs of earlier versions that may contain secrets are marked.
+    pub fn logs_marked(&self) -> PathBuf {
+        self.root.join("logs-marked")
+    }
+
     /// The copies of other nodes' logs, one directory per node.
     pub fn log_copies(&self) -> PathBuf {
         self.root.join("log-copies")

@@ -12,6 +12,9 @@ use crate::traffic::{Ingress, PROXY_COMMAND};
 /// name.
 pub const PROXY_SERVICE: &str = "narun.proxy";
 
+/// The longest that a stop waits for open requests. An update may wait this long for each instance.
+pub const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(3_600);
+
 /// The instance of all runs of the proxy.
 pub fn proxy_instance() -> InstanceId {
     InstanceId { service: ServiceName::new(PROXY_SERVICE).expect("the constant is a valid name"), index: 0 }

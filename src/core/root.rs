@@ -127,6 +127,7 @@ impl LaunchPlan {
         let is_start_check = self.check.is_some() && self.probe().is_none();
         self.root.as_ref().is_some_and(|root| !root.is_user_fixed)
             && self.confinement.landlock.is_none()
+            && !self.confinement.refuses_root
             && !is_start_check
     }
 }
@@ -135,6 +136,24 @@ impl LaunchPlan {
 mod tests {
     use super::*;
     use crate::testing::plan;
+
+    #[test]
+    fn the_user_of_an_image_cannot_become_root_where_root_is_refused() {
+        let (layers, hostname, mounts) = Default::default();
+        let root = GivenRoot {
+            layers,
+            hostname,
+            mounts,
+            is_user_fixed: false,
+            has_init: false,
+            is_read_only: false,
+            shm_len: 0,
+        };
+        let mut plan = LaunchPlan { root: Some(Box::new(root)), ..plan(Path::new("sudo")) };
+        assert!(plan.may_gain_privileges());
+        plan.confinement.refuses_root = true;
+        assert!(!plan.may_gain_privileges());
+    }
 
     #[test]
     fn every_default_capability_exists() {

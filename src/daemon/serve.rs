@@ -132,6 +132,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         tasks.spawn(dns::serve(socket, node.clone()));
     }
     tasks.spawn(crate::settings::keep(node.clone(), exchange.clone(), layout.clone()));
+    tasks.spawn(crate::settings::watch_default_user(node.clone(), host.problems().slot()));
     tasks.spawn(meter.keep());
     tasks.spawn(exchange.tidy());
     tasks.spawn(stores.serve());

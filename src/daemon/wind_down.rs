@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use narun_core::ids::NodeName;
 use narun_core::layout::Layout;
+use narun_core::proxy::DRAIN_MAX;
 use narun_crdt::trust::{Gone, GoneCause};
 use narun_engine::input::Request;
 use narun_exec::keeper::SHUTDOWN_GRACE_MAX;
@@ -22,9 +23,12 @@ pub(crate) const WIND_DOWN: Duration = Duration::from_secs(5);
 /// already present.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The longest time that stopping everything takes: the longest drain (an hour), the longest grace period, and a margin
-/// for all other steps.
-const EVERYTHING_STOPS_WITHIN: Duration = SHUTDOWN_GRACE_MAX.saturating_add(Duration::from_secs(3600 + 60));
+/// A margin for the steps of a stop that take seconds.
+const OTHER_STEPS_WITHIN: Duration = Duration::from_secs(60);
+
+/// The longest time that stopping everything takes.
+const EVERYTHING_STOPS_WITHIN: Duration =
+    DRAIN_MAX.saturating_add(SHUTDOWN_GRACE_MAX).saturating_add(OTHER_STEPS_WITHIN);
 
 /// Why a node stops.
 pub(crate) enum Stop {

@@ -127,6 +127,11 @@ impl HostWatch {
     }
 }
 
+/// Whether the disk of a directory has so many bytes free. A file system that cannot be queried counts as having them.
+pub fn has_space(folder: &Path, len: u64) -> bool {
+    !matches!(check_free_space(folder, len), Err(BlobError::Full { .. } | BlobError::NoFiles { .. }))
+}
+
 /// Why nothing more can be stored in a directory, if so. A file system that cannot be queried is not reported.
 fn lacks_space(folder: &Path) -> Option<String> {
     if statvfs(folder).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY)) {

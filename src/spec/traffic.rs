@@ -35,8 +35,8 @@ pub const DRAIN_SECONDS: u32 = 30;
 /// The default of `holdSeconds`.
 pub const HOLD_SECONDS: u32 = 10;
 
-/// The maximum of `drainSeconds` and `holdSeconds`. An update waits this long for each instance.
-pub(crate) const WAIT_SECONDS_MAX: u64 = 3_600;
+/// The maximum of `drainSeconds` and `holdSeconds`.
+pub(crate) const WAIT_SECONDS_MAX: u64 = narun_core::proxy::DRAIN_MAX.as_secs();
 
 /// The prefix of the variables of `connect`.
 const VARIABLE_PREFIX: &str = "NARUN_CONNECT_";

@@ -11,12 +11,16 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use narun_node::host_watch::has_space;
 use narun_node::logs::copies::blocking;
 
 use crate::receiver::{Receiver, gzip};
 
 /// The size at which an outbox takes no more requests. That is about twenty million log lines.
 const LEN_MAX: u64 = 512 << 20;
+
+/// The disk space that a backlog leaves free for the node's databases, and for the logs and data of programs.
+const FREE_MIN: u64 = 512 << 20;
 
 /// Files count with whole disk blocks, which also limits their number.
 const DISK_BLOCK_LEN: u64 = 4_096;
@@ -71,7 +75,13 @@ impl Outbox {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.queue.borrow().len >= LEN_MAX
+        self.is_full_leaving(FREE_MIN)
+    }
+
+    /// Without a backlog the outbox is small, so the export continues on a disk that is nearly full.
+    fn is_full_leaving(&self, free: u64) -> bool {
+        let len = self.queue.borrow().len;
+        len >= LEN_MAX || (self.has_backlog() && !has_space(&self.dir, free))
     }
 
     pub(crate) fn has_backlog(&self) -> bool {
@@ -156,6 +166,17 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backlog_does_not_grow_on_a_disk_that_is_nearly_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(dir.path().to_owned()).unwrap();
+        for _ in 0..BACKLOG {
+            assert!(!outbox.is_full_leaving(u64::MAX));
+            outbox.push(b"request").unwrap();
+        }
+        assert!(outbox.is_full_leaving(u64::MAX) && !outbox.is_full_leaving(0));
+    }
 
     #[test]
     fn requests_keep_their_order_across_a_restart() {

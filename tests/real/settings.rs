@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::cluster::{Cluster, eventually};
-use crate::host::is_root;
+use crate::host::{exe, is_root};
 use crate::skip::skip;
 
 #[test]
@@ -31,6 +31,22 @@ fn settings_apply_without_a_restart_and_survive_one() {
     let shown = node.ok(&["settings", "list"]) + &node.ok(&["settings", "list", "-o", "json"]) + &node.ok(&["audit"]);
     assert!(shown.contains("(secret)") && shown.contains("1 on n2") && !shown.contains("hunter2"), "{shown}");
 
+    let warned = node.run(&["settings", "set", "programs.user", "no-such-user"]);
+    assert!(warned.code == 0 && warned.stderr.contains("has no such user"), "{}", warned.stderr);
+    let reports = || node.run(&["status"]).stdout.matches("invalid `programs.user`").count();
+    eventually("both nodes to report the user", || (reports() == 2).then_some(()));
+    node.ok(&["settings", "unset", "programs.user"]);
+    eventually("the problems to end", || (reports() == 0).then_some(()));
+
+    let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    node.ok(&["notify", "add", "chat", "--url", &format!("http://{}/", receiver.local_addr().unwrap())]);
+    let archive = cluster.dir().join("export.tar").display().to_string();
+    let omitted = node.run(&["export", &archive, "--no-secrets"]).stderr;
+    for what in ["the setting `jobs.slots`", "the setting `otlp.headers`", "the notification target `chat`"] {
+        assert!(omitted.contains(what) && !omitted.contains("store.limit"), "{omitted}");
+    }
+    node.ok(&["notify", "delete", "chat"]);
+
     node.ok(&["settings", "set", "node.log-level", "debug", "--node", "n2"]);
     eventually("debug lines", || cluster[1].log().contains("DEBUG").then_some(()));
     assert!(!cluster[0].log().contains("DEBUG"));
@@ -49,6 +65,11 @@ fn a_cluster_can_refuse_to_run_programs_as_root() {
     let (node, sleeper) = (&cluster[0], cluster.sleeper());
     let deploy = |tag| node.ok(&["deploy", "--name", "web", "--tag", tag, &sleeper, "--wait"]);
     deploy("v1");
+    node.ok(&["deploy", "--name", "old", "--tag", "v1", &sleeper, "--wait"]);
+    node.ok(&["service", "delete", "old", "--yes"]);
+    let inner = cluster.file("inner.yaml", "name: inner\nsteps:\n  - {user: root, run: 'true'}\n");
+    node.ok(&["workflow", "deploy", &inner]);
+    node.ok(&["workflow", "deploy", &cluster.file("outer.yaml", "name: outer\nsteps:\n  - uses: inner\n")]);
     node.run(&["settings", "set", "programs.allow-root", "false"]).refused(1, &["`web`"]);
     node.ok(&["settings", "set", "programs.user", "nobody"]);
     deploy("v2");
@@ -57,13 +78,39 @@ fn a_cluster_can_refuse_to_run_programs_as_root() {
     node.run(&["job", "run", "--user", "root", "--", "/bin/true"]).refused(125, &["programs.allow-root"]);
     node.ok(&["workflow", "deploy", &cluster.file("who.yaml", "name: who\nsteps:\n  - run: test $(id -u) -ne 0\n")]);
     node.ok(&["workflow", "run", "who", "--wait"]);
+    node.run(&["workflow", "run", "outer", "--wait"]).refused(1, &["programs.allow-root"]);
 
     node.ok(&["settings", "set", "programs.mode", "landlock"]);
     node.ok(&["workflow", "run", "who", "--wait"]);
     let confined = node.run(&["job", "run", "--", "/bin/ls", "/var"]);
     assert!(confined.code != 0 && (confined.stdout + &confined.stderr).contains("Permission denied"));
 
-    // A rollback brings the old revision back without a deploy, so the keeper has to refuse it.
-    node.ok(&["service", "rollback", "web"]);
-    eventually("the refusal", || node.ok(&["status"]).contains("cannot run as root").then_some(()));
+    // These bring an old revision back without a deploy, so the keeper has to refuse it.
+    for (verb, service) in [("restore", "old"), ("rollback", "web")] {
+        node.ok(&["service", verb, service]);
+        let is_refusal = |line: &str| line.contains(service) && line.contains("cannot run as root");
+        eventually("the refusal", || node.ok(&["status"]).lines().any(is_refusal).then_some(()));
+    }
+}
+
+#[test]
+fn programs_stay_in_the_chroot_of_their_node() {
+    if !is_root() {
+        return skip("programs_stay_in_the_chroot_of_their_node", "needs root");
+    }
+    // The chroot shows the host's files, and one more. Its mounts exist only in the node's mount namespace.
+    let mut cluster = Cluster::empty();
+    let enter = "mount --rbind / /mnt; mount -t tmpfs none /mnt/mnt; touch /mnt/mnt/inside; exec chroot /mnt \"$@\"";
+    let line = format!(
+        "PATH=/usr/sbin:/usr/bin:/sbin:/bin exec unshare --mount sh -ec '{enter}' sh {} \"$@\"",
+        exe().display()
+    );
+    let mut node = cluster.host("n1");
+    node.install(cluster.script("in-chroot", &line).into());
+    cluster.admit(node);
+    cluster[0].install(exe());
+
+    cluster[0].ok(&["job", "run", "--", "/bin/ls", "/mnt/inside"]);
+    cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", &cluster.sleeper(), "--wait"]);
+    cluster[0].ok(&["exec", "web-0", "--", "/bin/ls", "/mnt/inside"]);
 }

@@ -269,6 +269,24 @@ fn an_update_from_the_keeper_of_0_12_1_loses_no_request_and_no_output() {
 }
 
 #[test]
+fn logs_of_0_12_1_that_may_show_secrets_are_marked() {
+    let hosts = Cluster::empty();
+    let Some(mut node) = node_of(&hosts, V0_12_1) else { return };
+    let sleeper = hosts.sleeper();
+    for (name, tag, shows) in [("plain", 1, false), ("shows", 1, true), ("showed", 1, true), ("showed", 2, false)] {
+        let spec = hosts.file("spec.yaml", format!("{{name: {name}, tag: v{tag}, showSecrets: {shows}}}"));
+        node.ok(&["deploy", "--config", &spec, &sleeper, "--wait"]);
+    }
+
+    upgrade(&mut node, crate::host::exe());
+
+    let is_marked = |log: &str| narun_exec::logs::is_unredacted(&node.layout.logs().join(log));
+    assert!(is_marked("shows-0"));
+    eventually("the older logs to be marked", || node.layout.logs_marked().exists().then_some(()));
+    assert!(is_marked("showed-0") && !is_marked("plain-0"));
+}
+
+#[test]
 fn a_cluster_of_0_4_0_works_through_a_rolling_upgrade() {
     rolling_upgrade(V0_4_0);
 }

@@ -47,7 +47,8 @@ pub(crate) async fn set(
     let Some(secret) = setting.secret().filter(|_| node.is_none()) else {
         let (detail, value) = (asked.value.trim().to_owned(), Some(asked.value));
         let request = settings::Request::Change { setting, node: node.clone(), value };
-        return change(&state, request, (setting, node), detail).await;
+        let (audited, Json(changed)) = change(&state, request, (setting, node), detail.clone()).await?;
+        return Ok((audited, Json(SettingChanged { warning: warning(setting, detail).await, ..changed })));
     };
     let value = setting.parse(&asked.value).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
     let sealed = seal_internal(&state, secret, SecretValue::new(value.text.into_bytes())).await?;
@@ -78,7 +79,19 @@ async fn change(
     };
     let node = node.map(|node| node.to_string());
     let detail = node.as_ref().map(|node| format!("{detail} on {node}")).unwrap_or(detail);
-    Ok((Extension(Detail(detail)), Json(SettingChanged { name: setting.name().to_owned(), node, changed })))
+    Ok((
+        Extension(Detail(detail)),
+        Json(SettingChanged { name: setting.name().to_owned(), node, changed, warning: None }),
+    ))
+}
+
+/// A user that this host lacks is accepted, because the hosts that run programs may have it.
+async fn warning(setting: Setting, value: String) -> Option<String> {
+    if setting != Setting::DefaultUser {
+        return None;
+    }
+    let why = tokio::task::spawn_blocking(move || narun_exec::check_user(&value)).await.ok()?.err()?;
+    Some(format!("{why}; `narun status` lists the nodes that lack it"))
 }
 
 fn find(name: &str) -> Result<Setting, Refusal> {

@@ -48,7 +48,7 @@ pub(crate) struct Get {
 /// Set a setting for the cluster or for one node
 ///
 /// The value applies without a restart, and overrides the options of `narun start`. A node's own value overrides the
-/// cluster's. JSON keys: name, node, changed.
+/// cluster's. JSON keys: name, node, changed, warning.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -103,6 +103,7 @@ impl Settings {
                         .map_err(|why| Failure::failed(format!("cannot read standard input: {why}")))?;
                 }
                 let changed = client.set_setting(&name, &NewSetting { value, node }).await?;
+                changed.warning.iter().for_each(|warning| note(format!("warning: {warning}")));
                 output.answer(&changed, || changed_text(&changed, ["is set", "already has this value"]))
             }
             Self::Unset(Unset { name, node }) => {
@@ -117,7 +118,7 @@ fn shown(set: &SettingValue) -> String {
     set.value.clone().unwrap_or_else(|| "(secret)".to_owned())
 }
 
-fn changed_text(SettingChanged { name, node, changed }: &SettingChanged, [done, unchanged]: [&str; 2]) -> String {
+fn changed_text(SettingChanged { name, node, changed, .. }: &SettingChanged, [done, unchanged]: [&str; 2]) -> String {
     let scope = node.as_ref().map_or_else(|| "the cluster".to_owned(), |node| format!("node `{node}`"));
     format!("`{name}` {} for {scope}\n", if *changed { done } else { unchanged })
 }

@@ -15,6 +15,7 @@ use narun_api::cron::now;
 use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;
+use narun_client::wire::operations::Setting;
 use narun_client::wire::routes::Route;
 
 use super::export_format::{
@@ -32,9 +33,9 @@ use crate::local::output_file::Target;
 /// Export the cluster's configuration to a file
 ///
 /// The export contains apps, services and schedules with their binaries, workflows, shared files, secrets and Terraform
-/// states. It does not contain instance data, logs or run history. Use `narun import` to load it into another cluster.
-/// Secrets and states are encrypted with a passphrase, which narun prompts for, or to age public keys. JSON keys: to,
-/// services, files, secrets, workflows, size.
+/// states. It does not contain instance data, logs, run history, settings, or the targets of notifications and backups.
+/// Use `narun import` to load it into another cluster. Secrets and states are encrypted with a passphrase, which narun
+/// prompts for, or to age public keys. JSON keys: to, services, files, secrets, workflows, size.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -162,13 +163,22 @@ impl Export {
     }
 }
 
-/// Warnings about the settings and states that an export does not contain. A node of an earlier version has none.
+/// Warnings about the settings, targets and states that an export does not contain. Earlier versions have none.
 async fn omitted(client: &Client, catalog: &Catalog) -> BTreeSet<String> {
     let setting = |route: Route| match route.service {
         None => Some(format!("the API's route `{}`; set it again with `narun route api`", route.host)),
         Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
     };
     let settings = client.routes().await.into_iter().flatten().filter_map(setting);
+    let is_set = |setting: &Setting| setting.cluster.is_some() || !setting.nodes.is_empty();
+    let values = client.settings().await.into_iter().flatten().filter(is_set);
+    let values = values.map(|it| format!("the setting `{}`; set it again with `narun settings set`", it.name));
+    let notified = client.notification_targets().await.into_iter().flatten();
+    let notified =
+        notified.map(|it| format!("the notification target `{}`; add it again with `narun notify add`", it.name));
+    let buckets = client.backup_targets().await.into_iter().flatten();
+    let buckets = buckets.map(|it| format!("the backup target `{}`", it.name));
+    let settings = settings.chain(values).chain(notified).chain(buckets);
     let settings = settings.chain(states::omitted(client, &catalog.states).await);
     settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
 }

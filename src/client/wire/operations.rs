@@ -64,6 +64,9 @@ pub struct SettingChanged {
     pub node: Option<String>,
     /// False if no change was needed.
     pub changed: bool,
+    /// Why the value does not work on the node that responds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A receiver of notifications, without its secrets. `GET /v1/notification-targets`

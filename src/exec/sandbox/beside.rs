@@ -10,6 +10,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{self, ForkResult};
 
+use super::chroot;
 use crate::{checks, proc};
 
 /// The user namespace comes first, because it may grant the right to enter the others.
@@ -44,7 +45,9 @@ pub(crate) fn enter(pid: u32) -> io::Result<bool> {
     let has_mounts = others.iter().any(|(kind, _)| *kind == CloneFlags::CLONE_NEWNS);
     let mut is_parent = false;
     for (kind, namespace) in others {
-        match setns(namespace, kind) {
+        let entered =
+            if kind == CloneFlags::CLONE_NEWNS { chroot::enter_mounts(namespace) } else { setns(namespace, kind) };
+        match entered {
             Ok(()) => is_parent |= kind == CloneFlags::CLONE_NEWPID,
             // Without cgroups, this process is in its own PID namespace, from which it cannot enter another.
             Err(Errno::EINVAL | Errno::EPERM) if kind == CloneFlags::CLONE_NEWPID => {}

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, unshare};
 use nix::unistd;
 
 use narun_sys::cause::Cause;
 
+use super::chroot;
 use crate::proc;
 
 /// Applies mount_setattr(2) to all mounts under a path.
@@ -72,8 +73,8 @@ impl Closed {
 impl Made {
     fn make() -> Result<Self, CgroupfsError> {
         let open = |path| File::open(path).map_err(|e| CgroupfsError::Mounts(e.into()));
-        let enter =
-            |namespace: &File| setns(namespace, CloneFlags::CLONE_NEWNS).map_err(|e| CgroupfsError::Enter(e.into()));
+        let root = open("/")?;
+        let enter = |namespace: &File| chroot::return_to(namespace, &root).map_err(|e| CgroupfsError::Enter(e.into()));
         // Open this before copying the mounts, so that no change is missed.
         let mounts = open("/proc/self/mountinfo")?;
         let home = open("/proc/self/ns/mnt")?;
@@ -93,7 +94,7 @@ impl Made {
 
 /// Moves this process, and thus its future children, into the mount namespace.
 pub(crate) fn enter(namespace: BorrowedFd<'_>) -> Result<(), CgroupfsError> {
-    setns(namespace, CloneFlags::CLONE_NEWNS).map_err(|e| CgroupfsError::Enter(e.into()))
+    chroot::enter_mounts(namespace).map_err(|e| CgroupfsError::Enter(e.into()))
 }
 
 /// Makes every cgroup file system read-only in this process's mount namespace, which must not be the host's.

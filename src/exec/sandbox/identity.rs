@@ -50,6 +50,11 @@ pub(crate) fn look_up(user: &str, group: Option<&str>) -> Result<Identity, LookU
     Ok(Identity { name: found.name, uid: found.uid.as_raw(), gid: gid.as_raw(), groups })
 }
 
+/// Fails with the error of a start, without its hint, if this host lacks the user. May block.
+pub fn check_user(user: &str) -> Result<(), String> {
+    look_up(user, None).map(drop).map_err(|error| error.to_string().lines().take(1).collect())
+}
+
 fn look_up_group(group: &str) -> Result<Gid, LookUpError> {
     let found = match group.parse() {
         Ok(number) => Group::from_gid(Gid::from_raw(number)),

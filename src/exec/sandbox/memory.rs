@@ -87,7 +87,7 @@ impl MountedSecrets {
         let (own_files, work_dir) = (File::open("/proc/self/fd")?, Folder::open(Path::new("."))?.as_entry()?.id());
         let open = |name: &str| File::open(format!("/proc/{pid}/ns/{name}"));
         let (user, mounts) = (open("user")?, open("mnt")?);
-        match setns(&mounts, CloneFlags::CLONE_NEWNS) {
+        match super::chroot::enter_mounts(&mounts) {
             Err(Errno::EPERM) => {
                 setns(user, CloneFlags::CLONE_NEWUSER)?;
                 setns(mounts, CloneFlags::CLONE_NEWNS)?;

@@ -238,3 +238,16 @@ fn rotel_accepts_all_signals() {
         eventually(part, || fs::read_to_string(&printed).ok()?.contains(part).then_some(()));
     }
 }
+
+#[test]
+fn an_operator_only_node_exports_with_the_secret_headers() {
+    if !has_classes("an_operator_only_node_exports_with_the_secret_headers") {
+        return;
+    }
+    let mut cluster = Cluster::start(1);
+    let receiver = Receiver::of(&cluster);
+    let mut desk = cluster.host("desk");
+    desk.join(&text(&cluster[0].json(&["ticket", "create", "--role", "operator-only"])["ticket"]));
+    cluster.nodes.push(desk);
+    receiver.find("metrics", "the metrics of that node", |metric| metric["resource"]["service.instance.id"] == "desk");
+}

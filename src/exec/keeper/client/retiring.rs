@@ -43,6 +43,12 @@ impl Retiring {
             let run = plan.run;
             connection.send(if ended.is_some() { Request::Acknowledge { run } } else { Request::Kill { run } });
         }
+        // A keeper before 0.13.0 marks no logs.
+        for Kept { plan, .. } in &kept {
+            if let Err(error) = crate::logs::mark_if_unredacted(plan) {
+                tracing::warn!(instance = %plan.instance, "{error}");
+            }
+        }
         let run = |Kept { plan, pid, .. }: &Kept| {
             let (instance, launch_hash) = (plan.instance.clone(), plan.launch_hash);
             let (has_sockets, has_terminal) = (!plan.sockets.is_empty(), plan.terminal.is_some());

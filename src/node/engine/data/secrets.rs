@@ -434,14 +434,16 @@ impl Engine {
         }
     }
 
+    /// A node with its key, if that is known.
+    fn reader(&self, node: &NodeKey) -> Option<(Reader, String)> {
+        let recipient = self.known.facts(node)?.recipient.clone()?;
+        Some((Reader::new(*node, &recipient), recipient))
+    }
+
     /// The possible readers of the secrets that `is_relevant` selects.
     fn audience(&self, is_relevant: impl Fn(&SecretName) -> bool) -> Audience {
-        let reader = |node: &NodeKey| {
-            let recipient = self.known.facts(node)?.recipient.clone()?;
-            Some((Reader::new(*node, &recipient), recipient))
-        };
         let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
-        let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, reader(node)?))).collect();
+        let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, self.reader(node)?))).collect();
         let mut users: BTreeMap<SecretName, BTreeSet<NodeKey>> = BTreeMap::new();
         for service in self.services.iter() {
             let mut names = service.current.spec.secrets();
@@ -486,8 +488,13 @@ impl Engine {
         let chosen = |is_reader: &dyn Fn(&NodeKey) -> bool| {
             able.clone().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
         };
-        // Any node may be the sender of notifications, and every node applies the settings.
-        if matches!(name.area(), Some(narun_crdt::notification::AREA | crate::settings::SECRET_AREA)) {
+        // Every node applies the settings, even one that runs nothing.
+        if name.area() == Some(crate::settings::SECRET_AREA) {
+            let members = self.cluster.members().keys().filter(|node| self.supports(node, Feature::Settings));
+            return members.filter_map(|node| self.reader(node)).collect();
+        }
+        // Any node may be the sender of notifications.
+        if name.area() == Some(narun_crdt::notification::AREA) {
             return chosen(&|_| true);
         }
         if !nodes.is_empty() {

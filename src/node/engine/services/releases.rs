@@ -52,7 +52,7 @@ impl Engine {
             let text = "the cluster has services or images that this node's version of narun cannot run";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"));
         }
-        Ok(())
+        self.check_joiner_refuses_root(version)
     }
 
     /// Checks that a specification fits what is deployed with it. A dry run precedes the build.

@@ -1,8 +1,8 @@
 //! The cluster's defaults for `user` and `mode`, and its refusal of root. Pure.
 //!
 //! Defaults are written into new revisions and jobs, so a change of a setting restarts nothing and changes no launch
-//! hash. Root is refused here by name. The keeper refuses it again by ID, which also covers other names for root,
-//! rollbacks and queued jobs.
+//! hash. The keeper enforces the refusal of root, by ID, at every start. The checks by name in this file only report
+//! the common cases earlier.
 
 use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 use narun_core::image::Image;
@@ -11,6 +11,7 @@ use narun_spec::ServiceSpec;
 
 use super::{Setting, Value};
 use crate::Engine;
+use crate::compat::Feature;
 use crate::input::Request;
 
 /// How many services a refusal names.
@@ -82,6 +83,15 @@ impl Engine {
         }
         let text = format!("`{}` would run as root, which `programs.allow-root` forbids in this cluster", spec.name);
         Err(Refusal::new(RefusalCode::NotAllowed, text).hint("set `user` to another user"))
+    }
+
+    /// Refuses a node that would ignore the refusal of root. It places instances on itself, and accepts deploys.
+    pub(crate) fn check_joiner_refuses_root(&self, version: &str) -> Result<(), Refusal> {
+        if self.values().flag(Setting::AllowRoot) || !Feature::Settings.is_missing_from(version) {
+            return Ok(());
+        }
+        let text = "this node's version of narun cannot enforce the cluster's setting `programs.allow-root`";
+        Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"))
     }
 
     /// Refuses to forbid root while services or triggered workflows depend on it: they would fail at their next start.

@@ -129,3 +129,18 @@ fn root_is_forbidden_only_once_no_triggered_workflow_needs_it() {
     change(&mut node, "programs.user", None, Some("app")).unwrap();
     change(&mut node, "programs.allow-root", None, Some("false")).unwrap();
 }
+
+#[test]
+fn a_node_that_would_run_programs_as_root_cannot_join() {
+    let mut node = Node::founder();
+    change(&mut node, "programs.allow-root", None, Some("false")).unwrap();
+    let (ttl, role, secret) = (std::time::Duration::from_secs(60), narun_crdt::admission::Role::MEMBER, [5; 32]);
+    node.request(input::Request::CreateTicket { ttl, uses: 1, role, secret }).unwrap();
+    let mut join = |version: &str| {
+        let (key, name) = (NodeKey([2; 32]), NodeName::new("n2").unwrap());
+        let admit = narun_gossip::event::Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
+        node.request(input::Request::Admit(admit))
+    };
+    assert!(join("0.12.1").unwrap_err().message.contains("programs.allow-root"));
+    join("0.13.0").unwrap();
+}

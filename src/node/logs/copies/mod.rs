@@ -6,6 +6,7 @@
 //!
 //! The holder's disk is the only record of what was copied: each exchange starts by asking where the copies end.
 
+mod older;
 mod rules;
 pub mod wire;
 
@@ -77,6 +78,10 @@ impl Copies {
         let (mut views, mut tasks) = (self.0.views.clone(), JoinSet::new());
         let mut senders: BTreeMap<NodeKey, AbortHandle> = BTreeMap::new();
         tasks.spawn(self.clone().keep_up());
+        if views.wait_for(|view| !view.nodes.is_empty()).await.is_err() {
+            return;
+        }
+        older::mark_before_copying(&self, problems.slot()).await;
         loop {
             let view = views.borrow_and_update().clone();
             let holders = rules::holders(&view, view.me.key);
