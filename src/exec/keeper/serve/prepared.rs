@@ -5,8 +5,8 @@
 //!                       \--discarded, expired or exited--> discarded --reaped--> (gone)
 //! ```
 //!
-//! A prepared run is not in the table, is never reported and writes nothing to its log. Whatever goes wrong with it, the
-//! launch falls back to an ordinary start, which reports the error.
+//! A prepared run is not in the table, is never reported and writes nothing to its log. Whatever goes wrong with it,
+//! the launch falls back to an ordinary start, which reports the error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -11,8 +11,8 @@ use super::rules::Budget;
 /// The maximum number of logs in one frame of a listing or of positions. They take a tenth of the limit of a frame.
 pub(super) const LOGS_PER_FRAME: usize = 512;
 
-/// The number of blocks, and of their bytes, that complete a batch. A batch is read or written in one call on a blocking
-/// thread, because the call costs more than the block of a short job.
+/// The number of blocks, and of their bytes, that complete a batch. A batch is read or written in one call on a
+/// blocking thread, because the call costs more than the block of a short job.
 const BATCH_BLOCKS: usize = 64;
 const BATCH_LEN: usize = 64 << 10;
 
