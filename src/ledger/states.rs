@@ -79,6 +79,14 @@ pub enum StateChange {
         #[n(3)]
         step: Option<StepAttempt>,
     },
+    /// Releases the lock of this step, and confirms that the step has saved its changes. With `id`, only that lock.
+    #[n(3)]
+    Release {
+        #[n(0)]
+        step: StepAttempt,
+        #[n(1)]
+        id: Option<String>,
+    },
 }
 
 /// Why a change was not made.

@@ -13,6 +13,7 @@ mod checkout;
 pub mod conflicts;
 mod deploy;
 mod job;
+mod local_states;
 mod plan;
 mod program;
 mod selection;
@@ -28,12 +29,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal;
 
 pub use self::deploy::tell_cause;
 pub use self::program::END_AT_ONCE;
+pub use self::tools::lifeline::{SAVED_WITHIN, SAVING_NAME};
 use narun_core::plan::REPORT_FILE;
 use narun_secrets::redact::Values;
 use narun_spec::workflow::expression::filled;
@@ -202,14 +204,19 @@ impl Step {
             variables.insert(cache::HIT_VARIABLE.to_owned(), is_hit.to_string());
         }
         self.open_large_plan()?;
-        if let Some(tool) = self.recipe.tool.clone() {
+        if let Some(tool) = self.recipe.planning_tool().cloned() {
             // An error must not hide that of the tool.
             self.phase("execute", |step| step.run_tool(&tool, &variables, began)).inspect_err(|_| drop(self.pack()))?;
+        } else if let Some(tool) = self.recipe.tool.clone() {
+            self.run_with_state(&tool, &variables, began)?;
         } else if self.recipe.does_something() {
-            self.execute(&variables, began)?;
+            let started = SystemTime::now();
+            let executed = self.execute(&variables, began);
+            self.warn_of_local_states(started);
+            executed?;
         }
         self.phase("outputs", |step| {
-            if step.recipe.tool.is_none() {
+            if step.recipe.planning_tool().is_none() {
                 step.read_outputs()?;
                 step.recipe.plan.clone().map_or(Ok(()), |plan| step.report_plan_files(&plan))?;
             }
@@ -257,6 +264,24 @@ impl Step {
             self.report.error = self.recipe.deploy.as_ref().and_then(|_| deploy::cause(&self.root));
         }
         executed
+    }
+
+    /// Warns if the step's program has written a Terraform state that the next run will not find.
+    fn warn_of_local_states(&self, since: SystemTime) {
+        let is_passed_on = self.recipe.artifacts.iter().any(|pattern| pattern.contains("tfstate"));
+        if self.context.run == LOCAL_RUN || is_passed_on {
+            return;
+        }
+        let work = self.root.join(places::WORK);
+        let found = local_states::written(&work, since);
+        let paths: Vec<&Path> = found.iter().filter_map(|path| path.strip_prefix(&work).ok()).collect();
+        if !paths.is_empty() {
+            warn(&format!(
+                "the state in {} is lost with the step's files, so the next run creates its resources again; add \
+                 `terraform: {{state: NAME}}` to the step to keep it in the cluster",
+                listed(&paths)
+            ));
+        }
     }
 
     /// Packs the artifacts. If some are missing, packs the rest and then fails.

@@ -127,6 +127,16 @@ pub(crate) fn run(
     limit: Option<Instant>,
     stop: Stop,
 ) -> Result<End, Failure> {
+    run_for_code(command, signals, limit, stop).map(|(end, _)| end)
+}
+
+/// Like [`run`], but also returns the exit code of a program that was stopped.
+pub(crate) fn run_for_code(
+    command: &mut Command,
+    signals: &mut Signals,
+    limit: Option<Instant>,
+    stop: Stop,
+) -> Result<(End, u8), Failure> {
     for name in STEP_VARIABLES {
         command.env_remove(name);
     }
@@ -136,7 +146,7 @@ pub(crate) fn run(
     let interruption = loop {
         if let Some(status) = child.try_wait().map_err(|error| format!("cannot wait for a program: {error}"))? {
             signal_group(&child, Some(Signal::SIGKILL));
-            return Ok(End::Code(code_of(status)));
+            return Ok((End::Code(code_of(status)), code_of(status)));
         }
         match signals.next(limit) {
             Some(Signal::SIGCHLD) => {}
@@ -146,8 +156,8 @@ pub(crate) fn run(
             None => {}
         }
     };
-    stop_group(&mut child, signals, stop).map_err(|error| format!("cannot wait for a program: {error}"))?;
-    Ok(interruption)
+    let status = stop_group(&mut child, signals, stop).and_then(|()| child.wait());
+    Ok((interruption, code_of(status.map_err(|error| format!("cannot wait for a program: {error}"))?)))
 }
 
 /// Stops a program and its process group. The whole group gets the grace period, because a shell exits before its

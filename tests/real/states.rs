@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Node, eventually, free_port, narun_by, program, text};
 use crate::containers::fixture::{Layer, TestImage};
-use crate::host::is_root;
+use crate::host::{has_groups, is_root, kill};
 use crate::netns::Namespace;
 use crate::skip::skip;
 
@@ -168,6 +168,7 @@ fn a_cancelled_or_lost_step_keeps_its_state_and_leaves_no_lock() {
         comes_to(&cluster[0], &id, "cancelled");
         assert_eq!(state(&cluster[0])["status"], "unlocked");
         assert!(cluster[0].ok(&["state", "pull", "prod"]).contains("first"));
+        assert_eq!(state(&cluster[0])["interrupted"], Value::Null);
 
         start_until(&cluster[0], &reached);
         cluster[0].die();
@@ -187,6 +188,96 @@ fn a_cancelled_or_lost_step_keeps_its_state_and_leaves_no_lock() {
         assert!((logs.stdout + &logs.stderr).contains("may be incomplete"), "the plan warns of the lost step");
         cluster[0].ok(&["state", "unlock", "prod", "-y"]);
         eventually("the problem to end", || (!is_reported(&cluster[0])).then_some(()));
+    });
+}
+
+#[test]
+fn a_step_saves_its_state_when_its_keeper_dies() {
+    isolated("a_step_saves_its_state_when_its_keeper_dies", ["tofu", "git"], |[tofu, _]| {
+        if !has_groups() {
+            return skip("a_step_saves_its_state_when_its_keeper_dies", "it needs writable cgroups");
+        }
+        let cluster = Cluster::start(1);
+        let (node, [_, reached]) = (&cluster[0], slow_workflow(&cluster, &tofu));
+        let id = start_until(node, &reached);
+        kill(node.keeper_pid().unwrap());
+        comes_to(node, &id, "failed");
+        assert!(node.ok(&["state", "pull", "prod"]).contains("first"));
+        assert_eq!(state(node)["status"], "unlocked");
+    });
+}
+
+/// Stands in for a tool that locks the state, cannot save it, and leaves `errored.tfstate` with the content of `$LEFT`.
+const FAILING_TOOL: &str = r#"
+request() { curl -fsS -u "step:$TF_HTTP_PASSWORD" -H content-type:application/json -X "$1" -d "$2" "$3"; }
+case $1 in
+plan) for word; do case $word in -out=*) : >"${word#-out=}" ;; esac; done ;;
+apply)
+    request POST '{"ID": "a", "Operation": "OperationTypeApply"}' "$TF_HTTP_LOCK_ADDRESS"
+    printf %s "$LEFT" >errored.tfstate
+    [ -z "$TF_HTTP_UNLOCK_ADDRESS" ] || request DELETE '{"ID": "a"}' "$TF_HTTP_UNLOCK_ADDRESS"
+    exit 1 ;;
+esac
+"#;
+
+#[test]
+fn a_state_that_the_tool_could_not_save_is_stored_or_else_marked() {
+    isolated("a_state_that_the_tool_could_not_save", ["curl", "git"], |_| {
+        let cluster = Cluster::start(1);
+        let (node, tool) = (&cluster[0], cluster.script("tool", FAILING_TOOL));
+        let url = repository(&cluster, &[("main.tf", ""), ("errored.tfstate", "from long ago")]);
+        let steps = [
+            format!("terraform: {{state: prod, program: {tool}}}"),
+            format!("terraform: {{state: prod}}, run: {tool} apply"),
+        ];
+        for (step, serial) in steps.iter().zip(1..) {
+            for (left, is_marked) in [(state_file(serial), false), ("truncated".to_owned(), true)] {
+                let workflow = format!("{{name: w, steps: [{{checkout: '{url}', env: {{LEFT: '{left}'}}, {step}}}]}}");
+                node.feed(&["workflow", "deploy", "-"], &workflow).done();
+                comes_to(node, &start(node, &[]), "failed");
+                if step.contains("run:") && !is_marked {
+                    // A script's tool has released the lock, so another client may have come first.
+                    node.feed(&["state", "push", "prod", "-"], &node.ok(&["state", "pull", "prod", "--unsaved"]))
+                        .done();
+                }
+                let state = state(node);
+                assert_eq!((&state["versions"][0]["serial"], &state["status"]), (&json!(serial), &json!("unlocked")));
+                assert_eq!(state["interrupted"].is_object(), is_marked, "{step}: {state:#}");
+            }
+            let workflow = format!("{{name: w, steps: [{{checkout: '{url}', retries: 1, {step}}}]}}");
+            node.feed(&["workflow", "deploy", "-"], &workflow).done();
+            let run = comes_to(node, &start(node, &[]), "failed");
+            assert!(text(&run["steps"][0]["error"]).contains("is not retried"), "{run:#}");
+            node.ok(&["state", "unlock", "prod", "-y"]);
+        }
+    });
+}
+
+#[test]
+fn a_script_gets_its_state_or_a_warning() {
+    isolated("a_script_gets_its_state_or_a_warning", ["tofu", "git"], |[tofu, _]| {
+        let cluster = Cluster::start(1);
+        let (node, url) = (&cluster[0], repository(&cluster, &[("main.tf", "resource terraform_data a {}")]));
+        let logs_with = |more: &str| {
+            let workflow = format!(
+                r#"
+name: w
+steps:
+  - {{name: plan, checkout: "{url}", {more} run: "{tofu} init && {tofu} plan -out tfplan", plan: tfplan}}
+  - {{checkout: "{url}", {more} run: "{tofu} init && {tofu} apply -no-color tfplan", apply: plan}}
+"#
+            );
+            node.feed(&["workflow", "deploy", "-"], &workflow).done();
+            let id = start(node, &[]);
+            comes_to(node, &id, "succeeded");
+            let logs = node.run(&["workflow", "logs", &id]);
+            logs.stdout + &logs.stderr
+        };
+        assert!(logs_with("").contains("the state in `terraform.tfstate` is lost"));
+        for added in ["1 added", "0 added"] {
+            let logs = logs_with("terraform: {state: prod},");
+            assert!(logs.contains(added) && !logs.contains("is lost"), "{logs}");
+        }
     });
 }
 

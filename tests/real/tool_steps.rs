@@ -134,7 +134,9 @@ const TEMPLATE: &str = "\
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: {{ .Release.Name }}}
-data: {color: {{ .Values.color | quote }}}
+data:
+  color: {{ .Values.color | quote }}
+  url: postgres://app:{{ .Values.db.password }}@db
 ---
 apiVersion: v1
 kind: Secret
@@ -183,6 +185,8 @@ fn manifests(node: &Node, kubernetes: &Kubernetes, checkout: &str, common: &str)
     kubernetes.ok("get -n shop widget one");
 
     let (id, text) = plan(node, &step("force-conflicts: true,", "blue"));
+    let (destination, text) = text.split_once('\n').unwrap();
+    assert!(destination.starts_with("Destination: the namespace shop of "), "{destination}");
     assert_eq!(
         text,
         "~ ConfigMap shop/web\n    ~ data.color: red -> blue\nPlan: 0 to create, 1 to update, 0 to delete.\n"
@@ -193,9 +197,16 @@ fn manifests(node: &Node, kubernetes: &Kubernetes, checkout: &str, common: &str)
     let widget = "{apiVersion: example.org/v1, kind: Widget, metadata: {name: one}}";
     let gone = "{apiVersion: gone.example.org/v1, kind: Gone, metadata: {name: one}}";
     let (id, text) = plan(node, &format!("kubernetes: {{{common}, action: delete, manifests: [{widget}, {gone}]}}"));
-    assert!(text.starts_with("- Widget shop/one\n"), "{text}");
+    assert!(text.contains("\n- Widget shop/one\n"), "{text}");
     approve(node, &id, "succeeded");
     assert!(!kubernetes.run("get -n shop widget one").status.success());
+
+    // The kubeconfig names another server by the time of the approval. It responds just like the first.
+    let (id, _) = plan(node, &format!("kubernetes: {{{common}, manifests: [{widget}]}}"));
+    let kubeconfig = std::fs::read_to_string(&kubernetes.kubeconfig).unwrap();
+    node.feed(&["secret", "set", "kube"], &kubeconfig.replace("127.0.0.1", "localhost")).done();
+    assert!(approve(node, &id, "failed")["error"].to_string().contains("the plan was made for the namespace shop of"));
+    node.feed(&["secret", "set", "kube"], &kubeconfig).done();
 }
 
 fn secrets(node: &Node, kubernetes: &Kubernetes, common: &str) {
@@ -264,6 +275,18 @@ fn releases(node: &Node, kubernetes: &Kubernetes, checkout: &str, common: &str) 
     assert!(text.contains("from revision 2 to 1") && text.contains("blue -> red"), "{text}");
     approve(node, &id, "succeeded");
     assert_eq!(color(), b"red");
+
+    // No plan shows a rotated secret, although a rollback is given no secrets at all.
+    node.feed(&["secret", "set", "db"], "rotated-value").done();
+    for step in [upgrade("red"), step("action: rollback")] {
+        let (id, text) = plan(node, &step);
+        approve(node, &id, "succeeded");
+        let logs = node.run(&["workflow", "logs", &id]);
+        let shown = text + &logs.stdout + &logs.stderr;
+        assert!(shown.contains("~ data.url: postgres://app:[secret db.password of revision "), "{shown}");
+        assert!(!shown.contains("correct-horse") && !shown.contains("rotated-value"), "{shown}");
+    }
+    node.feed(&["secret", "set", "db"], "correct-horse").done();
 
     kubernetes.ok("delete -n site configmap web");
     comes_to(node, &begin(node, &upgrade("red").replace("wait: false", "wait: false, repair: true")), "succeeded");

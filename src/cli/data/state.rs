@@ -42,14 +42,14 @@ pub(crate) enum State {
 
 /// List all states
 ///
-/// JSON keys: name, status, lock, versions (the current one), unsaved, copies.
+/// JSON keys: name, status, lock, interrupted, versions (the current one), unsaved, copies.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun state list")]
 pub(crate) struct List {}
 
 /// Show the lock and the versions of a state
 ///
-/// JSON keys: name, status, lock, versions, unsaved, copies.
+/// JSON keys: name, status, lock, interrupted, versions, unsaved, copies.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun state show prod")]
 pub(crate) struct Show {
@@ -79,8 +79,9 @@ pub(crate) struct Pull {
 
 /// Store a state file as the current version
 ///
-/// The file must continue the current version: it needs the same lineage and a higher serial. A push also discards the
-/// versions that steps could not save. JSON keys: name, version, changed.
+/// The file must continue the current version: it needs the same lineage and a higher serial. If a step has left an
+/// unsaved version, only that version is accepted without `--force`. A push does not remove the mark of an interrupted
+/// apply; `narun state unlock` does. JSON keys: name, version, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -91,7 +92,7 @@ pub(crate) struct Push {
     name: String,
     /// State file; `-` is standard input
     file: PathBuf,
-    /// Accept another lineage, or a serial that is not higher
+    /// Accept another lineage or a serial that is not higher, and discard the unsaved versions unless the file is one
     #[arg(long)]
     force: bool,
 }
@@ -119,7 +120,7 @@ pub(crate) struct Unlock {
 pub(crate) struct Delete {
     /// Name of the state
     name: String,
-    /// Delete the state even if it still describes resources
+    /// Delete the state even if it still describes resources or has unsaved versions
     #[arg(long)]
     force: bool,
     /// Do not prompt for confirmation

@@ -41,7 +41,7 @@ pub(crate) use group::Group;
 use hierarchy::Hierarchies;
 pub(crate) use hierarchy::path_in_hierarchy;
 pub use reading::Reader;
-pub(crate) use sweep::sweep;
+pub(crate) use sweep::{await_saving_steps, sweep};
 
 /// The file in which the keeper records its base cgroups, for cleanup after it dies.
 const RECORD_NAME: &str = "keeper.cgroup";

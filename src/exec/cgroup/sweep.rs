@@ -5,9 +5,11 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::unistd::{Pid, getpgid};
+
+use narun_workflow::{SAVED_WITHIN, SAVING_NAME};
 
 use super::error::GroupError;
 use super::files::{children, remove_tree, write};
@@ -18,6 +20,9 @@ use crate::pidfd::PidFd;
 
 /// The maximum depth of the search for processes under a cgroup; deeper than any realistic nesting.
 const DEPTH_MAX: usize = 16;
+
+/// The polling interval while steps save their states. Each poll reads all cgroups of the keeper.
+const SAVING_CHECKED_EVERY: Duration = Duration::from_millis(50);
 
 /// The file in which a keeper lists its base cgroups, one per line, for cleanup after it dies. The kernel forbids
 /// newlines in cgroup names.
@@ -85,6 +90,19 @@ pub(crate) fn sweep(data_dir: &Path) -> Result<usize, GroupError> {
         remove_tree(base)?;
     }
     Ok(swept)
+}
+
+/// Gives the steps of a dead keeper that are applying a Terraform plan [`SAVED_WITHIN`] to save their states. All other
+/// instances are killed first, because nothing enforces their leases any more. [`sweep`] follows, and reports errors.
+pub(crate) fn await_saving_steps(data_dir: &Path) {
+    let is_saving = |group: &PathBuf| names(group).iter().any(|name| name.as_bytes() == SAVING_NAME.to_bytes());
+    let groups = Record::read(data_dir).into_iter().flat_map(|base| children(&base).unwrap_or_default());
+    let (saving, others): (Vec<PathBuf>, Vec<PathBuf>) = groups.partition(is_saving);
+    let deadline = Instant::now() + SAVED_WITHIN;
+    while saving.iter().any(is_saving) && Instant::now() < deadline {
+        others.iter().for_each(|group| kill_members(group));
+        std::thread::sleep(SAVING_CHECKED_EVERY);
+    }
 }
 
 /// The base cgroups that a keeper would create if started in the same way as this process.

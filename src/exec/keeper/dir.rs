@@ -101,6 +101,15 @@ impl KeeperDir {
         swept
     }
 
+    /// Like [`Self::sweep`], but first lets steps save their states. Only a node that serves its API can receive them.
+    pub(super) fn sweep_after_saving(&self) -> Result<usize, KeeperError> {
+        let lock = self.lock()?;
+        cgroup::await_saving_steps(&self.path);
+        let swept = self.sweep_locked();
+        release(&lock);
+        swept
+    }
+
     /// Like [`Self::sweep`], for the holder of the lock. Cleans up both cgroups and namespaces, because the previous
     /// keeper may have used either.
     pub(super) fn sweep_locked(&self) -> Result<usize, KeeperError> {

@@ -1,7 +1,7 @@
 //! Locks states, and orders their versions. Pure.
 //!
-//! The lock of a step is not released by a command. It lapses when the step's attempt ends, however that happens.
-//! If it lapses during an apply, the state is marked as possibly incomplete.
+//! The lock of a step lapses when the step's attempt ends, however that happens. A step releases the lock of an apply
+//! only once its changes are saved, so a lapsed one marks the state as possibly incomplete.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,12 @@ impl Machine {
             StateChange::Unlock(id) => {
                 row.lock.take_if(|lock| id.as_ref().is_none_or(|id| lock.id == *id));
                 row.interrupted.take_if(|lock| id.as_ref() == Some(&lock.id));
+            }
+            StateChange::Release { step, id } => {
+                let is_own =
+                    |lock: &mut StateLock| lock.step == Some(*step) && id.as_ref().is_none_or(|id| lock.id == *id);
+                row.lock.take_if(is_own);
+                row.interrupted.take_if(is_own);
             }
             StateChange::Write { number, version, .. }
                 if *number == row.number && version.as_deref() == row.version.as_ref() => {}

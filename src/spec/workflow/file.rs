@@ -372,7 +372,8 @@ impl Reader {
         let tool = self.tool(&mut step, &path, &mut draft);
         match asked {
             _ if let Some(name) = tools::tool_field(&step) => {
-                if asked.contains(&true) || deploys || !image.is_empty() {
+                let actions = asked.iter().filter(|is_asked| **is_asked).count();
+                if actions > usize::from(tools::is_scripted(&step)) || deploys || !image.is_empty() {
                     self.wrong(&path, format!("combines `{name}` with another action: use a separate step for each"));
                     return None;
                 }

@@ -49,7 +49,10 @@ fn errors_name_the_step_as_it_is_in_the_file() {
         ("{terraform: {state: 'a b'}, approve: x}", "`steps[1].terraform.state`: invalid state name"),
         ("{terraform: {program: '${{ inputs.env }}'}}", "`steps[1].terraform.program`: cannot contain expressions"),
         ("{terraform: {vars: {a: ['${{ inputs.no }}']}}}", "`steps[1].terraform.vars`: `inputs.no`"),
-        ("{terraform: {}, run: a}", "`steps[1]`: combines `terraform` with another action"),
+        ("{terraform: {}, run: a}", "`steps[1].terraform.state`: missing"),
+        ("{terraform: {state: a, action: destroy}, run: a}", "`steps[1].terraform.action`: applies only to"),
+        ("{terraform: {state: a}, run: a, approve: x}", "`steps[1]`: combines `terraform` with another action"),
+        ("{helm: {release: a, chart: b}, run: a}", "`steps[1]`: combines `helm` with another action"),
         ("{terraform: {}, helm: {release: a}}", "`steps[1]`: combines `terraform` with `helm`"),
         ("{terraform: {}, approve: x, matrix: {a: [b]}}", "`steps[1].matrix`: cannot be combined with `approve`"),
         ("{terraform: {}, plan: tfplan}", "`steps[1].plan`: expected `true`"),
@@ -92,5 +95,6 @@ fn a_state_with_an_expression_stands_for_all_names_with_its_start() {
 fn a_script_that_applies_with_terraform_gets_a_warning() {
     let warns = |script: &str| !parse(&format!("- run: {script}")).unwrap().warnings().is_empty();
     assert!(warns("tofu init && /usr/bin/tofu -chdir=infra apply -no-color tfplan") && warns("terraform apply"));
+    assert!(parse("- {run: tofu apply, terraform: {state: prod}}").unwrap().warnings().is_empty());
     assert!(!warns("terraform validate") && !warns("echo terraform apply"));
 }

@@ -1,7 +1,8 @@
 //! What `terraform`, `helm` and `kubernetes` steps do. Pure.
 //!
 //! Such a step makes a plan and applies it. With [`Recipe::plan`] it only makes the plan, and with [`Recipe::given`] it
-//! only applies one. All texts may contain expressions, except those that name a program or a variable.
+//! only applies one. A `terraform` step with a script does neither: it gives the script its state. All texts may contain
+//! expressions, except those that name a program or a variable.
 
 use std::collections::BTreeMap;
 
@@ -172,6 +173,11 @@ impl Tool {
 }
 
 impl Recipe {
+    /// The tool with which narun itself plans or applies, as opposed to one that the step's script starts.
+    pub fn planning_tool(&self) -> Option<&Tool> {
+        self.tool.as_ref().filter(|_| self.run.is_empty() && self.command.is_empty())
+    }
+
     /// The state in the cluster that the step uses, as written.
     pub fn state(&self) -> Option<&String> {
         match &self.tool {

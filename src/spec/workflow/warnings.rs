@@ -47,10 +47,10 @@ impl Workflow {
                     step.name
                 )
             }));
-            if recipe.is_some_and(|recipe| applies_with_terraform(&recipe.run)) {
+            if recipe.is_some_and(|recipe| recipe.state().is_none() && applies_with_terraform(&recipe.run)) {
                 warnings.push(format!(
                     "step `{}` runs OpenTofu or Terraform in a script, so its state is lost unless the module has a \
-                     remote backend; a `terraform` step with `state` keeps the state in the cluster",
+                     remote backend; add `terraform: {{state: NAME}}` to the step to keep the state in the cluster",
                     step.name
                 ));
             }

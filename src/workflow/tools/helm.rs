@@ -4,14 +4,13 @@
 //! version of the chart, the destination and a digest of the secret values. It does not hold the manifests, because
 //! charts may generate other values each time.
 
-use std::{env, fs};
-
 use serde_json::{Value, json};
 
+use narun_secrets::redact::Values;
 use narun_spec::workflow::tools::{Helm, HelmAction};
 
 use super::objects::{self, Changes};
-use super::{Outputs, Planned, Planner, STALE, Session, content_of, destination, option, planned, secret};
+use super::{Outputs, Planned, Planner, STALE, Session, content_of, option, planned, secret, secret_values};
 use crate::{Failure, say};
 
 impl Planner for Helm {
@@ -22,6 +21,8 @@ impl Planner for Helm {
             check_idle(name, release["status"].as_str().unwrap_or_default())?;
         }
         let before = if revision > 0 { installed(self, revision, session)? } else { Vec::new() };
+        let mut hidden =
+            if self.action == HelmAction::Uninstall { Vec::new() } else { secrets_of(self, revision, session)? };
         let (after, target, heading) = match self.action {
             HelmAction::Upgrade => {
                 let (after, version) = rendered(self, revision, session)?;
@@ -36,6 +37,7 @@ impl Planner for Helm {
                     return Err(format!("the release `{name}` has no such revision to roll back to").into());
                 };
                 let heading = format!("Roll the release {name} back from revision {revision} to {target}");
+                hidden.extend(secrets_of(self, target, session)?);
                 (installed(self, target, session)?, target.to_string(), heading)
             }
         };
@@ -48,20 +50,19 @@ impl Planner for Helm {
             HelmAction::Uninstall => revision > 0,
             HelmAction::Rollback => true,
         };
-        let destination = destination_of(self, session);
-        let mut lines = vec![heading, format!("Destination: {destination}")];
+        let destination = session.destination(&self.cluster, true);
+        let mut lines = vec![heading, destination.line()];
         if changes.is_empty() && is_changed && revision > 0 {
             let [chart, status] = ["chart", "status"].map(|key| release[key].as_str().unwrap_or_default());
             lines.push(format!("Revision {revision} has the chart {chart} and the status {status}"));
         }
         lines.extend(self.repairs.then(|| "Objects that differ from the chart are restored".to_owned()));
-        let lines: Vec<String> =
-            lines.iter().map(|line| line.trim_end().replace(char::is_control, " ") + "\n").collect();
         let content = json!({
             "revision": revision, "target": target, "changed": is_changed,
-            "destination": destination, "secrets": secrets_digest(self)?,
+            "destination": destination.0, "secrets": secrets_digest(self)?,
         });
-        planned(content, &changes, &lines.concat(), is_changed)
+        let hidden = Values::of(hidden.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
+        planned(content, &changes, &lines, hidden.as_deref(), is_changed)
     }
 
     fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
@@ -70,9 +71,8 @@ impl Planner for Helm {
             let text = "a secret value has changed since the plan was made: use `narun workflow run` to plan again";
             return Err(text.to_owned().into());
         }
-        if plan["destination"] != destination_of(self, session)
-            || plan["revision"] != revision_of(&listed(self, session)?)
-        {
+        session.destination(&self.cluster, true).check(&plan["destination"])?;
+        if plan["revision"] != revision_of(&listed(self, session)?) {
             return Err(STALE.to_owned().into());
         }
         let target = plan["target"].as_str().unwrap_or_default();
@@ -109,15 +109,17 @@ fn check_idle(name: &str, status: &str) -> Result<(), String> {
     ))
 }
 
-fn destination_of(step: &Helm, session: &Session<'_>) -> String {
-    let variable = |name: &str| session.variables.get(name).cloned().or_else(|| env::var(name).ok());
-    let or_variable = |field: &str, name: &str| {
-        if field.is_empty() { variable(name).unwrap_or_default() } else { field.to_owned() }
-    };
-    let paths = variable("KUBECONFIG").or_else(|| Some(variable("HOME")? + "/.kube/config")).unwrap_or_default();
-    let files: Vec<String> = env::split_paths(&paths).filter_map(|path| fs::read_to_string(path).ok()).collect();
-    let context = or_variable(&step.cluster.context, "HELM_KUBECONTEXT");
-    destination::describe(&files, &context, &or_variable(&step.cluster.namespace, "HELM_NAMESPACE"))
+/// The secret values of a revision, each with a name for the plan. The secrets may have been rotated since.
+fn secrets_of(step: &Helm, revision: u64, session: &mut Session<'_>) -> Result<Vec<(String, String)>, Failure> {
+    if revision == 0 {
+        return Ok(Vec::new());
+    }
+    let option = format!("--revision={revision}");
+    let mut get = |what: &str| session.read_json(&["get", what, &option, "-o=json", "--", &step.release]);
+    let mut labels: Vec<String> = step.secret_values.keys().map(|path| secret_values::label(path)).collect();
+    labels.extend(get("metadata")?["labels"].as_object().into_iter().flat_map(|labels| labels.keys().cloned()));
+    let found = secret_values::find(&get("values")?, &labels).into_iter();
+    Ok(found.map(|(path, value)| (format!("{path} of revision {revision}"), value)).collect())
 }
 
 fn secrets_digest(step: &Helm) -> Result<String, String> {
@@ -203,6 +205,7 @@ fn upgrade(step: &Helm, command: &str, version: &str, session: &Session<'_>) -> 
     let values = session.write("values.json", Value::Object(step.values.clone()).to_string().as_bytes())?;
     words.push(format!("--values={values}"));
     for (path, variable) in &step.secret_values {
+        words.push(format!("--labels={}=true", secret_values::label(path)));
         words.push(format!("--set-file={path}={}", session.write(variable, &secret(variable)?)?));
     }
     words.extend(["--", &step.release, &step.chart].map(str::to_owned));

@@ -1,7 +1,7 @@
 //! Applies and deletes manifests with kubectl. Shell.
 //!
-//! A plan holds the manifests, and a digest of their effect according to a server-side dry run. They are applied only
-//! if that effect is still the same.
+//! A plan holds the manifests, the destination, and a digest of their effect according to a server-side dry run. They
+//! are applied only to that destination, and only if their effect is still the same.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,16 +29,15 @@ impl Planner for Kubernetes {
             _ => Comparison::of(self, &manifests, session)?.changes,
         };
         let texts: Vec<&str> = manifests.iter().map(|manifest| manifest.text.as_str()).collect();
-        planned(
-            json!({"manifests": texts.join("---\n"), "digest": changes.digest()}),
-            &changes,
-            "",
-            !changes.is_empty(),
-        )
+        let destination = session.destination(&self.cluster, false);
+        let content =
+            json!({"manifests": texts.join("---\n"), "digest": changes.digest(), "destination": destination.0});
+        planned(content, &changes, &[destination.line()], None, !changes.is_empty())
     }
 
     fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
         let plan = content_of(plan)?;
+        session.destination(&self.cluster, false).check(&plan["destination"])?;
         let manifests = objects::manifests(plan["manifests"].as_str().unwrap_or_default())?;
         if self.action == KubernetesAction::Job {
             return job::run(&manifests, session, outputs);

@@ -2,14 +2,18 @@
 //!
 //! Each tool is a [`Planner`]: it makes a plan without changing anything, and later applies exactly that plan, perhaps
 //! on another node. `objects` compares Kubernetes objects for both Helm and kubectl, `job` follows a Kubernetes Job,
-//! `destination` finds the cluster that Helm will change, and `relay` connects OpenTofu to the cluster's states.
+//! `destination` identifies the cluster that they will change, and `secret_values` finds the secrets of a Helm release.
+//! `backend` and `relay` connect OpenTofu to the cluster's states, and `lifeline` lets it survive the keeper.
 
+mod backend;
 mod destination;
 mod helm;
 mod job;
 mod kubernetes;
+pub(crate) mod lifeline;
 mod objects;
 mod relay;
+mod secret_values;
 mod terraform;
 
 use std::collections::BTreeMap;
@@ -22,10 +26,14 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use narun_secrets::redact::Values;
 use narun_spec::workflow::outputs::check_name;
 use narun_spec::workflow::recipe::{OUTPUTS_LEN_MAX, OUTPUTS_MAX, Report};
-use narun_spec::workflow::tools::{SECRET_PREFIX, Tool};
+use narun_spec::workflow::tools::{Cluster, SECRET_PREFIX, Tool};
 
+use self::backend::{Closing, Errored};
+use self::destination::Destination;
+use self::lifeline::Lifeline;
 use crate::plan::{self, write_privately};
 use crate::program::{self, End, Signals, Stop};
 use crate::setting::FOLDER;
@@ -66,22 +74,12 @@ impl Step {
         let tool = tool.filled(&Names { context: &self.context, matrix: &self.recipe.matrix })?;
         // The steps of a local run have their roots in one directory.
         let plans = self.root.parent().filter(|_| self.context.run == LOCAL_RUN).unwrap_or(&self.root).to_owned();
-        let usual_signal = if matches!(tool, Tool::Terraform(_)) { Signal::SIGINT } else { Signal::SIGTERM };
-        let mut session = Session {
-            program: installed(&tool.programs()),
-            options: Vec::new(),
-            variables: variables.clone(),
-            dir: PathBuf::from("."),
-            folder: self.root.join(FOLDER),
-            signals: &mut self.signals,
-            limit: limit_of(&self.recipe, began),
-            stop: Stop {
-                signal: self.recipe.stop_signal.and_then(|number| number.try_into().ok()).unwrap_or(usual_signal),
-                grace: Duration::from_secs(self.recipe.grace_seconds),
-            },
-        };
+        let (token, recipe, is_local) = (self.token.clone(), self.recipe.clone(), self.context.run == LOCAL_RUN);
+        let mut session = self.session(&tool, variables, began);
         let planner: Box<dyn Planner> = match tool {
-            Tool::Terraform(step) => Box::new(terraform::Module::init(step, self.token.clone(), &mut session)?),
+            Tool::Terraform(step) => {
+                Box::new(terraform::Module::connect(step, token, &mut session)?.init(&mut session)?)
+            }
             Tool::Helm(step) => {
                 session.connect(&step.cluster, "--kube-context")?;
                 Box::new(step)
@@ -92,15 +90,15 @@ impl Step {
             }
         };
         let mut outputs = Outputs::new();
-        let plan = match &self.recipe.given {
+        let plan = match &recipe.given {
             Some(path) => plan::read(&plans.join(path))?,
             None => {
                 let Planned { bytes, text, counts, is_changed } = planner.plan(&mut session)?;
                 outputs.insert("changed".to_owned(), is_changed.into());
                 outputs
                     .extend(["create", "update", "delete"].map(str::to_owned).into_iter().zip(counts.map(Value::from)));
-                if let Some(file) = self.recipe.plan.as_ref().map(|plan| plans.join(&plan.file)) {
-                    if self.context.run == LOCAL_RUN {
+                if let Some(file) = recipe.plan.as_ref().map(|plan| plans.join(&plan.file)) {
+                    if is_local {
                         write_privately(&file, &bytes)?;
                     }
                     add_outputs(&mut self.report, outputs);
@@ -114,6 +112,48 @@ impl Step {
         let applied = planner.apply(&mut session, &plan, &mut outputs);
         add_outputs(&mut self.report, outputs);
         applied
+    }
+
+    /// Runs a script that starts OpenTofu or Terraform itself, with the step's state as the backend.
+    pub(crate) fn run_with_state(
+        &mut self,
+        tool: &Tool,
+        variables: &BTreeMap<String, String>,
+        began: Instant,
+    ) -> Result<(), Failure> {
+        let tool = tool.filled(&Names { context: &self.context, matrix: &self.recipe.matrix })?;
+        let token = self.token.clone();
+        let mut session = self.session(&tool, variables, began);
+        let Tool::Terraform(step) = tool else { return Err(format!("`{}` takes no script", tool.word()).into()) };
+        let module = terraform::Module::connect(step, token, &mut session)?;
+        module.check_retry()?;
+        let Session { variables, dir, stop, .. } = session;
+        let Some(relay) = &module.relay else { return self.execute(&variables, began) };
+        let (errored, _lifeline) = (Errored::watch(&dir), Lifeline::hold());
+        let executed = self.execute(&variables, began);
+        let mut closing = Closing { relay, signals: &mut self.signals, grace: stop.grace };
+        if !closing.rescue(&errored) {
+            closing.mark_incomplete();
+        }
+        executed
+    }
+
+    fn session(&mut self, tool: &Tool, variables: &BTreeMap<String, String>, began: Instant) -> Session<'_> {
+        let usual_signal = if matches!(tool, Tool::Terraform(_)) { Signal::SIGINT } else { Signal::SIGTERM };
+        Session {
+            program: installed(&tool.programs()),
+            options: Vec::new(),
+            variables: variables.clone(),
+            dir: PathBuf::from("."),
+            folder: self.root.join(FOLDER),
+            signals: &mut self.signals,
+            limit: limit_of(&self.recipe, began),
+            stop: Stop {
+                signal: self.recipe.stop_signal.and_then(|number| number.try_into().ok()).unwrap_or(usual_signal),
+                grace: Duration::from_secs(self.recipe.grace_seconds),
+            },
+            last_code: None,
+        }
     }
 }
 
@@ -175,11 +215,13 @@ struct Session<'a> {
     signals: &'a mut Signals,
     limit: Option<Instant>,
     stop: Stop,
+    /// The exit code of the last command, even if it was stopped. `None` if it did not start.
+    last_code: Option<u8>,
 }
 
 impl Session<'_> {
     /// Selects the Kubernetes cluster. The two tools spell the option for the context differently.
-    fn connect(&mut self, cluster: &narun_spec::workflow::tools::Cluster, context_option: &str) -> Result<(), String> {
+    fn connect(&mut self, cluster: &Cluster, context_option: &str) -> Result<(), String> {
         if !cluster.kubeconfig.is_empty() {
             let path = self.write("kubeconfig", &secret(&cluster.kubeconfig)?)?;
             self.variables.insert("KUBECONFIG".to_owned(), path);
@@ -187,6 +229,15 @@ impl Session<'_> {
         self.options.extend(option(context_option, &cluster.context));
         self.options.extend(option("--namespace", &cluster.namespace));
         Ok(())
+    }
+
+    /// The cluster that the tool will change. `is_helm` adds the variables that only Helm reads.
+    fn destination(&self, cluster: &Cluster, is_helm: bool) -> Destination {
+        let variable = |name: &str| {
+            let value = self.variables.get(name).cloned().or_else(|| env::var(name).ok());
+            value.filter(|value| !value.is_empty() && (is_helm || !name.starts_with("HELM_")))
+        };
+        Destination::of(cluster, variable, |path| fs::read_to_string(path).ok())
     }
 
     /// Writes a private file, and returns its path.
@@ -231,7 +282,9 @@ impl Session<'_> {
         for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with(SECRET_PREFIX)) {
             command.env_remove(name);
         }
-        match program::run(&mut command, self.signals, self.limit, self.stop)? {
+        let ended = program::run_for_code(&mut command, self.signals, self.limit, self.stop);
+        self.last_code = ended.as_ref().ok().map(|(_, code)| *code);
+        match ended?.0 {
             End::Code(code) => Ok(code),
             End::TimedOut => Err(Failure::timed_out()),
             End::Stopped => Err(Failure::stopped()),
@@ -258,18 +311,22 @@ impl Session<'_> {
     }
 }
 
-/// The plan of a Helm or Kubernetes step, which is also printed to the step's log.
+/// The plan of a Helm or Kubernetes step, which is also printed to the step's log. `hidden` has the secrets that the
+/// step itself was not given.
 fn planned(
     mut content: Value,
     changes: &objects::Changes,
-    heading: &str,
+    heading: &[String],
+    hidden: Option<&Values>,
     is_changed: bool,
 ) -> Result<Planned, Failure> {
     // Every reader of a run sees the hash of its plan, which must not confirm a guess at a secret.
     let mut salt = [0; 16];
     getrandom::fill(&mut salt).map_err(|error| format!("cannot get random numbers: {error}"))?;
     content["salt"] = data_encoding::HEXLOWER.encode(&salt).into();
-    let text = format!("{heading}{}", changes.text());
+    let heading: Vec<String> = heading.iter().map(|line| objects::one_line(line.trim_end()) + "\n").collect();
+    let text = heading.concat() + &changes.text();
+    let text = hidden.map(|hidden| hidden.redact_text(&text)).unwrap_or(text);
     say(text.trim_end());
     Ok(Planned { bytes: content.to_string().into_bytes(), text, counts: changes.counts(), is_changed })
 }

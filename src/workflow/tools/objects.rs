@@ -260,7 +260,7 @@ fn field_lines(path: &str, before: Option<&Value>, after: Option<&Value>, is_hid
 }
 
 /// No value can add a line to a plan.
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 

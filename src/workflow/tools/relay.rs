@@ -61,6 +61,19 @@ impl Relay {
         self.request("POST", "/content?ID=rescue", state).map(|(status, _)| status)
     }
 
+    /// Releases the lock if this step holds it, and returns the HTTP status.
+    pub(super) fn unlock(&self) -> io::Result<u16> {
+        self.request("DELETE", "/lock", br#"{"ID": ""}"#).map(|(status, _)| status)
+    }
+
+    /// Takes the lock as an apply does, and returns the HTTP status.
+    pub(super) fn lock_for_apply(&self) -> io::Result<u16> {
+        // Another step may hold such a lock, so the ID must be unique.
+        let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+        let lock = serde_json::json!({"ID": format!("{id:016x}"), "Operation": "apply"});
+        self.request("POST", "/lock", lock.to_string().as_bytes()).map(|(status, _)| status)
+    }
+
     /// What `narun state show` prints as JSON. `None` if the state does not exist.
     pub(super) fn describe(&self) -> io::Result<Option<Value>> {
         match self.request("GET", "", &[])? {
@@ -77,15 +90,16 @@ impl Relay {
         write!(
             node,
             "{method} {path}{suffix} HTTP/1.1\r\nhost: narun\r\nauthorization: Bearer {token}\r\n\
-             content-length: {len}\r\nconnection: close\r\n\r\n"
+             content-type: application/json\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n"
         )?;
-        node.write_all(body)?;
+        // A node that refuses the size of a body stops reading it.
+        let sent = node.write_all(body);
         let mut response = String::new();
         // A node that refuses a request without reading its body resets the connection after the response.
         let ended = node.read_to_string(&mut response);
         let parsed = response.split_once("\r\n\r\n");
         let parsed = parsed.and_then(|(head, body)| Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned())));
-        parsed.ok_or_else(|| ended.err().unwrap_or_else(|| io::ErrorKind::InvalidData.into()))
+        parsed.ok_or_else(|| sent.and(ended).err().unwrap_or_else(|| io::ErrorKind::InvalidData.into()))
     }
 }
 

@@ -6,12 +6,13 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value};
 
 use narun_spec::workflow::tools::Terraform;
 
+use super::backend::{self, Closing, ERRORED_FILE, Errored, UNLOCK_VARIABLE};
+use super::lifeline::Lifeline;
 use super::relay::Relay;
 use super::{Outputs, Planned, Planner, Session};
 use crate::{Failure, plan, say, warn};
@@ -19,23 +20,14 @@ use crate::{Failure, plan, say, warn};
 /// Override files are read last, and their `backend` block replaces any other.
 const OVERRIDE_FILE: &str = "zz_narun_override.tf";
 
-/// Where the tool leaves a state that it could not save.
-const ERRORED_FILE: &str = "errored.tfstate";
-
 /// The options of `plan` and `apply`. A step waits for the lock, which another step's plan may hold for minutes.
 const OPTIONS: [&str; 3] = ["-input=false", "-no-color", "-lock-timeout=10m"];
 
-/// How often the tool repeats a request. With its backoff, that bridges about five minutes without a node or a quorum.
-const RETRIES_MAX: &str = "15";
-
-/// The interval of the attempts to store [`ERRORED_FILE`].
-const RESCUE_EVERY: Duration = Duration::from_secs(2);
-
-/// An initialized root module.
+/// A root module with its backend.
 pub(super) struct Module {
     step: Terraform,
     /// `None` unless the node stores the state.
-    relay: Option<Relay>,
+    pub(super) relay: Option<Relay>,
     override_file: Option<PathBuf>,
 }
 
@@ -47,7 +39,7 @@ impl Drop for Module {
 }
 
 impl Module {
-    pub(super) fn init(step: Terraform, token: Option<String>, session: &mut Session<'_>) -> Result<Self, Failure> {
+    pub(super) fn connect(step: Terraform, token: Option<String>, session: &mut Session<'_>) -> Result<Self, Failure> {
         session.dir = Path::new(".").join(&step.dir);
         let backend = declared_backend(&session.dir)?;
         session.variables.insert("TF_IN_AUTOMATION".to_owned(), "1".to_owned());
@@ -62,7 +54,7 @@ impl Module {
             (None, Some(_)) => {}
             (Some(name), None | Some("local" | "http")) => {
                 match token {
-                    Some(token) => module.relay = Some(connect(name, token, session)?),
+                    Some(token) => module.relay = Some(backend::connect(name, token, &mut session.variables)?),
                     None if env::var_os("TF_HTTP_ADDRESS").is_some() => {}
                     None => {
                         let text = format!(
@@ -81,16 +73,20 @@ impl Module {
                 return Err(text.into());
             }
         }
+        Ok(module)
+    }
+
+    pub(super) fn init(self, session: &mut Session<'_>) -> Result<Self, Failure> {
         let initialized = session.run(&["init", "-input=false", "-no-color", "-reconfigure"]);
         if initialized.is_err()
             && session.dir.join("terraform.tfstate").exists()
-            && let Some(name) = &module.step.state
+            && let Some(name) = &self.step.state
         {
             warn(&format!(
                 "the module has a `terraform.tfstate`: store it with `narun state push {name}`, and remove it"
             ));
         }
-        initialized.map(|()| module)
+        initialized.map(|()| self)
     }
 
     /// The warning about the state, if the approver of a plan needs one.
@@ -102,31 +98,54 @@ impl Module {
         }
     }
 
-    /// Stores the state that the tool could not save, because the step's files are about to be removed.
-    fn rescue(&self, session: &mut Session<'_>) {
-        let path = session.dir.join(ERRORED_FILE);
-        let Ok(state) = fs::read(&path) else { return };
-        say(&format!("storing `{ERRORED_FILE}`"));
-        let Some(relay) = &self.relay else {
-            session.limit = None;
-            if session.run(&["state", "push", ERRORED_FILE]).is_err() {
-                warn(&format!(
-                    "`{ERRORED_FILE}` was not stored; list it in `artifacts` to keep it after such a failure"
-                ));
-            }
-            return;
-        };
-        loop {
-            match relay.rescue(&state) {
-                Ok(200) => break say("the state is saved"),
-                Ok(409 | 423) => break warn("the state is kept as an unsaved version; see `narun status`"),
-                Ok(status @ ..500) => return warn(&format!("the node has refused the state with status {status}")),
-                _ if session.signals.is_asked_to_end(Instant::now() + RESCUE_EVERY) => return,
-                _ => {}
-            }
+    /// Refuses an automatic retry while the state is incomplete. No user has seen the warning, and the retry would
+    /// create the missing resources again.
+    pub(super) fn check_retry(&self) -> Result<(), String> {
+        // The first variable is set only if the second counts from zero.
+        let attempt = env::var("NARUN_JOB_ATTEMPT_NUMBER").or_else(|_| env::var("NARUN_JOB_ATTEMPT"));
+        let is_retry = attempt.is_ok_and(|number| number != "1");
+        match is_retry.then(|| self.check_state()).transpose()?.flatten() {
+            Some(warning) => Err(format!("this step is not retried: {warning}")),
+            None => Ok(()),
         }
-        // A later step in the same workspace must not store the file again.
-        let _ = fs::remove_file(path);
+    }
+
+    /// Runs `apply`, and stores the state if the tool could not, because the step's files are about to be removed.
+    fn apply_and_save(&self, session: &mut Session<'_>, words: &[&str]) -> Result<(), Failure> {
+        let errored = Errored::watch(&session.dir);
+        let Some(relay) = &self.relay else {
+            return session.run(words).inspect_err(|_| push_errored(&errored, session));
+        };
+        let _lifeline = Lifeline::hold();
+        // The tool would release the lock even if it has not saved the state.
+        session.variables.insert(UNLOCK_VARIABLE.to_owned(), String::new());
+        let applied = session.run(words);
+        let is_accounted_for = match session.last_code {
+            // The tool has succeeded, or has not started.
+            Some(0) | None => true,
+            // The tool has saved the state or left it in a file, provided that it could create one.
+            Some(1) => errored.left().is_some() || tempfile::tempfile_in(&session.dir).is_ok(),
+            Some(_) => false,
+        };
+        let mut closing = Closing { relay, signals: &mut *session.signals, grace: session.stop.grace };
+        if closing.rescue(&errored) && is_accounted_for {
+            closing.release();
+        } else {
+            warn("the state may lack the changes of this step; see `narun status`");
+        }
+        applied
+    }
+}
+
+/// Stores the state that the tool could not save in the module's own backend.
+fn push_errored(errored: &Errored, session: &mut Session<'_>) {
+    if errored.left().is_none() {
+        return;
+    }
+    say(&format!("storing `{ERRORED_FILE}`"));
+    session.limit = None;
+    if session.run(&["state", "push", ERRORED_FILE]).is_err() {
+        warn(&format!("`{ERRORED_FILE}` was not stored; list it in `artifacts` to keep it after such a failure"));
     }
 }
 
@@ -141,24 +160,6 @@ fn state_warning(name: &str, state: Option<&Value>, is_destroy: bool) -> Result<
              this plan creates may exist already; see `narun status`"
         )
     }))
-}
-
-fn connect(name: &str, token: String, session: &mut Session<'_>) -> Result<Relay, String> {
-    let relay = Relay::start(name, token.clone())?;
-    let lock = format!("{}/lock", relay.url());
-    let variables = [
-        ("ADDRESS", format!("{}/content", relay.url())),
-        ("LOCK_ADDRESS", lock.clone()),
-        ("UNLOCK_ADDRESS", lock),
-        ("UPDATE_METHOD", "POST".to_owned()),
-        ("LOCK_METHOD", "POST".to_owned()),
-        ("UNLOCK_METHOD", "DELETE".to_owned()),
-        ("USERNAME", "step".to_owned()),
-        ("PASSWORD", token),
-        ("RETRY_MAX", RETRIES_MAX.to_owned()),
-    ];
-    session.variables.extend(variables.map(|(name, value)| (format!("TF_HTTP_{name}"), value)));
-    Ok(relay)
 }
 
 impl Planner for Module {
@@ -194,13 +195,9 @@ impl Planner for Module {
     }
 
     fn apply(&self, session: &mut Session<'_>, plan: &[u8], outputs: &mut Outputs) -> Result<(), Failure> {
+        self.check_retry()?;
         let file = session.write("tfplan", plan)?;
-        let had_errored_file = session.dir.join(ERRORED_FILE).exists();
-        let applied = session.run(&[&["apply"][..], &OPTIONS[..], &[file.as_str()][..]].concat());
-        if applied.is_err() && !had_errored_file {
-            self.rescue(session);
-        }
-        applied?;
+        self.apply_and_save(session, &[&["apply"][..], &OPTIONS[..], &[file.as_str()][..]].concat())?;
         for (name, output) in session.read_json(&["output", "-json"])?.as_object().into_iter().flatten() {
             match output["sensitive"] == true {
                 true => say(&format!("the output `{}` is sensitive, so it stays in the state", name.escape_debug())),

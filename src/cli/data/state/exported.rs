@@ -46,11 +46,12 @@ pub(crate) async fn current(client: &Client) -> Result<Vec<ExportedState>, Failu
 
 /// Describes what an export leaves out of the cluster's states.
 pub(crate) async fn omitted(client: &Client, exported: &[ExportedState]) -> Vec<String> {
-    let omitted = |TerraformState { name, versions, unsaved, .. }| {
+    let omitted = |TerraformState { name, versions, unsaved, interrupted, .. }| {
         if !versions.is_empty() && exported.iter().all(|state| state.name != name) {
             return Some(format!("the state `{name}`"));
         }
-        (!unsaved.is_empty()).then(|| format!("the unsaved version of the state `{name}`"))
+        let unsaved = (!unsaved.is_empty()).then(|| format!("the unsaved version of the state `{name}`"));
+        unsaved.or_else(|| interrupted.map(|_| format!("the mark that the state `{name}` may be incomplete")))
     };
     client.states().await.into_iter().flatten().filter_map(omitted).collect()
 }

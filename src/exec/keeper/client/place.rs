@@ -171,7 +171,7 @@ impl Place {
         loop {
             match self.connect().await {
                 Ok(Some(connected)) => return Some(connected),
-                Ok(None) => match self.sweep().await {
+                Ok(None) => match self.sweep_with(KeeperDir::sweep_after_saving).await {
                     Ok(swept) => {
                         if !is_exit_expected {
                             tracing::error!(swept, "the keeper died, and its instances were killed");
@@ -310,8 +310,12 @@ impl Place {
 
     /// Kills the processes left by a dead keeper. This may block, so it runs on a blocking thread.
     pub(super) async fn sweep(&self) -> Result<usize, KeeperError> {
+        self.sweep_with(KeeperDir::sweep).await
+    }
+
+    async fn sweep_with(&self, sweep: fn(&KeeperDir) -> Result<usize, KeeperError>) -> Result<usize, KeeperError> {
         let dir = self.dir.clone();
-        let swept = tokio::task::spawn_blocking(move || dir.sweep()).await;
+        let swept = tokio::task::spawn_blocking(move || sweep(&dir)).await;
         swept.expect("sweeping does not panic")
     }
 }

@@ -85,6 +85,20 @@ fn an_interrupted_apply_is_reported_until_its_lock_is_released_by_id() {
 }
 
 #[test]
+fn a_step_releases_only_its_own_lock_and_mark() {
+    let mut log = Log::upgraded();
+    let step = log.lost_step().unwrap();
+    assert_eq!(log.conflict(lock("user", None)), None);
+    let other = StepAttempt { attempt: step.job, ..step };
+    let cases = [(other, None, 1), (other, Some("user"), 1), (other, Some("step"), 1), (step, Some("plan"), 1)];
+    for (step, id, marks) in cases.into_iter().chain([(step, None, 0)]) {
+        assert_eq!(log.conflict(StateChange::Release { step, id: id.map(str::to_owned) }), None);
+        assert_eq!(log.machine.interrupted_states().count(), marks, "{id:?}");
+        assert!(log.machine.states(None).values().all(|row| row.lock.as_ref().is_some_and(|lock| lock.id == "user")));
+    }
+}
+
+#[test]
 fn a_lost_step_leaves_no_lock_but_may_still_save_its_changes() {
     let mut log = Log::upgraded();
     let step = log.lost_step();

@@ -4,8 +4,8 @@
 //! part of the step's job, so a later deploy of the workflow gives an open run no other rights. The node that runs an
 //! attempt creates a token for it. Only that node knows the token, and only until the attempt exits.
 //!
-//! The token for a state reaches only that state. It outlasts the revocation of the deployer's token, because a step
-//! that has changed resources must be able to record that.
+//! The token for a state reaches only that state, and cannot change it if the step only plans. It outlasts the
+//! revocation of the deployer's token, because a step that has changed resources must be able to record that.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,6 +28,7 @@ use super::{Affected, Object};
 use crate::Engine;
 use crate::effect::Response;
 use crate::requests::Answer;
+use crate::states::{StateRequest, Write};
 use crate::view::{Problem, ProblemCode};
 
 /// What `narun deploy` and `narun up` need, including builds, a Procfile's secrets and the removal of an app's parts.
@@ -84,6 +85,8 @@ pub(crate) struct StepToken {
     authority: Authority,
     /// The state that the step uses, with the step's job. `None` for a `deploy` step.
     state: Option<(ServiceName, RunId)>,
+    /// Whether the step makes a plan and applies none. It runs the code of a module before any approval.
+    only_plans: bool,
 }
 
 impl StepToken {
@@ -95,6 +98,7 @@ impl StepToken {
             hash: BlobHash::of(secret.as_bytes()),
             authority: Authority::of(&recipe)?,
             state: recipe.state().and_then(|name| Some((ServiceName::new(name).ok()?, plan.known_run()))),
+            only_plans: recipe.plan.is_some() && recipe.given.is_none(),
             workflow: recipe.workflow,
         })
     }
@@ -160,6 +164,22 @@ impl Engine {
         let Some((state, _)) = &token.state else { return self.grant_of_step(&token.authority) };
         let allow = STATE_ACTIONS.into_iter().map(|action| action.word().to_owned()).collect();
         Ok(Grant { scope: [state.to_string()].into(), allow, ..Grant::of(Right::Operate) })
+    }
+
+    /// Refuses the requests about its own state that a step's tool never makes.
+    pub(crate) fn check_step_request(&self, attempt: RunId, request: &StateRequest) -> Result<(), Refusal> {
+        let only_plans = self.runs.step_tokens().any(|(known, token)| known == attempt && token.only_plans);
+        let text = match request {
+            StateRequest::List(_) | StateRequest::Read(..) | StateRequest::Lock { .. } | StateRequest::Unlock(..) => {
+                return Ok(());
+            }
+            _ if only_plans => "a step that makes a plan may not change its state",
+            StateRequest::Write(_, Write { content: None, .. } | Write { force: true, .. }) => {
+                "a step may not delete its state or force a write"
+            }
+            StateRequest::Key(_) | StateRequest::PutKey(..) | StateRequest::Write(..) => return Ok(()),
+        };
+        Err(Refusal::new(RefusalCode::NotAllowed, text))
     }
 
     /// The running step that has the token with this ID, and its state, if it uses one.
@@ -400,6 +420,28 @@ mod tests {
             folder(None, "a1", "k", ""),
         ];
         assert!(!others.contains(&first), "{others:?}");
+    }
+
+    #[test]
+    fn a_plan_cannot_change_its_state_and_no_step_can_delete_it() {
+        let write =
+            |content, force| StateRequest::Write(name("prod"), Write { content, lock: None, force, by: String::new() });
+        let content = || Some(crate::states::tests::content(1));
+        for (plans, may_write) in [(true, false), (false, true)] {
+            let mut world = World::new();
+            world.put_workflow(None, "a1", &format!("{{terraform: {{state: prod}}, plan: {plans}}}")).unwrap();
+            let (attempt, hash) = world.attempt("a1").unwrap();
+            let may = |request| world.solo.node.engine.check_step_request(attempt, &request).is_ok();
+            assert_eq!(may(write(content(), false)), may_write);
+            assert!(may(StateRequest::Unlock(name("prod"), None)));
+            let (id, _) = world.identify(hash).unwrap();
+            let key = (!may_write).then(|| StateRequest::Key(name("prod")));
+            for request in [write(None, false), write(content(), true)].into_iter().chain(key) {
+                let request = Box::new(Request::States(Box::new(request)));
+                let refusal = world.ask(None, Request::ByToken { id: id.clone(), request }).unwrap_err();
+                assert!(refusal.code == RefusalCode::NotAllowed && refusal.message.starts_with("a step"), "{refusal}");
+            }
+        }
     }
 
     #[test]

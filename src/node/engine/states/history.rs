@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_blobs::plan::Sweep;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
@@ -174,9 +175,30 @@ impl Engine {
 
     /// Discards the unsaved versions that `is_settled` selects.
     pub(super) fn discard_unsaved(&mut self, name: &ServiceName, is_settled: impl Fn(&Version) -> bool, out: &mut Out) {
-        let key = DocKey::state(name);
         let unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
         let blobs: BTreeSet<BlobHash> = unsaved.filter(|one| is_settled(one)).map(|one| one.content.blob).collect();
+        self.release_versions(name, &blobs, out);
+    }
+
+    /// Discards a version that can no longer become current, unless it is committed or kept as unsaved.
+    pub(super) fn unstage(&mut self, name: &ServiceName, blob: BlobHash, out: &mut Out) {
+        if self.states.of.get(name).is_some_and(|history| history.staged.iter().any(|one| one.content.blob == blob)) {
+            self.release_versions(name, &BTreeSet::from([blob]), out);
+        }
+    }
+
+    /// Removes the blob of a write that has left no version. The store would keep it for hours, as it keeps an upload
+    /// whose deploy may follow. No other write can have this blob, because encryption is randomized.
+    pub(super) fn remove_unused_upload(&mut self, upload: Option<(ServiceName, BlobHash)>, out: &mut Out) {
+        let Some((name, blob)) = upload.filter(|(_, blob)| self.copies.holds(blob)) else { return };
+        if !self.states.of.get(&name).into_iter().flat_map(History::all).any(|one| one.content.blob == blob) {
+            out.act(self.copies.sweep(blob, Sweep::Blob));
+            self.dirty.mark_blobs([blob]);
+        }
+    }
+
+    fn release_versions(&mut self, name: &ServiceName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
+        let key = DocKey::state(name);
         let revisions = self.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
         if !revisions.is_empty() {
             let delta = self.catalog.release(&key, self.actor(), &Vec::from_iter(revisions));

@@ -9,6 +9,8 @@
 
 mod history;
 mod keys;
+#[cfg(test)]
+pub(crate) mod tests;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +63,7 @@ pub enum StateRequest {
         operation: String,
         by: String,
     },
-    /// Releases the lock with this ID, or else any lock.
+    /// Releases the lock with this ID, or else any lock. A step releases only its own.
     Unlock(ServiceName, Option<String>),
 }
 
@@ -84,6 +86,13 @@ pub struct Write {
     /// state that has resources.
     pub force: bool,
     pub by: String,
+}
+
+impl Write {
+    /// The write's blob, with the state that may come to refer to it.
+    fn upload(&self, name: &ServiceName) -> Option<(ServiceName, BlobHash)> {
+        self.content.as_ref().map(|content| (name.clone(), content.blob))
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -206,7 +215,9 @@ impl Engine {
     /// `token` is the ID of the caller's token, unless the caller has all rights.
     pub(crate) fn state_request(&mut self, id: u64, request: StateRequest, token: Option<&str>, out: &mut Out) {
         let step = token.and_then(|token| self.state_step(token)).map(|(attempt, _)| attempt);
+        let upload = if let StateRequest::Write(name, write) = &request { write.upload(name) } else { None };
         if let Some(answer) = self.begin_state_request(id, request, step, out).transpose() {
+            self.remove_unused_upload(upload, out);
             out.answer(id, answer.map(|response| Response::States(Box::new(response))));
         }
     }
@@ -219,6 +230,7 @@ impl Engine {
         step: Option<StepAttempt>,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {
+        step.map_or(Ok(()), |step| self.check_step_request(step.attempt, &request))?;
         match (self.all_know("Terraform states", Feature::States), &request) {
             (Err(_), StateRequest::List(name)) => return self.list_states(name.as_ref(), None).map(Some),
             (known, _) => known?,
@@ -239,7 +251,13 @@ impl Engine {
                 let lock = StateLock { id, operation, by, at: self.now.wall, step };
                 Asking::change(name, StateChange::Lock(lock), BTreeSet::new())
             }
-            StateRequest::Unlock(name, lock) => Asking::change(name, StateChange::Unlock(lock), BTreeSet::new()),
+            StateRequest::Unlock(name, id) => {
+                let change = match step {
+                    Some(step) => StateChange::Release { step, id },
+                    None => StateChange::Unlock(id),
+                };
+                Asking::change(name, change, BTreeSet::new())
+            }
         };
         self.ask_about_state(id, asking, out);
         Ok(None)
@@ -278,7 +296,10 @@ impl Engine {
             ))),
             Asking::Write(name, write, step) => {
                 let row = rows.map(|rows| rows.get(&name).cloned().unwrap_or_default());
-                self.begin_write(id, name, (write, step), row.as_ref(), out)
+                let upload = write.upload(&name);
+                let begun = self.begin_write(id, name, (write, step), row.as_ref(), out);
+                self.remove_unused_upload(upload, out);
+                begun
             }
             Asking::Change { name, change, tries, discards } if answer == Answer::Unknown && tries < TRIES_MAX => {
                 return self.ask_about_state(id, Asking::Change { name, change, tries: tries + 1, discards }, out);
@@ -290,8 +311,16 @@ impl Engine {
                 self.states.postponed.insert(id, (self.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
                 return;
             }
-            Asking::Change { name, change, discards, .. } => {
-                self.state_changed_in_ledger(id, &name, change, discards, answer, out)
+            Asking::Change { name, change, discards, tries } => {
+                // After a retry, an earlier command may still be committed.
+                let is_final = tries == 1 && matches!(answer, Answer::Applied { .. });
+                let staged = match &change {
+                    StateChange::Write { version: Some(version), .. } if is_final => Some(version.content.blob),
+                    _ => None,
+                };
+                let outcome = self.state_changed_in_ledger(id, &name, change, discards, answer, out);
+                staged.into_iter().for_each(|blob| self.unstage(&name, blob, out));
+                outcome
             }
         };
         if let Some(response) = response.transpose() {

@@ -135,7 +135,9 @@ impl Engine {
             } else {
                 let text = format!("only {have} of {wanted} nodes have stored the state `{name}` in time");
                 let refusal = Refusal::new(RefusalCode::TimedOut, text).hint("`narun status` shows their problems");
+                let blob = version.content.blob;
                 let failed = self.fail_write(&name, version, step, Err(refusal), out);
+                self.unstage(&name, blob, out);
                 out.reply(id, failed.map(|response| Response::States(Box::new(response))));
             }
         }

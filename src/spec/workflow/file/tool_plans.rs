@@ -3,7 +3,7 @@
 //! A tool step with `approve` becomes three steps: `NAME-plan`, `NAME-approval` and `NAME`. A step that applies the
 //! plan of a tool step takes over that step's fields.
 
-use super::tools::tool_field;
+use super::tools::{is_scripted, tool_field};
 use super::{Reader, approval, at, text};
 use crate::check::joined;
 use crate::mistake::Mistake;
@@ -17,6 +17,11 @@ fn has(step: &Fields, name: &str) -> bool {
     tree::field(step, name).is_some()
 }
 
+/// Whether narun makes the step's plan. A script names the file of its own.
+fn has_planning_tool(step: &Fields) -> bool {
+    tool_field(step).is_some() && !is_scripted(step)
+}
+
 fn entry(name: &str, text: impl Into<String>) -> (String, Node) {
     (name.to_owned(), Node::Text(text.into()))
 }
@@ -26,7 +31,7 @@ impl Reader {
     pub(super) fn split_tool_steps(&mut self, steps: &mut Vec<Fields>, titles: &mut Vec<Option<String>>) {
         let taken: Vec<String> = steps.iter().map(|step| text(step, "name").to_owned()).collect();
         for (place, (step, title)) in std::mem::take(steps).into_iter().zip(std::mem::take(titles)).enumerate() {
-            let is_split = tool_field(&step).is_some() && has(&step, "approve");
+            let is_split = has_planning_tool(&step) && has(&step, "approve");
             let parts = if is_split { self.split(step, &taken) } else { vec![(step, "")] };
             for (part, suffix) in parts {
                 steps.push(part);
@@ -34,7 +39,7 @@ impl Reader {
                 self.origins.push(place);
             }
         }
-        for (place, step) in steps.iter_mut().enumerate().filter(|(_, step)| tool_field(step).is_some()) {
+        for (place, step) in steps.iter_mut().enumerate().filter(|(_, step)| has_planning_tool(step)) {
             let file = format!("{}{}", places::TOOL_PLAN, text(step, "name"));
             match tree::field(step, "plan") {
                 None => {}
@@ -53,7 +58,7 @@ impl Reader {
         }
         for place in 0..steps.len() {
             let is_planner = |step: &&Fields| text(step, "name") == text(&steps[place], "apply");
-            let Some(planner) = steps.iter().find(is_planner).filter(|step| tool_field(step).is_some()) else {
+            let Some(planner) = steps.iter().find(is_planner).filter(|step| has_planning_tool(step)) else {
                 continue;
             };
             let inherited =

@@ -22,6 +22,15 @@ pub(super) fn tool_field(step: &Fields) -> Option<&'static str> {
     TOOLS.into_iter().map(|(name, _)| name).find(|name| tree::field(step, name).is_some())
 }
 
+/// Whether a step has a script that starts OpenTofu or Terraform itself, and gets only its state from `terraform`.
+pub(super) fn is_scripted(step: &Fields) -> bool {
+    let has = |name: &str| match tree::field(step, name) {
+        Some(Node::List(words)) => !words.is_empty(),
+        node => node.and_then(Node::text).is_some_and(|script| !script.is_empty()),
+    };
+    tool_field(step) == Some("terraform") && (has("run") || has("command"))
+}
+
 /// Normalises the field names of a step's tools, before they are checked with the step's other fields.
 pub(super) fn respell(step: &mut Fields) {
     for (name, node) in step {
@@ -61,6 +70,12 @@ impl Reader {
             "helm" => Tool::Helm(given.helm()),
             _ => Tool::Kubernetes(given.kubernetes()),
         };
+        if is_scripted(step) {
+            given.only_if(false, &["action", "vars", "var-files", "targets", "program"], "a step without a script");
+            if given.text("state").is_empty() {
+                given.wrong("state", "missing: expected the name of the state that the script uses");
+            }
+        }
         if given.text("program").contains("${{") {
             given.wrong("program", "cannot contain expressions, because the user who starts a run could choose it");
         }
