@@ -8,7 +8,7 @@ use std::time::SystemTime;
 /// The file of the `local` backend.
 const STATE_FILE: &str = "terraform.tfstate";
 
-/// How many directory entries are read, nearest first. That takes about a millisecond, and root modules are near the top.
+/// How many directory entries are read, nearest first. Root modules are near the top of a repository.
 const ENTRIES_MAX: usize = 2_000;
 
 /// The states below `root` that were written since `since`. The file in `.terraform` only names a backend.

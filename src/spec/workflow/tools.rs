@@ -1,8 +1,8 @@
 //! What `terraform`, `helm` and `kubernetes` steps do. Pure.
 //!
 //! Such a step makes a plan and applies it. With [`Recipe::plan`] it only makes the plan, and with [`Recipe::given`] it
-//! only applies one. A `terraform` step with a script does neither: it gives the script its state. All texts may contain
-//! expressions, except those that name a program or a variable.
+//! only applies one. A `terraform` step with a script does neither: it gives the script its state. All texts may
+//! contain expressions, except those that name a program or a variable.
 
 use std::collections::BTreeMap;
 

@@ -26,7 +26,7 @@ pub(super) struct Lifeline {
     parent: Pid,
     name: Option<CString>,
     signal: Option<Signal>,
-    /// Read ends of the step's output. Without a reader, the tool would die of SIGPIPE when it reports the interruption.
+    /// Read ends of the step's output. Without a reader, the tool would die of SIGPIPE at its next message.
     _readers: [Option<File>; 2],
 }
 
