@@ -67,7 +67,7 @@ fn grpcurl_enqueues_lists_and_follows_jobs() {
     assert_eq!(filtered, [json!({ "event": end })]);
 
     // The token's scope covers this job, but it was not submitted through the listener.
-    let other = cluster[0].json(&words("job submit --name airunner --metadata compat.tool=airunner -- /bin/true"));
+    let other = cluster[0].ok(&words("job submit --name airunner --metadata compat.tool=airunner -- /bin/true"));
     enqueue(&json!({ "jobParams": { "command": "true" } })).unwrap();
     let page = call(&good, "JobService/ListJobs", json!({ "page": 2, "pageSize": 1 })).unwrap();
     assert_eq!(page, [json!({ "jobs": [{ "jobId": id, "jobParams": params, "state": 4 }], "lastPage": 2 })]);
@@ -80,7 +80,7 @@ fn grpcurl_enqueues_lists_and_follows_jobs() {
         (enqueue(&json!({})), "InvalidArgument"),
         (enqueue(&json!({ "queue": "other", "jobParams": params })), "PermissionDenied"),
         (follow(json!({ "jobId": "ab".repeat(16) })), "NotFound"),
-        (follow(json!({ "jobId": other["job_id"] })), "NotFound"),
+        (follow(json!({ "jobId": other.trim() })), "NotFound"),
         (call(&good, "JobService/DequeueJob", json!({})), "Unimplemented"),
     ] {
         assert!(refused.as_ref().is_err_and(|error| error.contains(code)), "{code}: {refused:?}");

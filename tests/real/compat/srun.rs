@@ -85,7 +85,7 @@ fn a_job_that_is_no_command_is_neither_stopped_nor_restarted() {
     let mut cluster = Cluster::start(1);
     let url = cluster[0].answer_at("127.0.0.1:0");
     let bearer = format!("Authorization: Bearer {}", client(&cluster[0], &url, "--for me --role admin").token);
-    let id = text(&cluster[0].json(&words("job submit --name other -- /bin/sleep 600"))["job_id"]);
+    let id = cluster[0].ok(&words("job submit --name other -- /bin/sleep 600")).trim().to_owned();
     for verb in ["stop", "restart"] {
         assert_eq!(curl(&format!("{url}/api/jobs/{id}/{verb}"), &["-XPOST", "-H", &bearer]).0, 404);
     }
