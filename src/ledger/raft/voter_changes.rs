@@ -93,6 +93,10 @@ impl VoterChanges {
             return;
         }
         let current = self.current();
+        // A leader that has removed itself is about to step down, and must not change the group again.
+        if !current.is_joint && !current.voters.contains(own) {
+            return;
+        }
         let change = match voters::next(members, &current.voters, own) {
             // First complete a change that an earlier leader left unfinished.
             _ if current.is_joint => VoterChange::default(),

@@ -135,7 +135,7 @@ fn story(seed: u64, founders: usize, hosts: usize, tell: impl AsyncFnOnce(&mut S
     let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim random_operators -- --nocapture");
     let mut totals = Totals::new();
     let plan = Plan { seed, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
-    simulate(plan, &replay, async |mut world| {
+    let (_, events) = simulate(plan, &replay, async |mut world| {
         world.found(founders).await;
         let (stream, slots) = (random::stream(seed, "operators"), SlotRuns::new());
         let mut story = Story { world, stream, spare: founders, serial: 0, slots, totals: Totals::new() };
@@ -145,6 +145,7 @@ fn story(seed: u64, founders: usize, hosts: usize, tell: impl AsyncFnOnce(&mut S
         story.check_problems().await;
         totals = story.totals;
     });
+    totals.insert("events", events);
     totals
 }
 
@@ -185,6 +186,11 @@ fn one_of_two_members_without_a_vote_stays_for_their_secret() {
 }
 
 #[test]
+fn a_seed_with_operators_replays() {
+    assert_eq!(live(0), live(0));
+}
+
+#[test]
 fn nothing_is_lost_and_nothing_runs_twice() {
     let mut totals = Totals::new();
     for seed in seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS)) {
@@ -202,10 +208,12 @@ fn catches(seed: u64, complaint: &str) {
 }
 
 fn catches_in(live: fn(u64) -> Totals, seed: u64, complaint: &str) {
-    let failure = (seed..).step_by(2).take(4).find_map(|seed| catch_unwind(AssertUnwindSafe(|| live(seed))).err());
-    let failure = failure.expect("the deliberate bug was not found");
-    let message = failure.downcast_ref::<String>().cloned().or(failure.downcast_ref::<&str>().map(ToString::to_string));
-    assert!(message.as_ref().is_some_and(|message| message.contains(complaint)), "{message:?}");
+    let failures = (seed..).step_by(2).take(6).filter_map(|seed| catch_unwind(AssertUnwindSafe(|| live(seed))).err());
+    // A bug can break a world in another way first.
+    let mut messages = failures.filter_map(|failure| {
+        failure.downcast_ref::<String>().cloned().or(failure.downcast_ref::<&str>().map(ToString::to_string))
+    });
+    assert!(messages.any(|message| message.contains(complaint)), "the deliberate bug was not found");
 }
 
 #[test]

@@ -9,13 +9,14 @@ use futures::{Stream, TryStreamExt};
 use openraft::EntryPayload;
 use openraft::alias::SnapshotMetaOf;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft_rt::watch::{Watch, WatchSender};
 use redb::Database;
-use tokio::sync::watch;
 
 use super::rows::{self, Write};
 use super::writer::WriteQueue;
 use crate::command::Reply;
 use crate::machine::{Frozen, Machine};
+use crate::raft::ordered::{self, OrderedWatch};
 use crate::raft::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// The state after all applied entries.
@@ -33,7 +34,7 @@ pub struct Applied {
 pub struct MachineStore {
     applied: Arc<Mutex<Applied>>,
     /// The index of the last applied entry.
-    news: watch::Sender<u64>,
+    news: ordered::Sender<u64>,
     path: PathBuf,
     database: Arc<Database>,
     queue: WriteQueue,
@@ -51,13 +52,20 @@ impl MachineStore {
             last: covers.last_log_id,
             membership: covers.last_membership,
         });
-        let news = watch::Sender::new(applied.machine.applied());
+        let (news, _) = OrderedWatch::channel(applied.machine.applied());
         Self { applied: Arc::new(Mutex::new(applied)), news, path: path.to_owned(), database, queue }
     }
 
     /// Changes whenever entries were applied.
-    pub fn news(&self) -> watch::Receiver<u64> {
+    pub fn news(&self) -> ordered::Receiver<u64> {
         self.news.subscribe()
+    }
+
+    fn announce(&self, applied: u64) {
+        self.news.send_if_modified(|index| {
+            *index = applied;
+            true
+        });
     }
 
     pub fn applied(&self) -> MutexGuard<'_, Applied> {
@@ -96,7 +104,7 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
                 responder.send(reply);
             }
         }
-        self.news.send_replace(self.applied().machine.applied());
+        self.announce(self.applied().machine.applied());
         Ok(())
     }
 
@@ -112,7 +120,7 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
         self.queue.write_through(vec![Write::Snapshot(meta.clone(), snapshot)]).await?;
         let applied = machine.applied();
         *self.applied() = Applied { machine, last: meta.last_log_id, membership: meta.last_membership.clone() };
-        self.news.send_replace(applied);
+        self.announce(applied);
         Ok(())
     }
 
