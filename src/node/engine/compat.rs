@@ -97,6 +97,8 @@ pub enum Feature {
     ToolSteps,
     /// Earlier versions ignore the `checkout` of a job and the queues of a node.
     JobCheckouts,
+    /// Earlier versions need a connection to every member.
+    Neighbors,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -144,6 +146,7 @@ impl Feature {
             | Self::JobCheckouts
             | Self::Apps
             | Self::AuditHistory
+            | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
             Self::SpecField(since) => since,

@@ -10,7 +10,6 @@ use narun_core::plan::ProcessEvent;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{Facts, HashPart, Report, Subject};
 use narun_crdt::shared_file::{Content, Pinned};
-use narun_gossip::sync;
 use narun_spec::Placement;
 use narun_spec::schedule::Zone;
 
@@ -35,7 +34,7 @@ pub(crate) const HEARS_FIRST: Duration = Duration::from_secs(2);
 
 impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
-        self.settle_gossip(out);
+        self.settle_network(out);
         self.look_at_store();
         self.look_at_proxy();
         self.settle_cluster(out);
@@ -90,6 +89,7 @@ impl Engine {
         }
         self.show();
         self.settle_notifications(out);
+        self.settle_connections(out);
     }
 
     /// Settles everything, regardless of the dirty flags, right after a normal settle. It should find nothing to do. If
@@ -109,23 +109,6 @@ impl Engine {
             self.show();
         }
         out.append(found);
-    }
-
-    fn settle_gossip(&mut self, out: &mut Out) {
-        let now = self.now.mono;
-        let connected = self.cluster.connected();
-        self.membership.tick(now);
-        for (to, message) in self.membership.take_outbox() {
-            if connected.contains(&to) {
-                out.send(to, &message);
-            }
-        }
-        for (to, message) in self.dissemination.tick(now, connected) {
-            out.send(to, &message);
-        }
-        if let Some(peer) = self.rounds.begin(now, &mut self.rng, connected) {
-            out.send(peer, &sync::roots(&self.catalog, &self.roster));
-        }
     }
 
     fn settle_cluster(&mut self, out: &mut Out) {
