@@ -43,6 +43,7 @@ impl Inodes {
     pub(crate) fn of(plan: &LaunchPlan, program: &Program<'_>) -> Self {
         let mut paths = vec![plan.work_dir.clone(), plan.binary.clone()];
         paths.extend(plan.directory.iter().map(|directory| plan.work_dir.join(directory)));
+        paths.extend(plan.files.iter().map(|file| plan.work_dir.join(&file.path)));
         paths.extend(program.interpreters());
         if let Some(rules) = &plan.confinement.landlock {
             paths.extend(landlock::named_paths(rules).map(|path| plan.work_dir.join(path)));

@@ -4,6 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+
 use narun_core::confinement::{Group, Landlock, Modes, PathRule};
 use narun_core::ids::RunId;
 use narun_core::plan::{LaunchPlan, ProcessEvent};
@@ -17,6 +20,8 @@ use crate::skip::skip;
 
 /// A deadline that no test reaches.
 const NEVER: Mono = Mono(u64::MAX / 2);
+
+const NONE: Option<&str> = None;
 
 /// Prints the fence, and leaves a file.
 const STAMP: &str = "echo $NARUN_FENCE; : > ran";
@@ -52,13 +57,25 @@ async fn park(host: &Host, node: &mut Node, plan: &LaunchPlan, until: Mono) -> i
     eventually("a parked process", || descendants(keeper).into_iter().find(is_parked)).await
 }
 
-/// Only root can list the file descriptors of a process that is not dumpable.
+/// Only root can list the file descriptors of a process that is not dumpable. This also gives the calling thread and
+/// its keepers their own mounts, because the mounts of other tests would discard the prepared runs.
 fn can_inspect(test: &str) -> bool {
-    let is_root = nix::unistd::geteuid().is_root();
-    if !is_root {
+    if !nix::unistd::geteuid().is_root() {
         skip(test, "requires root");
+        return false;
     }
-    is_root
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
+    // The removal of a mount point affects every namespace.
+    let mounts = fs::read_to_string("/proc/thread-self/mounts").unwrap();
+    let is_temporary = |path: &&Path| {
+        path.parent().is_some_and(|parent| parent.starts_with(std::env::temp_dir()) || parent.ends_with("run/netns"))
+    };
+    for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new).filter(is_temporary) {
+        // This fails if the mount has gone with its parent.
+        let _ = umount2(path, MntFlags::MNT_DETACH);
+    }
+    true
 }
 
 #[tokio::test]
@@ -134,6 +151,23 @@ async fn a_launch_starts_from_scratch_if_the_plan_differs_or_the_process_is_dead
     let plan = claimed(&plan);
     assert_eq!(node.run(&plan).await, (Some(0), None));
     assert_eq!(host.text(&plan, Stream::Stdout), ["42"]);
+}
+
+#[tokio::test]
+async fn a_run_sees_what_was_mounted_after_its_preparation() {
+    if !can_inspect("a_run_sees_what_was_mounted_after_its_preparation") {
+        return;
+    }
+    let (mut host, disk) = (Host::new(), tempfile::tempdir().unwrap());
+    let mut node = host.node().await;
+    let plan = expected(&mut host, &format!("cat {}/label", disk.path().display()));
+    park(&host, &mut node, &plan, NEVER).await;
+    mount(Some("tmpfs"), disk.path(), Some("tmpfs"), MsFlags::empty(), NONE).unwrap();
+    fs::write(disk.path().join("label"), "mounted\n").unwrap();
+    let plan = claimed(&plan);
+    node.run(&plan).await;
+    umount2(disk.path(), MntFlags::MNT_DETACH).unwrap();
+    assert_eq!(host.text(&plan, Stream::Stdout), ["mounted"]);
 }
 
 #[tokio::test]

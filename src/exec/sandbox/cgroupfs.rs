@@ -10,13 +10,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd;
 
 use narun_sys::cause::Cause;
 
 use super::chroot;
+use super::mount_watch::MountWatch;
 use crate::proc;
 
 /// Applies mount_setattr(2) to all mounts under a path.
@@ -47,8 +47,8 @@ pub(crate) struct Closed {
 #[derive(Debug)]
 struct Made {
     namespace: File,
-    /// The source namespace's `mountinfo`, which can be polled for changes (proc_pid_mountinfo(5)).
-    mounts: File,
+    /// Watches the source namespace.
+    mounts: MountWatch,
 }
 
 impl Closed {
@@ -63,7 +63,7 @@ impl Closed {
 
     /// Returns the namespace, recreating it if the host's mounts have changed. The caller must be single-threaded.
     pub(crate) fn namespace(&mut self) -> Result<BorrowedFd<'_>, CgroupfsError> {
-        if self.made.as_ref().is_none_or(Made::is_outdated) {
+        if self.made.as_ref().is_none_or(|made| made.mounts.has_changed()) {
             self.made = Some(Made::make()?);
         }
         Ok(self.made.as_ref().expect("just made").namespace.as_fd())
@@ -76,7 +76,7 @@ impl Made {
         let root = open("/")?;
         let enter = |namespace: &File| chroot::return_to(namespace, &root).map_err(|e| CgroupfsError::Enter(e.into()));
         // Open this before copying the mounts, so that no change is missed.
-        let mounts = open("/proc/self/mountinfo")?;
+        let mounts = MountWatch::open().map_err(|e| CgroupfsError::Mounts(e.into()))?;
         let home = open("/proc/self/ns/mnt")?;
         // A no-op that verifies that this process can return.
         enter(&home)?;
@@ -84,11 +84,6 @@ impl Made {
         let made = make_read_only().and_then(|()| open("/proc/self/ns/mnt"));
         enter(&home).expect("re-entering was tested, and no privilege was dropped since");
         Ok(Self { namespace: made?, mounts })
-    }
-
-    fn is_outdated(&self) -> bool {
-        let mut fds = [PollFd::new(self.mounts.as_fd(), PollFlags::POLLPRI)];
-        poll(&mut fds, PollTimeout::ZERO) != Ok(0)
     }
 }
 

@@ -40,6 +40,7 @@ pub(crate) mod files;
 pub(crate) mod memory;
 pub(crate) mod mount_points;
 pub(crate) mod mount_tree;
+pub(crate) mod mount_watch;
 pub(crate) mod mounts;
 pub(crate) mod network;
 pub(crate) mod release;

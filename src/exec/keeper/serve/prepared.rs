@@ -22,6 +22,7 @@ use super::{Keeper, TREE_RECHECK, boot_clock};
 use crate::keeper::instance::Instance;
 use crate::keeper::redaction::Redaction;
 use crate::keeper::spawn::Exec;
+use crate::sandbox::mount_watch::MountWatch;
 
 /// Twice the file descriptors of a run, so that preparations stop at half of the keeper's limit and never cause a
 /// launch to fail.
@@ -38,6 +39,8 @@ pub(super) struct Prepared {
     discarded: Vec<Instance>,
     /// The plans of released runs, until they have executed their program or were asked to stop.
     released: BTreeMap<RunId, LaunchPlan>,
+    /// Opened before the first run is parked.
+    mounts: Option<MountWatch>,
 }
 
 struct Parked {
@@ -96,8 +99,20 @@ impl Keeper {
 
     pub(super) fn discard_all(&mut self) {
         self.prepared.queued.clear();
+        self.discard_parked();
+    }
+
+    fn discard_parked(&mut self) {
         while let Some(instance) = self.prepared.parked.keys().next().cloned() {
             self.discard(&instance);
+        }
+    }
+
+    /// A parked process has a copy of the host's mounts. A later mount is missing there, or escapes the sandbox's
+    /// rules.
+    fn discard_if_mounts_changed(&mut self) {
+        if self.prepared.mounts.as_ref().is_some_and(MountWatch::has_changed) {
+            self.discard_parked();
         }
     }
 
@@ -128,6 +143,10 @@ impl Keeper {
         if self.foreign.has(&plan.instance) || self.instances.values().any(is_in_use) {
             return Err("another run uses the working directory".to_owned());
         }
+        if self.prepared.mounts.is_none() {
+            self.prepared.mounts = Some(MountWatch::open().map_err(|error| error.to_string())?);
+        }
+        self.discard_if_mounts_changed();
         self.open_log(&plan.instance, &plan.log_dir).map_err(|error| error.to_string())?;
         self.next_number += 1;
         let (redaction, context) = (Redaction::of(&plan, None), &mut self.setup.context);
@@ -147,6 +166,9 @@ impl Keeper {
     /// Lets the process that was prepared for this plan execute the program. Returns false if there is none. The
     /// instance has no prepared run afterwards.
     pub(super) fn release(&mut self, plan: &LaunchPlan) -> bool {
+        if self.prepared.is_parked(&plan.instance) {
+            self.discard_if_mounts_changed();
+        }
         let Some(Parked { plan: prepared, mut instance, .. }) = self.prepared.take(&plan.instance) else {
             return false;
         };
