@@ -21,6 +21,10 @@ use crate::pidfd::PidFd;
 /// The maximum depth of the search for processes under a cgroup; deeper than any realistic nesting.
 const DEPTH_MAX: usize = 16;
 
+/// How many processes share one reading of their cgroup's members. Each takes a file descriptor meanwhile. With one
+/// reading per process, signalling 4,000 processes blocks the keeper for many seconds.
+const SIGNALLED_AT_ONCE: usize = 128;
+
 /// The polling interval while steps save their states. Each poll reads all cgroups of the keeper.
 const SAVING_CHECKED_EVERY: Duration = Duration::from_millis(50);
 
@@ -137,11 +141,9 @@ pub(super) fn kill_members(path: &Path) {
 /// Signals each process in a cgroup and its descendants, except those in the process group `spared`.
 pub(super) fn signal_members(path: &Path, number: i32, spared: Option<Pid>) {
     walk(path, DEPTH_MAX, &mut |group| {
-        for pid in members(group) {
-            if spared.is_none_or(|spared| getpgid(Some(Pid::from_raw(pid))) != Ok(spared)) {
-                signal_member(group, pid, number);
-            }
-        }
+        let mut pids = members(group);
+        pids.retain(|pid| spared.is_none_or(|spared| getpgid(Some(Pid::from_raw(*pid))) != Ok(spared)));
+        pids.chunks(SIGNALLED_AT_ONCE).for_each(|pids| signal_remaining(group, pids, number));
         false
     });
 }
@@ -169,13 +171,17 @@ pub(super) fn processes(path: &Path) -> Vec<i32> {
     all
 }
 
-/// Signals a process if it is still in the cgroup. Its PID may have been reused since it was read.
-fn signal_member(group: &Path, pid: i32, number: i32) {
-    let Ok(process) = PidFd::open(Pid::from_raw(pid)) else { return };
-    if members(group).contains(&pid)
-        && let Err(error) = process.signal(number)
-    {
-        tracing::warn!(pid, number, group = %group.display(), %error, "cannot signal a process");
+/// Signals the processes that are still in the cgroup. Their PIDs may have been reused since they were read.
+fn signal_remaining(group: &Path, pids: &[i32], number: i32) {
+    let open = |pid: &i32| Some((*pid, PidFd::open(Pid::from_raw(*pid)).ok()?));
+    let processes: Vec<_> = pids.iter().filter_map(open).collect();
+    let remaining = members(group);
+    for (pid, process) in processes {
+        if remaining.contains(&pid)
+            && let Err(error) = process.signal(number)
+        {
+            tracing::warn!(pid, number, group = %group.display(), %error, "cannot signal a process");
+        }
     }
 }
 
