@@ -106,8 +106,6 @@ mod switch {
         JobGivenTwice,
         /// A restarted process launches its earlier jobs again.
         JobLaunchedAgain,
-        /// A job is launched although the node has lost its session.
-        OldJobGrantCarriedOut,
         /// Reports about an earlier attempt count for the current one.
         OldJobReportTaken,
         /// A job whose node is lost runs again, although the user did not allow it.

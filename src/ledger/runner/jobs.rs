@@ -261,7 +261,7 @@ impl JobRunner {
 
     /// Whether the last renewal is recent enough to guarantee a live session for a launch.
     fn is_fresh(&self, now: Mono) -> bool {
-        self.renewed.is_some_and(|at| now.since(at) <= START_WITHIN) || bug!(OldJobGrantCarriedOut)
+        self.renewed.is_some_and(|at| now.since(at) <= START_WITHIN)
     }
 
     /// Launches new jobs. Returns whether a launch needs a renewal first.
@@ -504,6 +504,22 @@ mod tests {
         let mut job = machine.jobs(&JobQuery::default()).jobs.remove(0);
         job.new.step = Some(StepOf { workflow_run: WorkflowRunId([1; 16]), step: number.into() });
         job
+    }
+
+    /// A node that was paused while a grant was in flight may have lost the job to another node.
+    #[test]
+    fn an_old_grant_waits_for_a_new_renewal() {
+        let mut runner = JobRunner { is_asked: true, first_session: Some(SessionId(1)), ..JobRunner::default() };
+        let job = Job { session: Some(SessionId(1)), ..step(1) };
+        let asked = Mono(100_000);
+        runner.take_update(asked, JobUpdate { is_whole: true, changed: vec![job], ..JobUpdate::default() }, 1);
+        let (now, mut acts) = (Now { mono: asked + 2 * START_WITHIN, wall: Wall(0) }, Vec::new());
+        assert!(runner.launch(now, &mut acts), "a renewal is needed");
+        assert_eq!(acts, []);
+
+        runner.take_update(now.mono, JobUpdate::default(), 1);
+        assert!(!runner.launch(now, &mut acts));
+        assert!(matches!(acts[..], [Act::LaunchJob { .. }]), "{acts:?}");
     }
 
     #[test]

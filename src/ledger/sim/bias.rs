@@ -37,9 +37,6 @@ pub(super) enum Bias {
     Clocks,
     /// Users change, delete and move cron jobs, and leave enough time for each change to take effect.
     Users,
-    /// Messages are slow, and nodes are paused while a response is in flight to them, for so long that another node
-    /// receives the same grant.
-    Delays,
 }
 
 impl Bias {
@@ -69,7 +66,6 @@ impl Bias {
             Self::Outages => Some((15_000, 45_000)),
             Self::Clocks => Some((25_000, 40_000)),
             Self::Users => Some((300, 2_000)),
-            Self::Delays => Some((500, 2_500)),
         }
     }
 
@@ -101,7 +97,6 @@ impl Bias {
             Self::Outages => outage(random, target),
             Self::Clocks => wrong_clock(random, target),
             Self::Users => user_change(random, target),
-            Self::Delays => delay(random, target),
         }
     }
 
@@ -143,18 +138,6 @@ fn stall(random: &mut StdRng, target: &Target) -> Fault {
     let host = if target.leader == Some(host) { target.member(random) } else { host };
     let span = if random.random_range(0..4) == 0 { 11_000..16_000 } else { 4_500..7_500 };
     Fault::Pause { host, span: random.random_range(span) }
-}
-
-/// Slow messages, and a long pause of a node that is not the leader.
-fn delay(random: &mut StdRng, target: &Target) -> Fault {
-    if random.random_range(0..3) == 0 {
-        let slow = (random.random_range(40..80), Duration::from_millis(random.random_range(200..500)));
-        let messages = MessageFaults { lost: 0, doubled: 0, slow };
-        return Fault::MessageFaults { messages, span: random.random_range(15_000..30_000) };
-    }
-    let host = target.member(random);
-    let host = if target.leader == Some(host) { target.member(random) } else { host };
-    Fault::Pause { host, span: random.random_range(11_000..14_000) }
 }
 
 /// So many members fail that the rest are not a majority.
