@@ -28,8 +28,8 @@ pub(crate) struct EarlyCopy {
 }
 
 impl EarlyCopy {
-    /// Returns `None` if the blob is too small to gain from an early copy or too large to leave unsynced, or if the disk
-    /// lacks space for both the blob and the copy.
+    /// Returns `None` if the blob is too small to gain from an early copy or too large to leave unsynced, or if the
+    /// disk lacks space for both the blob and the copy.
     pub(crate) fn begin(store: &BlobStore, size: u64) -> Option<Self> {
         if size <= PIECE_LEN_MAX || size > TRICKLED_LEN_MAX {
             return None;

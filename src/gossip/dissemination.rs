@@ -9,8 +9,8 @@
 //! that does not know the ID requests the update (Leitão, Pereira, Rodrigues: Epidemic broadcast trees, 2007, the
 //! source of the announcements). Anti-entropy (`sync`) repairs any remaining gaps.
 //!
-//! If the cluster is not a full mesh, a node has only a few peers and *floods*: it forwards each new update to all peers
-//! that have not sent it. Of a large update it forwards only the ID.
+//! If the cluster is not a full mesh, a node has only a few peers and *floods*: it forwards each new update to all
+//! peers that have not sent it. Of a large update it forwards only the ID.
 //!
 //! Measured by `tests/netsim/spread.rs` with 300 nodes, links of 0.2 to 80 ms and 1% message loss: two splits take 130
 //! ms (p99) with 1.0 duplicates per delivery, and miss no node. The alternatives were prototyped on the same network

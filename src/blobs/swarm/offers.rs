@@ -5,14 +5,15 @@ use std::time::Duration;
 use super::PieceSet;
 use crate::manifest::{piece_count, piece_len};
 
-/// Minimum interval between a peer's offers that are neither attached to a piece nor urgent. A message costs as much CPU
-/// time as 16 KiB of data.
+/// Minimum interval between a peer's offers that are neither attached to a piece nor urgent. A message costs as much
+/// CPU time as 16 KiB of data.
 pub const OFFER_EVERY: Duration = Duration::from_millis(30);
 
 /// This much new data is offered at once. A gigabit link delivers it in a third of [`OFFER_EVERY`].
 const URGENT_LEN: u64 = 1 << 20;
 
-/// Each of the last pieces is offered at once. Nothing else is left to transfer, so every hop would add a full interval.
+/// Each of the last pieces is offered at once. Nothing else is left to transfer, so every hop would add a full
+/// interval.
 const LAST_PIECES: u32 = 8;
 
 /// Whether a peer that has the pieces `here` of a blob of `size` bytes should replace its last offer without waiting.

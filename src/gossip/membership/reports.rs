@@ -4,8 +4,8 @@
 //! Peers compare a digest of all states when they connect and periodically, and exchange the states if it differs.
 //!
 //! Most nodes cannot query a member themselves, so no node accepts a report of a death. If it already suspects the
-//! member, the report only shortens the timeout. If it believes the member alive, the reporter may have been cut off: it
-//! requests that the member *renew* its identity, and suspects the member only if that does not happen. A node that
+//! member, the report only shortens the timeout. If it believes the member alive, the reporter may have been cut off:
+//! it requests that the member *renew* its identity, and suspects the member only if that does not happen. A node that
 //! believes a member dead and hears that it is alive requests the same. So the two sides of a healed partition revive
 //! each other, and neither suspects its own members.
 

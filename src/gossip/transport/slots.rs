@@ -83,8 +83,8 @@ impl Slots {
         Some(slot)
     }
 
-    /// Whether a stream is open, or was used since the last call. The link does not count. Neither do the unused streams
-    /// of the ledger, which keeps them open for reuse.
+    /// Whether a stream is open, or was used since the last call. The link does not count. Neither do the unused
+    /// streams of the ledger, which keeps them open for reuse.
     pub(super) fn take_used(&mut self) -> bool {
         let mut places = self.places.iter().filter(|(it, _)| !matches!(it, Protocol::Gossip | Protocol::Ledger));
         let is_open = places.any(|(protocol, places)| places.available_permits() < slots_of(*protocol));

@@ -141,7 +141,8 @@ impl Choice<'_> {
             return None;
         }
         let holder = self.machine.holder(lease);
-        // The cursor, not the lease, keeps a slot from running twice, so a cron lease may move while its session is open.
+        // The cursor, not the lease, keeps a slot from running twice, so a cron lease may move while its session is
+        // open.
         if matches!(lease, LeaseKey::Cron(_)) && holder.is_some_and(|holder| self.renewals.is_silent(holder)) {
             return self.successor(wanted).map(Some);
         }

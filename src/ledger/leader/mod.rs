@@ -97,8 +97,8 @@ impl Leader {
         }
     }
 
-    /// Records that the previous leader fell silent. Its cron leases move unless it renews its session first. The session
-    /// keeps its full [`SESSION_TTL`], and with it the node's singletons and runs.
+    /// Records that the previous leader fell silent. Its cron leases move unless it renews its session first. The
+    /// session keeps its full [`SESSION_TTL`], and with it the node's singletons and runs.
     pub fn note_silent(&mut self, node: &NodeKey, machine: &Machine) {
         if let Some(session) = machine.session_of(node) {
             self.renewals.note_silent(session);

@@ -8,8 +8,8 @@
 //! [`Answer::Unknown`], and the requesting node reads the ledger to learn the outcome.
 //!
 //! Tasks: openraft's own; `leader_task`, which ends with [`Running`]; `rollback`, which checks this node's disk;
-//! `succession`, which replaces a leader that is down; and one for each voter change (`voter_changes`). All of them draw
-//! their random numbers in a [`runtime::scope`].
+//! `succession`, which replaces a leader that is down; and one for each voter change (`voter_changes`). All of them
+//! draw their random numbers in a [`runtime::scope`].
 
 mod forms;
 #[cfg(test)]

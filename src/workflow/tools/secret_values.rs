@@ -19,7 +19,7 @@ pub(super) fn find(values: &Value, labels: &[String]) -> Vec<(String, String)> {
         let separator = if path.is_empty() { "" } else { "." };
         match value {
             Value::Object(fields) => {
-                open.extend(fields.iter().map(|(name, it)| (format!("{path}{separator}{name}"), it)))
+                open.extend(fields.iter().map(|(name, it)| (format!("{path}{separator}{name}"), it)));
             }
             Value::Array(items) => open.extend(items.iter().enumerate().map(|(at, it)| (format!("{path}[{at}]"), it))),
             Value::String(text) if labels.contains(&label(&path)) => found.push((path, text.clone())),

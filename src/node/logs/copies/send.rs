@@ -266,7 +266,7 @@ impl Reading {
                 Ok(Next::Withheld) => self.current.push((log.instance, true)),
                 // One unreadable log must not hold up the others.
                 Err(error) => {
-                    tracing::debug!(instance = %log.instance, %error, "cannot read a log in order to copy it")
+                    tracing::debug!(instance = %log.instance, %error, "cannot read a log in order to copy it");
                 }
             }
         }
