@@ -406,7 +406,8 @@ boot() {
     mkfifo "$work/output"
     cat "$work/output" &
     printer=$!
-    timeout "$limit" "${machine[@]}" -accel tcg,thread=multi -smp 2 -m "$memory" \
+    # `--foreground` keeps the emulator in this process group, so that a signal to the group stops it.
+    timeout --foreground "$limit" "${machine[@]}" -accel tcg,thread=multi -smp 2 -m "$memory" \
         -nodefaults -no-user-config -display none -no-reboot \
         -kernel "$HOME_DIR/$kernel/vmlinux" -initrd "$work/initramfs" \
         -append "console=$console quiet panic=-1 rdinit=$init psi=1 nokaslr no_timer_check tsc=reliable" \
