@@ -137,7 +137,7 @@ impl Place {
                     return;
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            narun_sys::polling::next_poll(LOOK_EVERY).await;
         }
     }
 

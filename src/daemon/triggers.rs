@@ -5,6 +5,7 @@
 //! do no harm.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -21,6 +22,7 @@ use narun_ledger::runner::triggers::{self, Causes, Triggered, Triggers};
 use narun_ledger::workflow_run::{Origin, WorkflowRunQuery};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
+use narun_sys::polling::next_poll;
 
 /// How often leadership and due slots are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -32,11 +34,13 @@ pub(crate) async fn keep(state: ApiState) {
     let mut feed: Option<(String, BoxStream<'static, Event>)> = None;
     // The last processed event, and when this node started processing events.
     let (mut last, mut since): (Option<String>, Option<Wall>) = (None, None);
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut poll = pin!(next_poll(LOOK_EVERY));
     loop {
         let event = tokio::select! {
-            _ = ticks.tick() => None,
+            () = &mut poll => {
+                poll.set(next_poll(LOOK_EVERY));
+                None
+            }
             Some(event) = next_of(&mut feed) => Some(event),
         };
         if state.ledger.standing().leader != Some(me) {

@@ -99,7 +99,7 @@ impl HostWatch {
                 }
                 told = state;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            narun_sys::polling::next_poll(LOOK_EVERY).await;
         }
     }
 

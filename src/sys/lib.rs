@@ -1,4 +1,4 @@
-//! Small pieces that several shells share: system errors as text, sockets, frames and event channels. Shell.
+//! Small pieces that several shells share: system errors as text, sockets, frames, timers and event channels. Shell.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("narun runs on Linux only: it needs cgroup v2, pidfds and SOCK_SEQPACKET sockets");
@@ -7,6 +7,7 @@ pub mod cause;
 pub mod events;
 pub mod frames;
 pub mod inet;
+pub mod polling;
 pub mod socket;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use narun_core::ids::{InstanceId, NodeKey, job_digits};
 use narun_core::time::Wall;
@@ -15,6 +15,7 @@ use narun_engine::view::View;
 use narun_exec::logs::blocks::Block;
 use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::Position;
+use narun_sys::polling::next_poll;
 
 use super::rules::{Budget, Policy, copies_unredacted, policy};
 use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step, is_full_batch};
@@ -24,10 +25,10 @@ use crate::logs::changes::Changes;
 use crate::logs::wire::{Question, encode};
 use crate::logs::{Duplex, LogQuery};
 
-/// The pause between two rounds, and thus the output that is lost with a node. Larger blocks compress better.
+/// The interval of rounds, and thus the output that is lost with a node. Larger blocks compress better.
 const ROUND_EVERY: Duration = Duration::from_secs(2);
 
-/// The pause on a drained node, which may leave as soon as its instances have stopped.
+/// The interval on a drained node, which may leave as soon as its instances have stopped.
 const DRAINED_ROUND_EVERY: Duration = Duration::from_millis(200);
 
 /// The maximum number of blocks of one log in a round: 4 MiB of output per second. A faster program would occupy a CPU.
@@ -123,7 +124,7 @@ pub(super) async fn run(copies: Copies, holder: NodeKey, problem: ProblemSlot) {
         let is_drained = view.nodes.iter().any(|node| node.is_me && node.drain.is_some());
         drop(view);
         tokio::select! {
-            () = sleep(if is_drained && failing_since.is_none() { DRAINED_ROUND_EVERY } else { ROUND_EVERY }) => {}
+            () = next_poll(if is_drained && failing_since.is_none() { DRAINED_ROUND_EVERY } else { ROUND_EVERY }) => {}
             Ok(pending) = flushes.recv() => flush = Some(pending),
         }
     }
