@@ -15,11 +15,12 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{Raft, RaftMetrics, ReadPolicy};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::{Now, Wall};
+use narun_sys::polling::next_multiple;
 
 use super::network::Wire;
 use super::rollback::RollbackGuard;
@@ -81,7 +82,7 @@ struct Leadership {
     /// Pending proposals of the last round. The next round waits for them, so that a slow disk does not cause duplicate
     /// proposals.
     round: Vec<Proposed>,
-    resigned: Option<tokio::time::Instant>,
+    resigned: Option<Instant>,
 }
 
 impl LeaderTask {
@@ -96,12 +97,18 @@ impl LeaderTask {
         let mut news = self.machines.news();
         // The last term in which this node was detected as the new leader.
         let mut begun = None;
+        // The last tick, while there are no further ones.
+        let mut resting_since = None;
         loop {
             tokio::select! {
                 biased;
                 () = end.cancelled() => return Ok(()),
                 // A new leader starts as soon as its first entry is applied, not at the next tick.
                 Ok(()) = metrics.changed(), if leadership.is_none() => {
+                    if let Some(last) = resting_since.take() {
+                        self.raft.runtime_config().tick(true);
+                        ticks.reset_at(next_multiple(last, TICK, Instant::now()));
+                    }
                     let term = term_that_begins(&metrics.borrow_watched());
                     if term.is_some() && term != begun {
                         begun = term;
@@ -115,9 +122,13 @@ impl LeaderTask {
                         self.give_out(leadership).await;
                     }
                 }
-                _ = ticks.tick() => {
+                at = ticks.tick(), if resting_since.is_none() => {
                     self.has_stopped()?;
                     self.tick(&mut leadership, &mut group).await;
+                    if leadership.is_none() && self.is_outside() {
+                        self.raft.runtime_config().tick(false);
+                        resting_since = Some(at);
+                    }
                 }
                 submission = self.submissions.recv() => match submission {
                     Some(submission) => self.receive(&mut leadership, submission).await,
@@ -125,6 +136,14 @@ impl LeaderTask {
                 },
             }
         }
+    }
+
+    /// Whether this node has no part in the group. It then needs no timers, because only a message can change that.
+    fn is_outside(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_listed = metrics.membership_config.get_node(&self.own).is_some();
+        !is_listed && metrics.state.is_learner() && self.status.borrow().leader.is_none()
     }
 
     fn has_stopped(&self) -> Result<(), Stopped> {
@@ -319,7 +338,7 @@ impl LeaderTask {
         };
         let Some(other) = voters.iter().find(is_fit) else { return };
         tracing::warn!(to = %other.short(), "this host's clock differs from the other voters' clocks; transferring leadership");
-        leadership.resigned = Some(tokio::time::Instant::now());
+        leadership.resigned = Some(Instant::now());
         // This fails only if Raft has stopped, which the next tick notices.
         let _ = self.raft.trigger().transfer_leader(*other).await;
     }

@@ -345,6 +345,13 @@ fn keep_newer(old: &mut Option<Answer>, answer: Answer, deadline: &mut Instant) 
     }
 }
 
+/// The response to a request for a change that was still open at its deadline. The other node was right to hold it back,
+/// so it must not count as unresponsive.
+fn unchanged_until(deadline: Instant, question: &Question, answered: &Result<Answer, Broken>) -> Option<Answer> {
+    let Question::Await { since, .. } = question else { return None };
+    (matches!(answered, Err(Broken::Lost(_))) && Instant::now() >= deadline).then_some(Answer::Changed(*since))
+}
+
 /// The request must go to the leader, if one is known.
 struct AskLeader(Option<NodeKey>);
 
@@ -374,6 +381,9 @@ impl Shared {
                     },
                     _ => answered.await,
                 };
+                if let Some(answer) = unchanged_until(deadline, question, &answered) {
+                    return answer;
+                }
                 match self.take_answer(to, answered, question, &mut tried) {
                     Some(answer) if answer.is_old() => keep_newer(&mut old, answer, &mut deadline),
                     Some(answer) => return answer,
@@ -406,6 +416,9 @@ impl Shared {
                 None
             }
             Ok(answer) => {
+                if let Answer::Status(status) = &answer {
+                    routes.learn(status, Instant::now());
+                }
                 routes.remember(Some(from).filter(|_| !answer.is_old()));
                 Some(answer)
             }
@@ -440,7 +453,8 @@ impl Shared {
         match self.answer_here(by.unwrap_or(from), question, deadline).await {
             Ok(answer) => answer,
             Err(AskLeader(Some(leader))) if by.is_none() && leader != self.own && leader != from => {
-                match self.ask_node(leader, question, Some(from), deadline).await {
+                let answered = self.ask_node(leader, question, Some(from), deadline).await;
+                match unchanged_until(deadline, question, &answered).map_or(answered, Ok) {
                     // This node was replaced while it was offline and may not forward requests. The requester must
                     // contact the leader directly.
                     Ok(Answer::NotAllowed) => Answer::NotLeader { leader: Some(leader) },
@@ -449,7 +463,9 @@ impl Shared {
                     Err(Broken::Lost(_) | Broken::Unreached(_) | Broken::Down(_)) => Answer::NotLeader { leader: None },
                 }
             }
-            Err(AskLeader(leader)) => Answer::NotLeader { leader },
+            Err(AskLeader(leader)) => {
+                Answer::NotLeader { leader: leader.or_else(|| self.reported_voters().first().copied()) }
+            }
         }
     }
 
@@ -586,23 +602,30 @@ impl Shared {
     }
 
     /// Nodes to try besides the leader: the other voters and, if there are none or they may be outdated, the members
-    /// that are up.
+    /// that are up. In a large cluster, trying a member costs a new connection.
     fn others(&self, leader: Option<NodeKey>) -> Vec<NodeKey> {
+        let is_other = |node: &NodeKey| *node != self.own;
+        let reported: Vec<NodeKey> = self.reported_voters().into_iter().filter(is_other).collect();
         let metrics = self.raft.metrics();
         let voters: Vec<NodeKey> = metrics.borrow_watched().membership_config.membership().voter_ids().collect();
-        let is_other = |node: &NodeKey| *node != self.own;
-        let mut others: Vec<NodeKey> = voters.into_iter().filter(is_other).collect();
         let members = self.members.borrow();
         let is_up = |node: &NodeKey| members.iter().any(|one| one.node == *node && one.down_for.is_none());
+        let is_reported = reported.iter().any(is_up);
+        let mut others = if is_reported { reported } else { voters.into_iter().filter(is_other).collect() };
         // Trying a node that is down costs a timeout.
         others.sort_by_key(|node| !is_up(node));
-        if others.iter().any(|voter| Some(*voter) != leader) && !self.is_cut_off() {
+        if is_reported || (others.iter().any(|voter| Some(*voter) != leader) && !self.is_cut_off()) {
             return others;
         }
         let up = members.iter().filter(|one| one.down_for.is_none()).map(|one| one.node).filter(is_other);
         let more: Vec<NodeKey> = up.filter(|node| !others.contains(node)).collect();
         others.extend(more);
         others
+    }
+
+    /// For a node outside the group, the voters that other nodes have reported recently, starting with the leader.
+    fn reported_voters(&self) -> Vec<NodeKey> {
+        if self.is_in_group(&self.own) { Vec::new() } else { self.routes().voters(Instant::now()).to_vec() }
     }
 
     /// Whether this node has been without a leader for so long that its list of voters may be outdated.

@@ -7,9 +7,15 @@ use tokio::time::Instant;
 
 use narun_core::ids::NodeKey;
 
+use crate::question::LedgerStatus;
+
 /// How long an unresponsive node is tried last. Messages to it may be lost while its own arrive, so it can look
 /// healthy.
 const UNHEARD_FOR: Duration = Duration::from_secs(10);
+
+/// How long the voters that a status has named are assumed to be current. A node outside the group requests the status
+/// twice in this time.
+const VOTERS_KNOWN_FOR: Duration = Duration::from_secs(25);
 
 /// What earlier requests have shown about the nodes.
 #[derive(Debug, Default)]
@@ -18,6 +24,8 @@ pub(super) struct Routes {
     unheard: BTreeMap<NodeKey, Instant>,
     /// The last node that responded, or that was named as leader.
     contact: Option<NodeKey>,
+    /// The voters in the last status that named a leader, starting with that leader, and when the status arrived.
+    voters: Option<(Vec<NodeKey>, Instant)>,
 }
 
 /// The nodes that were tried for one request.
@@ -44,6 +52,19 @@ impl Routes {
     /// Sets the preferred node. `None` if the last node did not respond.
     pub(super) fn remember(&mut self, contact: Option<NodeKey>) {
         self.contact = contact;
+    }
+
+    /// Records another node's status. A node without a leader may have been replaced, so its list does not count.
+    pub(super) fn learn(&mut self, status: &LedgerStatus, now: Instant) {
+        if let Some(leader) = status.leader {
+            let followers = status.voters.iter().copied().filter(|voter| *voter != leader);
+            self.voters = Some((std::iter::once(leader).chain(followers).collect(), now));
+        }
+    }
+
+    /// The voters according to a recent status, starting with the leader. Empty if there is no such status.
+    pub(super) fn voters(&self, now: Instant) -> &[NodeKey] {
+        self.voters.as_ref().filter(|(_, at)| now - *at < VOTERS_KNOWN_FOR).map_or(&[], |(voters, _)| voters)
     }
 
     /// The next node to try: the known leader, then the last node that responded, then the others. Recently
@@ -135,6 +156,20 @@ mod tests {
         // Timeouts are forgotten after a while.
         (asker.tried, asker.now) = (Tried::default(), asker.now + UNHEARD_FOR);
         assert_eq!(asker.asks(2), [3, 1]);
+    }
+
+    #[test]
+    fn voters_are_learned_only_with_a_leader_and_expire() {
+        let (mut routes, now) = (Routes::default(), Instant::now());
+        let status = |voters: [u8; 3], leader: Option<u8>| LedgerStatus {
+            voters: voters.map(node).into(),
+            leader: leader.map(node),
+            ..LedgerStatus::default()
+        };
+        routes.learn(&status([1, 2, 3], Some(2)), now);
+        routes.learn(&status([4, 5, 6], None), now);
+        assert_eq!(routes.voters(now), [2, 1, 3].map(node));
+        assert!(routes.voters(now + VOTERS_KNOWN_FOR).is_empty());
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl fmt::Display for Stamped {
 
 /// The interval of a leader's heartbeats. One interval, delayed by a fifth as openraft may do, fits in the shortest
 /// election timeout. If a heartbeat is lost, a voter may start a pre-vote, which the others reject because they are in
-/// contact with the leader. openraft wakes five times per interval, which is most of an idle node's cost.
+/// contact with the leader. openraft wakes five times per interval, which is most of an idle voter's cost.
 pub const HEARTBEAT: Duration = Duration::from_millis(300);
 
 /// Minimum election timeout.

@@ -136,6 +136,10 @@ impl JobRunner {
         (self.offer.clone(), if self.is_asked && !self.is_told_all { 0 } else { known })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.attempts.is_empty()
+    }
+
     pub(super) fn session_opened(&mut self, session: SessionId) {
         self.first_session.get_or_insert(session);
     }

@@ -12,6 +12,9 @@ use crate::question::{Answer, Question};
 /// Four renewals per session TTL.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 
+/// Replaces [`RENEW_EVERY`] for a spare node that holds nothing. If its session expires, nothing is lost.
+const SPARE_RENEW_EVERY: Duration = Duration::from_secs(1);
+
 /// How long a session is guaranteed to last, counted from when a successful renewal was sent. The leader counts the
 /// full TTL from when it received the renewal. Half a second is reserved for whatever must stop before the session
 /// ends.
@@ -34,6 +37,8 @@ pub(super) struct SessionRenewal {
     is_hurried: bool,
     /// This node is leaving and opens no new session.
     is_closed: bool,
+    /// See [`Runner::set_spare`].
+    is_spare: bool,
     /// When the last successful renewal was sent.
     renewed: Option<Mono>,
     /// The number of the last renewal sent, and of the last successful one.
@@ -49,6 +54,7 @@ impl SessionRenewal {
             due: Some(Mono(0)),
             is_hurried: false,
             is_closed: false,
+            is_spare: false,
             renewed: None,
             rounds: 0,
             answered: 0,
@@ -101,6 +107,15 @@ impl SessionRenewal {
 }
 
 impl Runner {
+    /// Sets whether this node is *spare*: it is not about to get a lease, and may renew its session less often.
+    pub fn set_spare(&mut self, is_spare: bool) {
+        self.session.is_spare = is_spare;
+    }
+
+    fn holds_nothing(&self) -> bool {
+        self.cron_jobs.is_empty() && self.singletons.is_empty() && self.attempts.is_empty() && self.jobs.is_empty()
+    }
+
     pub(super) fn settle_session(&mut self, now: Now, acts: &mut Vec<Act>) {
         if self.session.is_closed || self.session.due.is_none_or(|due| due > now.mono) {
             return;
@@ -144,6 +159,8 @@ impl Runner {
                     Duration::ZERO
                 } else if now.mono.since(asked) >= SLOW_RENEWAL {
                     ASK_AGAIN
+                } else if self.session.is_spare && self.holds_nothing() {
+                    SPARE_RENEW_EVERY
                 } else {
                     RENEW_EVERY
                 }

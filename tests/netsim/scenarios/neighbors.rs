@@ -38,7 +38,7 @@ fn among_neighbors<F: Future<Output = ()>>(name: &str, modes: &[Mode], story: im
 }
 
 /// The hosts that a host is connected to.
-fn connected(world: &World, host: usize) -> Vec<usize> {
+pub(super) fn connected(world: &World, host: usize) -> Vec<usize> {
     let keys = world.fabric.connected_to(world.hosts[host].key);
     (0..world.hosts.len()).filter(|other| keys.contains(&world.hosts[*other].key)).collect()
 }

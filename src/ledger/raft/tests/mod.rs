@@ -10,10 +10,14 @@ mod rolled_back;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use narun_core::time::Wall;
 
+use super::routes::Tried;
 use super::types::{ELECTION_MAX, ELECTION_MIN};
 use crate::command::{Command, CommandError, Reply};
+use crate::job::Watched;
 use crate::leader::SESSION_TTL;
 use crate::question::{Answer, Question};
 use cluster::{TestCluster, claim, cron_job, node, seeded};
@@ -514,12 +518,34 @@ async fn five_hundred_claims_share_a_few_syncs() {
             .await;
         let before = cluster.disk_operations(leader);
         let asked = (0..500).map(|cron_job| cluster.ledger(leader).ask(claim(cron_job, session, 1, 1)));
-        let began = tokio::time::Instant::now();
+        let began = Instant::now();
         let answers = futures::future::join_all(asked).await;
         assert!(answers.iter().all(is_granted));
         let syncs = cluster.disk_operations(leader) - before;
         println!("500 claims in {:?} of simulated time, {syncs} operations of the disk", began.elapsed());
         assert!(syncs < 400, "{syncs} operations of the disk for 500 claims");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_in_vain_for_a_change_does_not_lose_the_way_to_the_leader() {
+    seeded(12, async {
+        let mut cluster = TestCluster::new(8, 12).await;
+        cluster.until("five voters", 10 * SECOND, |cluster| cluster.status(0).voters.len() == 5).await;
+        let leader = cluster.until_voters(5).await;
+        let voters = cluster.status(leader).voters;
+        for number in (0..8).filter(|number| *number != leader) {
+            let ledger = cluster.ledger(number).clone();
+            assert!(matches!(ledger.ask(Question::Status).await, Answer::Status(_)));
+            assert!(matches!(ledger.ask(Question::Queues).await, Answer::Queues(_)));
+            let first = || ledger.shared.routes().next(&mut Tried::default(), None, &[], Instant::now());
+            let before = first();
+            assert!(before.is_some_and(|node| voters.contains(&node)));
+            let unchanged = Question::Await { watched: Watched::Own, since: 7 };
+            assert_eq!(ledger.ask_within(unchanged, SECOND).await, Answer::Changed(7));
+            assert_eq!(first(), before);
+        }
     })
     .await;
 }

@@ -46,6 +46,8 @@ pub(crate) struct Leases {
     is_changed: bool,
     /// See [`Wants::may_upgrade`].
     may_upgrade: bool,
+    /// Whether this node was among the first [`READY_MAX`] candidates of any lease in the last update.
+    pub(super) is_next_in_line: bool,
     /// The earliest time for the next update.
     pause: Mono,
     candidates: Vec<Known>,
@@ -73,6 +75,7 @@ impl Default for Leases {
             version: 0,
             is_changed: false,
             may_upgrade: false,
+            is_next_in_line: true,
             pause: Mono(0),
             candidates: Vec::new(),
             members_changed: true,
@@ -267,6 +270,8 @@ impl Engine {
         self.leases.version += 1;
         self.leases.is_changed = false;
         self.leases.pause = now + TELL_EVERY;
+        let mut first_candidates = self.leases.wanted.values().flat_map(|wanted| wanted.nodes.iter().take(READY_MAX));
+        self.leases.is_next_in_line = first_candidates.any(|node| *node == self.me);
         let Leases { version, may_upgrade, .. } = self.leases;
         out.act(Effect::Wants(Arc::new(Wants { version, leases: self.leases.wanted.clone(), may_upgrade })));
     }

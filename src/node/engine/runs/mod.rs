@@ -306,6 +306,9 @@ impl Engine {
         }
         self.runs.look_at_clock(self.now);
         self.offer_slots();
+        // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks.
+        let is_needed = self.leases.is_next_in_line || self.runs.voters().contains(&self.me);
+        self.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
         for _ in 0..ROUNDS_MAX {
             let acts = self.runs.runner.settle(self.now, &self.runs.specs, &mut self.rng);
             for act in acts {

@@ -15,7 +15,7 @@ const SUBMIT_EVERY: Duration = Duration::from_millis(500);
 const END_WITHIN: Duration = Duration::from_secs(120);
 
 /// Submits a job at a host, retrying until a leader accepts it.
-async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNodeLoss) -> RunId {
+pub(super) async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNodeLoss) -> RunId {
     let program = Program::Ends { code: 0, after_ms: 100 + number * 977 % 6_000 };
     let deployment = Deployment::new("job", &format!("job-{number}"), anywhere(1)).program(program);
     let spec = JobSpec {
@@ -51,7 +51,7 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
 
 /// Waits until every job has finished, and checks the records against the stamps. Returns the number of jobs in each
 /// state.
-async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> {
+pub(super) async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> {
     let end = tokio::time::Instant::now() + END_WITHIN;
     loop {
         let ledger = world.hosts[*world.up().first().expect("somebody runs")].running.as_ref();

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod jobs;
+mod large;
 mod members;
 mod notifications;
 mod outages;
