@@ -1,20 +1,23 @@
 //! Fetches the audit entries that this node lacks, and serves other members, on `/narun/audit/1`. A shell.
 //!
 //! A request lists the numbers that its sender has of each node. The response has some of the entries that the sender
-//! lacks, newest first, and the sender repeats the request until a response is empty. A node asks a member whenever
-//! that member comes up. When the roster shows a new gap, it asks the entries' own node and, if that fails, all others.
+//! lacks, newest first, and the sender repeats the request until a response is empty. `sources` selects the members
+//! to ask.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use narun_core::ids::NodeKey;
 use narun_engine::compat::Feature;
 use narun_engine::view::{NodeStatus, NodeView, View};
 
+use super::sources::{Gap, Sources};
 use super::store::{Files, Held, first_kept};
 use super::{AuditLog, Entry, RETRY_AFTER};
 use crate::logs::Duplex;
@@ -23,6 +26,9 @@ use crate::logs::wire::encode;
 
 /// The time limit of one request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+
+/// How often a node asks one more member, for the entries of former members: the roster does not show those.
+const ASK_IN_TURN_EVERY: Duration = Duration::from_secs(600);
 
 /// A response ends with the entry that takes it past this size, in bytes. It is well below the limit of a frame.
 const RESPONSE_LEN: usize = 96 << 10;
@@ -39,36 +45,37 @@ impl AuditLog {
     pub async fn keep_complete(self, members: impl Members) {
         self.0.node.shows().await;
         let mut views = self.0.node.views();
-        let (mut up, mut due) = (BTreeSet::new(), BTreeSet::new());
-        // The gaps that all members have been asked for.
-        let mut asked_for = BTreeSet::new();
+        let (mut sources, mut turns) = (Sources::new(views.borrow().me.key), interval(ASK_IN_TURN_EVERY));
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        turns.reset();
         loop {
             let view = views.borrow_and_update().clone();
-            let serving: BTreeSet<NodeKey> = view.nodes.iter().filter(|it| serves(it)).map(|it| it.key).collect();
-            due.extend(serving.difference(&up));
-            up = serving;
-            due.extend(self.gaps().await.difference(&asked_for).map(|(node, _)| *node));
-            due.retain(|node| up.contains(node));
-            self.fetch_from(&members, &mut due).await;
-            let gaps = self.gaps().await;
-            if !gaps.is_subset(&asked_for) {
-                due.extend(&up);
-                self.fetch_from(&members, &mut due).await;
+            sources.set_up(serving(&view));
+            sources.set_gaps(self.gaps().await);
+            while let Some(node) = sources.take_next() {
+                match self.fetch(&members, node).await {
+                    Ok(()) => sources.fetched(node),
+                    Err(error) => tracing::debug!(peer = %node.short(), error, "cannot fetch audit entries"),
+                }
+                sources.set_gaps(self.gaps().await);
             }
-            asked_for = gaps;
-            let is_news = |new: &View| {
-                !std::sync::Arc::ptr_eq(&new.audit_entries, &view.audit_entries)
-                    || !new.nodes.iter().filter(|it| serves(it)).map(|it| it.key).collect::<BTreeSet<_>>().eq(&up)
+            let mut nodes = view.nodes.clone();
+            let is_news = |new: &Arc<View>| {
+                let has_other_nodes = !Arc::ptr_eq(&std::mem::replace(&mut nodes, new.nodes.clone()), &new.nodes);
+                !Arc::ptr_eq(&new.audit_entries, &view.audit_entries)
+                    || (has_other_nodes && serving(new) != *sources.up())
             };
             tokio::select! {
-                news = views.wait_for(|new| is_news(new)) => if news.is_err() { return },
-                () = sleep(RETRY_AFTER), if !due.is_empty() => {}
+                news = views.wait_for(is_news).map_ok(drop) => if news.is_err() { return },
+                () = sleep(RETRY_AFTER), if sources.has_failed() => {}
+                _ = turns.tick() => sources.take_turn(),
             }
+            sources.retry();
         }
     }
 
-    /// Stores the entries in the roster. Returns each gap that remains, as its node and its last number.
-    async fn gaps(&self) -> BTreeSet<(NodeKey, u64)> {
+    /// Stores the entries in the roster. Returns the gaps that remain.
+    async fn gaps(&self) -> BTreeSet<Gap> {
         self.with(|state, view| {
             state.take_reported(view);
             let gaps = state.store.held.iter().flat_map(|(node, numbers)| {
@@ -77,16 +84,6 @@ impl AuditLog {
             gaps.collect()
         })
         .await
-    }
-
-    /// Fetches from one member after the other. Those that fail remain due.
-    async fn fetch_from(&self, members: &impl Members, due: &mut BTreeSet<NodeKey>) {
-        for node in std::mem::take(due) {
-            if let Err(error) = self.fetch(members, node).await {
-                tracing::debug!(peer = %node.short(), error, "cannot fetch audit entries");
-                due.insert(node);
-            }
-        }
     }
 
     async fn fetch(&self, members: &impl Members, node: NodeKey) -> Result<(), String> {
@@ -122,6 +119,10 @@ impl AuditLog {
         };
         timeout(ANSWER_WITHIN, serve).await.unwrap_or(Err(StreamError::Silent(ANSWER_WITHIN)))
     }
+}
+
+fn serving(view: &View) -> BTreeSet<NodeKey> {
+    view.nodes.iter().filter(|member| serves(member)).map(|member| member.key).collect()
 }
 
 fn serves(member: &NodeView) -> bool {

@@ -7,6 +7,7 @@
 pub mod fetch;
 mod import;
 mod numbers;
+mod sources;
 mod store;
 
 use std::collections::VecDeque;
@@ -16,13 +17,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 use narun_crdt::roster::AuditEntry;
 use narun_engine::input::Request;
 use narun_engine::view::View;
+use narun_gossip::neighbors::FULL_MESH_MAX;
 
 use crate::handle::NodeHandle;
 use store::{Files, Store, first_kept};
@@ -32,8 +35,15 @@ pub(crate) use store::copy;
 /// How many entries a node reports in the roster. Versions before 0.13 get entries in no other way.
 const REPORTED_MAX: usize = 32;
 
-/// The pause between two reports. Every member receives each of them.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
+/// The pause between two syncs, and so between two reports. Every member receives and stores each report.
+const SYNC_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a report waits, for each member of a large cluster. The changes that it describes are flooded first, and
+/// the work that the reports of a busy node cause does not grow with the cluster.
+const DELAY_PER_MEMBER: Duration = Duration::from_millis(2);
+
+/// How long a report waits if it cannot hold all new entries. Every member then has to fetch the others.
+const BURST_DELAY: Duration = Duration::from_millis(500);
 
 /// The pause before a failed write or report is repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -166,31 +176,64 @@ impl AuditLog {
 
     /// Makes this node's entries durable and reports the latest ones. Returns whether nothing is left to do.
     pub async fn report(&self) -> bool {
+        let (latest, is_written) = self.sync().await;
+        self.publish(latest).await && is_written
+    }
+
+    /// Makes this node's entries durable. Returns the latest ones, and whether all entries could be written.
+    async fn sync(&self) -> (VecDeque<Entry>, bool) {
         let (latest, is_written, unsynced) = self
             .with(|state, view| (state.latest.clone(), state.write(view.me.key), state.store.take_unsynced()))
             .await;
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store::sync(&unsynced)).await {
             tracing::warn!(%error, "cannot sync the audit log");
         }
-        let view = self.0.node.view();
-        if latest.back().is_none_or(|last| last.number <= last_reported(&view, &view.me.key)) {
-            return is_written;
-        }
-        let latest = latest.into_iter().map(Entry::reported).collect();
-        self.0.node.request(Request::PublishAudit(latest)).await.is_ok() && is_written
+        (latest, is_written)
     }
 
-    /// Reports this node's entries until the node stops.
+    /// How many entries up to the last of these have not been reported.
+    fn unreported(&self, latest: &VecDeque<Entry>) -> u64 {
+        let view = self.0.node.view();
+        latest.back().map_or(0, |last| last.number.saturating_sub(last_reported(&view, &view.me.key)))
+    }
+
+    /// Returns whether the roster has the entries.
+    async fn publish(&self, latest: VecDeque<Entry>) -> bool {
+        if self.unreported(&latest) == 0 {
+            return true;
+        }
+        let latest = latest.into_iter().map(Entry::reported).collect();
+        self.0.node.request(Request::PublishAudit(latest)).await.is_ok()
+    }
+
+    /// Syncs and reports this node's entries until the node stops.
     pub async fn keep_reporting(self) {
         self.0.node.shows().await;
-        loop {
-            if self.report().await {
-                tokio::time::sleep(REPORT_PAUSE).await;
-                self.0.recorded.notified().await;
-            } else {
-                tokio::time::sleep(RETRY_AFTER).await;
+        let (sender, mut synced) = watch::channel(VecDeque::new());
+        let syncing = async {
+            loop {
+                let (latest, is_written) = self.sync().await;
+                sender.send_replace(latest);
+                if is_written {
+                    sleep(SYNC_PAUSE).await;
+                    self.0.recorded.notified().await;
+                } else {
+                    sleep(RETRY_AFTER).await;
+                }
             }
-        }
+        };
+        let publishing = async {
+            while synced.changed().await.is_ok() {
+                let unreported = self.unreported(&synced.borrow());
+                sleep(report_delay(self.0.node.view().nodes.len(), unreported)).await;
+                let latest = synced.borrow_and_update().clone();
+                if !self.publish(latest).await {
+                    sleep(RETRY_AFTER).await;
+                    synced.mark_changed();
+                }
+            }
+        };
+        tokio::join!(syncing, publishing);
     }
 
     /// The newest `limit` rows since a time, oldest first. Gaps are included whatever the filter.
@@ -221,6 +264,12 @@ impl AuditLog {
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
+}
+
+/// How long to wait before the next report.
+fn report_delay(members: usize, unreported: u64) -> Duration {
+    let for_size = if members > FULL_MESH_MAX { DELAY_PER_MEMBER * members as u32 } else { Duration::ZERO };
+    if unreported > REPORTED_MAX as u64 { for_size.max(BURST_DELAY) } else { for_size }
 }
 
 /// Inserts gaps into the entries of one node, which come newest first and should go back to the number `first`.
