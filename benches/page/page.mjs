@@ -5,10 +5,14 @@ import { command, done, go, more, nodes, open } from "../../tests/page/browser.m
 
 const [node] = nodes;
 
-// A new browser each time, without anything in its cache, until it shows the services.
+/** How long a new window needs to start its processes, in milliseconds. They compete with the page until then. */
+const WINDOW_STARTS_WITHIN = 1_000;
+
+// A new browser context each time, without anything in its cache, until it shows the services.
 const page = await open(node);
-const starts = [];
-for (let number = 0; number < more.starts; number += 1) {
+const starts = { usable: [], usable_new_window: [] };
+for (let number = 0; number < 2 * more.starts; number += 1) {
+  const isNewWindow = number % 2 === 0;
   const link = new URL((await command(node, "ui", "--no-open")).trim());
   const context = await page.context().browser().newContext();
   const fresh = await context.newPage();
@@ -25,11 +29,13 @@ for (let number = 0; number < more.starts; number += 1) {
     });
     watcher.observe(document, { childList: true, subtree: true });
   });
+  if (!isNewWindow) await fresh.waitForTimeout(WINDOW_STARTS_WITHIN);
   await fresh.goto(link.href);
-  starts.push(await (await fresh.waitForFunction(() => globalThis.usable)).jsonValue());
+  const usable = await (await fresh.waitForFunction(() => globalThis.usable)).jsonValue();
+  starts[isNewWindow ? "usable_new_window" : "usable"].push(usable);
   await context.close();
 }
-console.log(JSON.stringify(["usable", starts]));
+for (const entry of Object.entries(starts)) console.log(JSON.stringify(entry));
 
 // Lines that say when they were printed, on another node.
 await go(page, "services/clock");

@@ -36,6 +36,7 @@ def idle(cluster: Cluster, who: str) -> None:
     record("gossip.cpu", cpu_percent(pids + keepers, IDLE_S) / NODES, "%", who)
     record("gossip.bytes", (payload_bytes() - before) / IDLE_S / NODES, "B/s", who)
     record("gossip.memory", memory(pids) / NODES, "B", who)
+    record("gossip.anonymous", memory(pids, "Anonymous") / NODES, "B", who)
     if keepers:
         record("gossip.keeper", memory(keepers) / len(keepers), "B", who)
 
