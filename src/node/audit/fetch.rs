@@ -48,16 +48,22 @@ impl AuditLog {
         let (mut sources, mut turns) = (Sources::new(views.borrow().me.key), interval(ASK_IN_TURN_EVERY));
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         turns.reset();
+        let mut wants_details = self.with(|state, _| state.store.lacks_details()).await;
         loop {
             let view = views.borrow_and_update().clone();
             sources.set_up(serving(&view));
             sources.set_gaps(self.gaps().await);
             while let Some(node) = sources.take_next() {
-                match self.fetch(&members, node).await {
+                match self.fetch(&members, node, wants_details).await {
                     Ok(()) => sources.fetched(node),
                     Err(error) => tracing::debug!(peer = %node.short(), error, "cannot fetch audit entries"),
                 }
                 sources.set_gaps(self.gaps().await);
+            }
+            if wants_details && !sources.up().is_empty() && !sources.has_failed() {
+                wants_details = false;
+                // After a failure, the next start fetches them again.
+                self.with(|state, _| drop(state.store.settle_details())).await;
             }
             let mut nodes = view.nodes.clone();
             let is_news = |new: &Arc<View>| {
@@ -86,24 +92,34 @@ impl AuditLog {
         .await
     }
 
-    async fn fetch(&self, members: &impl Members, node: NodeKey) -> Result<(), String> {
-        let mut held = self.with(|state, _| state.store.held.clone()).await;
+    /// Fetches what this node lacks, or with `wants_details` everything.
+    async fn fetch(&self, members: &impl Members, node: NodeKey, wants_details: bool) -> Result<(), String> {
+        let mut known = if wants_details { Held::new() } else { self.with(|state, _| state.store.held.clone()).await };
         loop {
             let ask = async {
                 let mut stream = members.open(node).await?;
-                stream.write_all(&encode(&held)).await.and(stream.flush().await).map_err(|error| error.to_string())?;
+                stream.write_all(&encode(&known)).await.and(stream.flush().await).map_err(|error| error.to_string())?;
                 read_frame::<Response>(&mut stream).await.map_err(|error| error.to_string())
             };
             let response = timeout(ANSWER_WITHIN, ask).await.map_err(|error| error.to_string())??;
-            let has_entries = !response.is_empty();
+            let before = known.clone();
+            for (node, entries) in &response {
+                entries.iter().for_each(|entry| known.entry(*node).or_default().insert(entry.number));
+            }
+            if known == before {
+                return Ok(());
+            }
             let store = self.with(move |state, _| {
-                let stored = response.iter().try_for_each(|(node, entries)| state.store.add(*node, entries));
-                (state.store.held.clone(), stored.err().map(|error| error.to_string()))
+                let stored = response.iter().try_for_each(|(node, entries)| {
+                    if wants_details {
+                        state.store.add_details(*node, entries)?;
+                    }
+                    state.store.add(*node, entries)
+                });
+                stored.err().map(|error| error.to_string())
             });
-            match store.await {
-                (_, Some(error)) => return Err(error),
-                (now, None) if has_entries && now != held => held = now,
-                _ => return Ok(()),
+            if let Some(error) = store.await {
+                return Err(error);
             }
         }
     }

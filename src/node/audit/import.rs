@@ -27,11 +27,13 @@ struct Line {
     subject: String,
 }
 
-/// Moves the entries in `dir`, if it exists, into the store.
+/// Moves the entries in `dir`, if it exists, into the store. 0.12.1 has dropped the details of the entries that it got
+/// from newer members, so those are fetched again.
 pub(super) fn older_log(dir: &Path, store: &mut Store, view: &View) -> io::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
+    store.expect_details()?;
     let mut reader = EventReader::open(dir, From::default());
     loop {
         let events = reader.next_events()?;

@@ -1,7 +1,8 @@
 //! The audit log on this node's disk. A shell that blocks.
 //!
 //! The file `<key>/<n>.jsonl` holds the entries of the node `key` whose numbers, divided by [`PER_FILE`], give `n`.
-//! Each is one line of JSON, and they are in the order of their arrival. A damaged line counts as a missing entry.
+//! Each is one line of JSON, and they are in the order of their arrival. A damaged line counts as a missing entry. Of
+//! two lines with the same number, the later one counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,6 +21,9 @@ const PER_FILE: u64 = 1_000;
 
 /// How many entries of each node are kept: years of deploys, or a week of one job per second.
 const KEPT_MAX: u64 = 600 * PER_FILE;
+
+/// The file that exists while stored entries may lack details that other members have.
+const LACKS_DETAILS: &str = "lacks-details";
 
 /// The numbers of the stored entries of each node.
 pub(super) type Held = BTreeMap<NodeKey, Numbers>;
@@ -101,6 +105,37 @@ impl Store {
             let _ = fs::remove_file(self.files.path(&node, file));
         }
         Ok(())
+    }
+
+    /// Replaces stored entries with those of these that have details.
+    pub(super) fn add_details(&mut self, node: NodeKey, entries: &[Entry]) -> io::Result<()> {
+        let Some(held) = self.held.get(&node) else { return Ok(()) };
+        let first = first_kept(held.last());
+        let replaces =
+            |entry: &&Entry| !entry.detail.is_empty() && entry.number >= first && held.contains(entry.number);
+        for entry in entries.iter().filter(replaces) {
+            let path = self.files.path(&node, entry.number / PER_FILE);
+            append(&path, &[entry])?;
+            self.unsynced.insert(path);
+        }
+        Ok(())
+    }
+
+    pub(super) fn lacks_details(&self) -> bool {
+        self.files.0.join(LACKS_DETAILS).exists()
+    }
+
+    /// Records that entries without their details are about to be added.
+    pub(super) fn expect_details(&mut self) -> io::Result<()> {
+        fs::create_dir_all(&self.files.0)?;
+        self.unsynced.insert(self.files.0.clone());
+        fs::write(self.files.0.join(LACKS_DETAILS), "")
+    }
+
+    /// Records that the other members have sent their details.
+    pub(super) fn settle_details(&mut self) -> io::Result<()> {
+        sync(&self.take_unsynced())?;
+        fs::remove_file(self.files.0.join(LACKS_DETAILS))
     }
 
     /// What [`sync`] must write out to make the added entries durable.

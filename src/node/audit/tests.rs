@@ -122,6 +122,26 @@ async fn a_burst_reaches_every_member_and_outlives_its_node() {
 }
 
 #[tokio::test]
+async fn entries_that_an_older_version_stored_get_their_details_back() {
+    let (dir, cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
+    let first = cluster.join(1, dir.path());
+    for number in 0..2 * REPORTED_MAX {
+        first.record(Entry { detail: format!("echo {number}"), ..Entry::default() }).await;
+    }
+    let rows = all(&first).await;
+    let without_detail = |row: &Row| match row {
+        Row::Entry(entry) => Entry { detail: String::new(), ..entry.clone() },
+        Row::Gap { .. } => panic!("{row:?}"),
+    };
+    let mut converted = Store::open(Files::of(&dir.path().join("2")));
+    converted.expect_details().unwrap();
+    converted.add(NodeKey([1; 32]), &rows.iter().map(without_detail).collect::<Vec<_>>()).unwrap();
+    has_all_of(&cluster.join(2, dir.path()), &rows).await;
+    cluster.remove(1);
+    has_all_of(&cluster.join(3, dir.path()), &rows).await;
+}
+
+#[tokio::test]
 async fn a_gap_that_no_member_can_fill_is_marked_under_every_filter() {
     let (dir, cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
     let log = cluster.join(1, dir.path());
