@@ -227,7 +227,8 @@ impl Deploy {
         if let RunMode::Cron(cron) = &spec.mode {
             cron::note_firing(&client, spec.name.as_str(), cron.policy.suspend).await?;
         }
-        let next = slots::slots(&spec, narun_api::cron::now(), cron::NEXT).map_err(Failure::failed)?;
+        let next_slots = || slots::slots(&spec, narun_api::cron::now(), cron::NEXT).map_err(Failure::failed);
+        let next = next_slots()?;
         if next.is_empty() && matches!(spec.mode, RunMode::Cron(_)) {
             note(format!("warning: `{}` will not be due again: all its slots are in the past", spec.name));
         }
@@ -286,6 +287,8 @@ impl Deploy {
             ));
         }
         let arrived = self.wait.arrived(connection, &client, &revised).await?;
+        // A slot may have passed during the upload.
+        let next = next_slots()?;
         output.answer(&answer(&revised, &request, arrived.as_ref(), &next), || {
             let (service, revision) = (&revised.service, revised.revision);
             let done = match revised.changed {
