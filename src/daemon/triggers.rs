@@ -33,7 +33,7 @@ pub(crate) async fn keep(state: ApiState) {
     let mut known = Triggers::default();
     let mut feed: Option<(String, BoxStream<'static, Event>)> = None;
     // The last processed event, and when this node started processing events.
-    let (mut last, mut since): (Option<String>, Option<Wall>) = (None, None);
+    let (mut last, mut since): (Option<String>, Option<Wall>) = (None, Some(SystemClock.now().wall));
     let mut poll = pin!(next_poll(LOOK_EVERY));
     loop {
         let event = tokio::select! {
@@ -43,8 +43,10 @@ pub(crate) async fn keep(state: ApiState) {
             }
             Some(event) = next_of(&mut feed) => Some(event),
         };
-        if state.ledger.standing().leader != Some(me) {
-            (feed, last, since) = (None, None, None);
+        let leader = state.ledger.standing().leader;
+        if leader != Some(me) {
+            // Without a leader, no node processes events. If this node wins, it starts from here.
+            (feed, last, since) = (None, None, leader.is_none().then(|| SystemClock.now().wall));
             continue;
         }
         if let Some(event) = event {
