@@ -701,6 +701,18 @@ impl Instance {
         }
     }
 
+    /// Whether this run has published ports that `other` will take over.
+    pub(super) fn is_succeeded_by(&self, other: &Self) -> bool {
+        let publishes = |run: &Self| run.plan.ports.iter().any(|port| port.published.is_some());
+        let serves = |run: &Self| matches!(run.stage, Stage::Running) && run.asked.is_none() && publishes(run);
+        self.plan.instance == other.plan.instance && self.plan.run != other.plan.run && serves(self) && serves(other)
+    }
+
+    /// Moves the published ports to the next run. A program may stop listening as soon as it is signalled.
+    pub(super) fn hand_over_ports(&self) {
+        self.network.iter().for_each(NetworkHandle::hand_over_ports);
+    }
+
     /// Requests a stop by signalling the first process. If the run is still starting, the signal is delivered once the
     /// program is running.
     pub(super) fn signal(&mut self, number: i32) {

@@ -451,6 +451,11 @@ impl Keeper {
                 if let Some(plan) = self.instances.get(&run).map(Instance::plan).filter(|plan| plan.check.is_none()) {
                     self.break_freeze(&plan.instance.clone(), "the instance was stopped during the freeze");
                 }
+                if let Some(old) = self.instances.get(&run)
+                    && self.instances.values().any(|other| old.is_succeeded_by(other))
+                {
+                    old.hand_over_ports();
+                }
                 if let Some(instance) = self.instances.get_mut(&run) {
                     let log = self.logs.get_mut(&instance.plan().log_dir);
                     if let (Some(why), Some((log, _))) = (why, log) {

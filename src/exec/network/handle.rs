@@ -1,7 +1,7 @@
 //! The socket that ties a network to its run, and the messages on it. Shell.
 //!
-//! The keeper sends [`Request`]s, and the run's child receives the [`Response`] on its copy of the same end. Both sides
-//! are forks of one process, so the messages need no version.
+//! The keeper sends [`Request`]s, and the run's child receives the first [`Response`] on its copy of the same end. Both
+//! sides are forks of one process, so the messages need no version.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,6 +25,9 @@ use crate::sandbox::network::forward_to_host;
 /// How long a child waits for its network, in milliseconds. The worker creates hundreds of networks per second.
 const RESPONSE_WAIT_MS: u16 = 60_000;
 
+/// How long the keeper waits for a published port to move, in milliseconds. That is one nftables transaction.
+const MOVE_WAIT_MS: u16 = 1_000;
+
 #[derive(Debug, Encode, Decode)]
 pub(super) enum Request {
     /// The first message.
@@ -35,6 +38,9 @@ pub(super) enum Request {
     /// The run was asked to stop, so its successor may take over its published ports.
     #[n(2)]
     Stopping,
+    /// Requests [`Response::Done`] once the earlier requests have been carried out.
+    #[n(3)]
+    Confirm,
 }
 
 /// The parts of a plan that describe its network.
@@ -63,6 +69,8 @@ pub(super) enum Response {
     },
     #[n(1)]
     Failed(#[n(0)] String),
+    #[n(2)]
+    Done,
 }
 
 /// The paths of a run's files on the host.
@@ -131,6 +139,15 @@ impl NetworkHandle {
     pub(crate) fn stopping(&self) {
         // If this fails, the ports move when the run has finished.
         let _ = self.socket.send(&Request::Stopping);
+    }
+
+    /// Like [`Self::stopping`], but waits until the ports have moved. The run's child must have its network already.
+    pub(crate) fn hand_over_ports(&self) {
+        self.stopping();
+        if self.socket.send(&Request::Confirm).is_ok() {
+            // After a timeout or an error, the ports move slightly after the stop.
+            let _ = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], MOVE_WAIT_MS);
+        }
     }
 }
 

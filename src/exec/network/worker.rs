@@ -136,6 +136,8 @@ impl Worker<'_> {
                 }
                 (Ok(Some(Request::Stopping)), Some((attached, gateway))) => gateway.stopping(attached),
                 (Ok(Some(Request::Stopping)), None) => {}
+                // If the run is gone, its handle is about to be released.
+                (Ok(Some(Request::Confirm)), _) => drop(socket.send(&Response::Done)),
                 (Err(error), _) if error.kind() == io::ErrorKind::WouldBlock => return,
                 (Ok(None) | Err(_), _) => self.release(number),
             }
