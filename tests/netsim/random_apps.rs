@@ -248,6 +248,8 @@ async fn on_both_sides(mut shop: Shop) {
         }
     }
     heal_all(&mut shop.world, &[]).await;
+    let is_known = |shop: &Shop| shop.outcome(1, &with_extra).map(drop).ok_or_else(String::new);
+    shop.until("the other side's release arrives", is_known).await;
     shop.until(ONE_REVISION, |shop| shop.runs_only(&winner)).await;
     assert_eq!(shop.outcome(1, &with_extra), Some(AppOutcome::Superseded));
 }
