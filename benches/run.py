@@ -21,6 +21,8 @@ import render
 from host import Cgroups, output
 
 ROOT = Path(__file__).resolve().parent.parent
+# The files of all sections stay until the end. On a disk that is nearly full, nodes stop queueing logs for export.
+FREE_GIB_MIN = 25
 
 
 @dataclass(frozen=True)
@@ -214,6 +216,8 @@ def main() -> int:
         return 0
 
     narun = binary(options.target)
+    if not options.smoke and shutil.disk_usage(tempfile.gettempdir()).free < FREE_GIB_MIN << 30:
+        sys.exit(f"the benchmarks need {FREE_GIB_MIN} GiB in {tempfile.gettempdir()}; free some space, or set TMPDIR")
     results.mkdir(parents=True, exist_ok=True)
     for stale in [] if options.sections else results.glob("*.jsonl"):
         stale.unlink()
