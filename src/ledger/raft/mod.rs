@@ -345,8 +345,8 @@ fn keep_newer(old: &mut Option<Answer>, answer: Answer, deadline: &mut Instant) 
     }
 }
 
-/// The response to a request for a change that was still open at its deadline. The other node was right to hold it back,
-/// so it must not count as unresponsive.
+/// The response to a request for a change that was still open at its deadline. The other node was right to hold it
+/// back, so it must not count as unresponsive.
 fn unchanged_until(deadline: Instant, question: &Question, answered: &Result<Answer, Broken>) -> Option<Answer> {
     let Question::Await { since, .. } = question else { return None };
     (matches!(answered, Err(Broken::Lost(_))) && Instant::now() >= deadline).then_some(Answer::Changed(*since))
