@@ -22,6 +22,11 @@ use crate::view::NodeStatus;
 /// one per change would flood the cluster.
 const EVERY: Duration = Duration::from_secs(60);
 
+/// How long a node postpones its report while the catalog keeps changing. No agreement can begin then, and the reports
+/// of all members would only compete with the changes. It is far below [`AGREED_FOR`], so that an outdated report
+/// cannot complete an agreement by itself.
+const REPORT_POSTPONED_MAX: Duration = Duration::from_secs(600);
+
 /// A full settle runs every minute for up to this many services, and proportionally less often for more, because it
 /// takes about ten milliseconds per thousand.
 const SETTLED_A_MINUTE: usize = 1_000;
@@ -45,12 +50,26 @@ pub(crate) struct Housekeeping {
     next: Mono,
     /// Minutes until the next full settle.
     settles_in: usize,
+    /// The catalog at the previous housekeeping.
+    previous: Option<Version>,
+    /// When this node's report was last brought up to date.
+    reported_at: Mono,
     agreed: Option<(Version, Mono)>,
 }
 
 impl Housekeeping {
     pub(crate) fn new(now: Mono) -> Self {
-        Self { next: now + EVERY, settles_in: 1, agreed: None }
+        Self { next: now + EVERY, settles_in: 1, previous: None, reported_at: now, agreed: None }
+    }
+
+    /// Records the current catalog, and returns whether to report it now.
+    fn takes_report(&mut self, now: Mono, root: Version) -> bool {
+        let is_changing = self.previous.replace(root).is_some_and(|previous| previous != root);
+        let is_due = !is_changing || now.since(self.reported_at) >= REPORT_POSTPONED_MAX;
+        if is_due {
+            self.reported_at = now;
+        }
+        is_due
     }
 
     pub(crate) fn is_due(&self, now: Mono) -> bool {
@@ -79,7 +98,9 @@ impl Engine {
             self.settle_everything(out);
         }
         let root = self.catalog.tree().root();
-        self.report_catalog(root, out);
+        if self.housekeeping.takes_report(now, root) {
+            self.report_catalog(root, out);
+        }
 
         let agree = self.cluster.members().keys().all(|key| self.is_away(key) || self.agrees(key, root));
         self.housekeeping.agreed = match self.housekeeping.agreed {

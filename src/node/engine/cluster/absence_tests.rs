@@ -90,7 +90,7 @@ fn a_side_that_is_cut_off_ends_no_history_by_what_the_others_said_before() {
     }
     exchange(&mut a, &mut b);
     for node in [&mut a, &mut b] {
-        node.wait(Duration::from_secs(65));
+        node.wait(Duration::from_secs(125));
     }
     exchange(&mut a, &mut b);
     let root = a.engine.roots().0;
@@ -100,6 +100,22 @@ fn a_side_that_is_cut_off_ends_no_history_by_what_the_others_said_before() {
         a.jump(HOUR);
     }
     assert_eq!(a.engine.catalog.history_len(&key("web")), 121);
+}
+
+#[test]
+fn a_changing_catalog_is_reported_every_ten_minutes_and_once_it_rests() {
+    let (mut a, _) = two_that_agree();
+    let is_reported_after_a_minute = |a: &mut Node| {
+        a.jump(Duration::from_secs(60));
+        a.engine.known.catalog(&a.engine.me).map(|report| report.root) == Some(a.engine.roots().0)
+    };
+    let mut reported = Vec::new();
+    for minute in 1..=25 {
+        deploy(&mut a, "web", &format!("w{minute}"));
+        reported.extend(is_reported_after_a_minute(&mut a).then_some(minute));
+    }
+    assert_eq!(reported, [10, 20]);
+    assert!(is_reported_after_a_minute(&mut a));
 }
 
 #[test]
