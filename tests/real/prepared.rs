@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use narun_core::confinement::{Group, Landlock, Modes, PathRule};
 use narun_core::ids::RunId;
@@ -97,6 +99,32 @@ async fn a_prepared_process_runs_only_after_its_launch_and_with_its_fence() {
     assert_eq!(node.exit(&plan).await.code, Some(0));
     assert_eq!(host.text(&plan, Stream::Stdout), ["42"]);
     assert_eq!(node.count(|event| matches!(event, ProcessEvent::Launched { .. })), 2);
+}
+
+#[tokio::test]
+async fn many_exits_behind_one_signal_are_all_reported_while_a_prepared_process_waits() {
+    if !can_inspect("many_exits_behind_one_signal_are_all_reported_while_a_prepared_process_waits") {
+        return;
+    }
+    let mut host = Host::new();
+    let mut node = host.node().await;
+    let others: Vec<_> = (0..30).map(|number| host.script(&format!("other{number}"), "exec sleep 600")).collect();
+    let mut pids = Vec::new();
+    for other in &others {
+        pids.push(node.launch(other).await);
+    }
+    let plan = expected(&mut host, STAMP);
+    let parked = park(&host, &mut node, &plan, NEVER).await;
+
+    let keeper = Pid::from_raw(host.keeper_pid().unwrap());
+    kill(keeper, Signal::SIGSTOP).unwrap();
+    pids.iter().copied().for_each(host::kill);
+    eventually("the runs to exit", || (!pids.iter().copied().any(lives)).then_some(())).await;
+    kill(keeper, Signal::SIGCONT).unwrap();
+    for other in &others {
+        assert_eq!(node.exit(other).await.signal, Some(libc::SIGKILL));
+    }
+    assert_eq!(node.launch(&claimed(&plan)).await, parked);
 }
 
 #[tokio::test]

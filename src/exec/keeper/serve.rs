@@ -41,6 +41,10 @@ const EVENTS_MAX: usize = 256;
 /// microseconds and do not count.
 const REQUESTS_MAX: usize = 64;
 
+/// The number of children reaped per round while prepared runs wait for their launch. Finishing a run takes about a
+/// millisecond, so the first runs of a crowded slot would otherwise delay the last ones by hundreds of milliseconds.
+const REAPS_MAX: usize = 4;
+
 /// The number of instances per `Holding` message: small enough that most messages fit in one packet.
 const HOLDING_PART: usize = 8;
 
@@ -85,6 +89,8 @@ pub(super) struct Keeper {
     prepared: prepared::Prepared,
     /// The runs whose child has not been reaped, by the child's PID.
     children: BTreeMap<Pid, RunId>,
+    /// Whether a child may have exited without being reaped.
+    may_have_zombies: bool,
     /// The runs whose child was reaped but whose process tree has not exited.
     ending: BTreeSet<RunId>,
     /// Deadlines at which runs are killed if still running.
@@ -162,6 +168,7 @@ impl Keeper {
             instances: BTreeMap::new(),
             prepared: prepared::Prepared::default(),
             children: BTreeMap::new(),
+            may_have_zombies: false,
             ending: BTreeSet::new(),
             kills: BTreeSet::new(),
             leases: BTreeMap::new(),
@@ -206,6 +213,7 @@ impl Keeper {
                     None => {}
                 }
             }
+            self.reap();
             self.act_on_time(Instant::now());
             self.advance_prepared();
             self.escapees.end(self.instances.values().chain(self.prepared.instances()), self.setup.networks.worker());
@@ -231,6 +239,9 @@ impl Keeper {
     // Time.
 
     fn next_deadline(&self) -> Option<Instant> {
+        if self.may_have_zombies {
+            return Some(Instant::now());
+        }
         let orphaned = self.alone_since.map(|since| since + self.setup.options.orphan_grace);
         let kill = self.kills.first().map(|(at, _)| *at);
         let recheck = (!self.ending.is_empty()).then(|| Instant::now() + TREE_RECHECK);
@@ -321,14 +332,25 @@ impl Keeper {
     // Signals.
 
     fn read_signals(&mut self) {
-        // Signals coalesce, so reap all exited children regardless of what was read.
+        // Signals coalesce, so look for exited children regardless of what was read.
+        self.may_have_zombies = true;
         while let Ok(Some(signal)) = self.setup.signals.read_signal() {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
             if number == libc::SIGTERM || number == libc::SIGINT {
                 self.shut_down(SHUTDOWN_GRACE_MAX);
             }
         }
-        while let Some((child, status)) = next_ended() {
+    }
+
+    fn reap(&mut self) {
+        if !self.may_have_zombies {
+            return;
+        }
+        for _ in 0..if self.prepared.has_parked() { REAPS_MAX } else { usize::MAX } {
+            let Some((child, status)) = next_ended() else {
+                self.may_have_zombies = false;
+                return;
+            };
             if self.setup.networks.reaped(child) {
                 tracing::error!(status, "the network worker has exited");
                 self.instances.values_mut().for_each(Instance::lose_network);

@@ -61,6 +61,10 @@ impl Prepared {
         self.parked.contains_key(instance)
     }
 
+    pub(super) fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
     /// Takes the plan with which a released run would be started again.
     pub(super) fn take_fallback(&mut self, run: &RunId) -> Option<LaunchPlan> {
         self.released.remove(run)
