@@ -38,11 +38,14 @@ const STREAMS_MAX: u32 = 16;
 /// An HTTP/2 connection accepts no new requests after this time, so that an idle client releases its place.
 const HTTP2_AGE_MAX: Duration = Duration::from_secs(60);
 
+/// The whole body of a request, or why it could not be read.
+pub(crate) type Received = Result<Bytes, String>;
+
 pub(crate) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// The HTTP API of one tool.
 pub(crate) trait Handler: Send + Sync + 'static {
-    fn handle(&self, request: Request<Incoming>, permit: Permit) -> impl Future<Output = Response> + Send;
+    fn handle(&self, request: Request<Received>, permit: Permit) -> impl Future<Output = Response> + Send;
 
     /// The tool's form of the error for a request from another site.
     fn forbidden(message: &str) -> Response;
@@ -160,6 +163,10 @@ impl<H: Handler> Server<H> {
     }
 
     async fn request(self: Arc<Self>, request: Request<Incoming>, permit: Permit) -> Result<Response, Infallible> {
+        // Responding before the end of the body would reset the stream or connection, and the client could see that
+        // instead of the response.
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, receive(body).await);
         let text = |name| request.headers().get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default());
         let host = request.uri().authority().map(Authority::as_str).or(text(header::HOST)).unwrap_or_default();
         if let Err(message) = self.hostnames.check(host, text(header::ORIGIN)) {
@@ -180,9 +187,14 @@ impl<H: Handler> Server<H> {
     }
 }
 
-/// Reads the body of a request, within the limits on its size and time.
-pub(crate) async fn body_of(body: Incoming) -> Result<Bytes, String> {
-    match timeout(REQUEST_WITHIN, Limited::new(body, REQUEST_LEN_MAX).collect()).await {
+/// Reads a body to its end, within the limit on its time. A body that is too long is discarded.
+async fn receive(mut body: Incoming) -> Received {
+    let read = async {
+        let collected = Limited::new(&mut body, REQUEST_LEN_MAX).collect().await;
+        while collected.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
+        collected
+    };
+    match timeout(REQUEST_WITHIN, read).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) => Err(format!("cannot read the request, which may have {REQUEST_LEN_MAX} bytes: {error}")),
         Err(_) => Err("the request is incomplete".to_owned()),

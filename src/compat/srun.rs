@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::io;
 
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use hyper::header::{self, HeaderName};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, StatusCode};
@@ -17,7 +16,7 @@ use tokio::net::TcpListener;
 
 use narun_client::{Client, ClientError};
 
-use crate::http::{self, Handler, Hostnames, Response};
+use crate::http::{self, Handler, Hostnames, Received, Response};
 use crate::listener::Permit;
 use crate::origin::{Origin, TOOL_KEY};
 use crate::tagged;
@@ -43,7 +42,7 @@ pub async fn serve(listener: TcpListener, hostnames: Hostnames, client: Client, 
 }
 
 impl Handler for Srun {
-    async fn handle(&self, request: Request<Incoming>, permit: Permit) -> Response {
+    async fn handle(&self, request: Request<Received>, permit: Permit) -> Response {
         self.forward(request, permit).await.unwrap_or_else(|(status, message)| error(status, &message))
     }
 
@@ -53,7 +52,7 @@ impl Handler for Srun {
 }
 
 impl Srun {
-    async fn forward(&self, mut request: Request<Incoming>, permit: Permit) -> Result<Response, (StatusCode, String)> {
+    async fn forward(&self, mut request: Request<Received>, permit: Permit) -> Result<Response, (StatusCode, String)> {
         let mut path = request.uri().path().to_owned();
         if !is_route(&path) {
             return Err((StatusCode::NOT_FOUND, "Not found; `narun ui` opens the web UI".to_owned()));
@@ -61,7 +60,7 @@ impl Srun {
         let upgrade = hyper::upgrade::on(&mut request);
         let (head, body) = request.into_parts();
         let invalid = |why: String| (StatusCode::BAD_REQUEST, format!("Invalid request: {why}"));
-        let mut body = http::body_of(body).await.map_err(invalid)?.to_vec();
+        let mut body = body.map_err(invalid)?.to_vec();
         if let Some((id, rest)) = job_in(&path) {
             let id = tagged::id(&self.client, &self.origin, TOOL, id).await.map_err(failed_lookup)?;
             path = format!("{JOBS}/{}{rest}", id.ok_or_else(not_found)?);

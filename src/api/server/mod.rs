@@ -6,6 +6,7 @@ pub mod error;
 pub mod https;
 pub(crate) mod idempotency;
 mod lenient;
+mod linger;
 pub(crate) mod pagination;
 pub mod peer;
 pub(crate) mod routes;

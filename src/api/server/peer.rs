@@ -12,6 +12,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::peer::{self, PeerError};
 
 use super::https::Connection;
+use super::linger::Lingering;
 
 /// The local socket, with the keepers' process IDs for recognizing instances.
 pub struct SocketListener {
@@ -48,14 +49,14 @@ async fn accept_step(steps: Option<&mut UnixListener>, keepers: &watch::Receiver
 }
 
 impl Listener for SocketListener {
-    type Io = UnixStream;
+    type Io = Lingering<UnixStream>;
     type Addr = Caller;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         let stream = tokio::select! {
             (stream, _) = Listener::accept(&mut self.listener) => stream,
             stream = accept_step(self.steps.as_mut(), &self.keepers) => {
-                return (stream, Caller { verdict: Ok(()), origin: Origin::Step });
+                return (Lingering::new(stream), Caller { verdict: Ok(()), origin: Origin::Step });
             }
         };
         let peer = stream.peer_cred().ok();
@@ -64,7 +65,7 @@ impl Listener for SocketListener {
             None => Err(not_allowed("cannot identify the calling process")),
         };
         let origin = Origin::Host(peer.map(|peer| user_of(peer.uid())).unwrap_or_default());
-        (stream, Caller { verdict, origin })
+        (Lingering::new(stream), Caller { verdict, origin })
     }
 
     fn local_addr(&self) -> io::Result<Self::Addr> {

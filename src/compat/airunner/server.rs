@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use serde_json::json;
@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use super::messages::{EnqueueJobRequest, StreamJobEventsResponse};
 use super::protocol::{Code, END_OF_STREAM, ENQUEUE, EVENTS, Form, Framing, LIST, Status, envelope, grpc_message};
 use super::{Calls, Cluster, PublicKey};
-use crate::http::{self, Handler, Hostnames, Response, Tls};
+use crate::http::{self, Handler, Hostnames, Received, Response, Tls};
 use crate::listener::Permit;
 
 /// The headers that announce a compressed request.
@@ -35,7 +35,7 @@ pub async fn serve(listener: TcpListener, tls: Tls, hostnames: Hostnames, cluste
 }
 
 impl Handler for Airunner {
-    async fn handle(&self, request: Request<Incoming>, _: Permit) -> Response {
+    async fn handle(&self, request: Request<Received>, _: Permit) -> Response {
         let path = request.uri().path();
         if path == "/health" {
             return http::json(StatusCode::OK, &json!({ "status": "ok" }));
@@ -69,10 +69,8 @@ impl Handler for Airunner {
 }
 
 impl Airunner {
-    async fn call(&self, form: Form, request: Request<Incoming>) -> Result<Messages, Status> {
+    async fn call(&self, form: Form, request: Request<Received>) -> Result<Messages, Status> {
         let (head, body) = request.into_parts();
-        // An HTTP/1.1 client that is still sending would see a broken connection instead of the error.
-        let body = http::body_of(body).await;
         let subject = self.authenticate(&head.headers).map_err(|why| Code::Unauthenticated.because(why))?;
         let path = head.uri.path();
         if ![ENQUEUE, LIST, EVENTS].contains(&path) {

@@ -128,6 +128,19 @@ fn curl_calls_by_connect_with_json() {
     }
     let options = ["-H", "Content-Type: application/json", "-H", "Origin: https://other.example", "-d", "{}"];
     assert_eq!(curl(&url("JobService/ListJobs"), &options).0, 403);
+
+    // A body that exceeds the flow control window is still on its way when the head has been refused.
+    let large = format!("@{}", cluster.file("large", vec![b' '; 8 << 20]));
+    for version in ["--http1.1", "--http2"] {
+        for (header, status) in [
+            ("Origin: https://other.example", 403),
+            ("Content-Type: text/xml", 415),
+            ("Content-Type: application/json", 429),
+        ] {
+            let options = [version, "-H", header, "-H", "Expect:", "--data-binary", &large];
+            assert_eq!(curl(&url("JobService/ListJobs"), &options).0, status, "{version} {header}");
+        }
+    }
 }
 
 #[test]

@@ -31,6 +31,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower_service::Service;
 
+use super::linger::Lingering;
 use super::peer::{Caller, Origin};
 use crate::{ApiState, Ending, LAST_ANSWERS_WITHIN, router};
 use connection_limit::{ConnectionLimit, Place};
@@ -152,7 +153,7 @@ impl Shared {
             return self.answer(stream, connection(None)).await;
         }
         stream.write_all(SPEAK_TLS.as_bytes()).await?;
-        stream.shutdown().await
+        Lingering::new(stream).shutdown().await
     }
 
     async fn answer(
@@ -163,7 +164,7 @@ impl Shared {
         let service = service_fn(|request| self.call(request, &connection));
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
-        let mut served = pin!(server.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        let mut served = pin!(server.serve_connection(TokioIo::new(Lingering::new(stream)), service).with_upgrades());
         tokio::select! {
             done = &mut served => return done.map_err(io::Error::other),
             () = self.end.cancelled() => {}

@@ -169,3 +169,17 @@ async fn the_client_shows_its_token_to_its_cluster_alone() {
     let error = client(bearer(Right::Read)).version().await.unwrap_err();
     assert!(matches!(&error, ClientError::Untrusted { why, .. } if why.contains("another cluster")), "{error}");
 }
+
+#[tokio::test]
+async fn an_early_refusal_reaches_a_client_that_sends_its_whole_body_first() {
+    let open = Open::open().await;
+    // More than the sockets can buffer.
+    let body = "x".repeat(32 << 20);
+    let request = format!("POST /v1/nothing HTTP/1.1\r\nhost: n\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let mut stream = TcpStream::connect(open.address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 401"), "{response}");
+    assert_eq!(open.api.raw(&request).await.0, 404, "on the local socket");
+}
