@@ -15,7 +15,7 @@ use narun_node::lock::LockError;
 use narun_node::shells::DiskError;
 use narun_node::store::StoreError;
 use narun_secrets::vault::VaultError;
-use narun_sys::cause::why;
+use narun_sys::cause::{why, why_not_bound};
 use narun_sys::socket::SocketError;
 
 use crate::{former, http};
@@ -58,7 +58,7 @@ pub enum RunError {
     #[error(transparent)]
     Ledger(#[from] Stopped),
     /// The DNS address cannot be bound.
-    #[error("cannot serve DNS on {address}: {}", why(cause))]
+    #[error("cannot serve DNS on {address}: {}", why_not_bound(address.port(), cause))]
     Dns { address: SocketAddr, cause: std::io::Error },
     /// The HTTPS listener cannot be opened.
     #[error(transparent)]

@@ -54,6 +54,7 @@ use tokio::time::timeout;
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Peer;
 use narun_identity::Identity;
+use narun_sys::cause::why_not_bound;
 use narun_sys::events::EventSender;
 
 use crate::event::NetworkEvent;
@@ -167,7 +168,7 @@ pub struct TransportConfig {
 /// Why the transport did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
-    #[error("cannot listen on {address}: {cause}{}", hint_of(cause))]
+    #[error("cannot listen on {address}: {}{}", why_not_bound(address.port(), cause), hint_of(cause))]
     Listen { address: SocketAddr, cause: io::Error },
     #[error("cannot set up the network stack: {0}")]
     Setup(String),

@@ -47,9 +47,28 @@ pub fn why(error: &io::Error) -> String {
     Cause::behind(error).map_or_else(|| error.to_string(), |cause| cause.to_string())
 }
 
+/// Formats the error of a bind, with the remedy if the port is privileged (ip(7)).
+pub fn why_not_bound(port: u16, error: &io::Error) -> String {
+    if error.kind() != io::ErrorKind::PermissionDenied || !(1..1024).contains(&port) {
+        return why(error);
+    }
+    format!(
+        "{}; ports below 1024 are privileged: choose a higher port, or run `sysctl \
+         net.ipv4.ip_unprivileged_port_start={port}` as root",
+        why(error)
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_privileged_port_gets_its_remedy() {
+        let has_remedy = |port, errno: Errno| why_not_bound(port, &errno.into()).contains("ip_unprivileged_port_start");
+        assert!(has_remedy(80, Errno::EACCES));
+        assert!(!has_remedy(80, Errno::EADDRINUSE) && !has_remedy(8080, Errno::EACCES));
+    }
 
     #[test]
     fn causes_read_like_the_rest_of_the_sentence() {

@@ -224,5 +224,5 @@ pub(crate) fn without_groups(plan: &LaunchPlan, why: &str) -> Result<Vec<String>
     if plan.confinement.best_effort || missing.is_empty() {
         return Ok(missing.iter().map(GroupError::to_string).collect());
     }
-    Err(missing.swap_remove(0))
+    Err(GroupError::NotDelegated(Box::new(missing.swap_remove(0))))
 }

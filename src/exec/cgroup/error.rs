@@ -35,6 +35,12 @@ pub enum GroupError {
     },
     #[error("cannot use `cgroupParent: {parent}`: {reason}")]
     NoParent { parent: String, reason: String },
+    /// A limit that this keeper cannot set because it has no cgroups at all.
+    #[error(
+        "{0}\nhint: start the node in a delegated cgroup, as with `systemd-run --user --scope -p Delegate=yes narun \
+         start`, or set `enforce: best-effort` to run without the limit"
+    )]
+    NotDelegated(Box<Self>),
     #[error("cannot kill the processes of the cgroup `{path}`: {}", why(cause))]
     Kill { path: PathBuf, cause: io::Error },
     #[error("the processes of the cgroup `{0}` did not exit within {SWEEP_WAIT_MAX:?} of being killed")]

@@ -15,7 +15,7 @@ use narun_core::confinement::Protocol;
 use narun_core::ids::ServiceName;
 use narun_core::plan::{GivenSocket, LaunchPlan};
 use narun_core::traffic;
-use narun_sys::cause::Cause;
+use narun_sys::cause::why_not_bound;
 use narun_sys::inet::{self, Versions};
 
 use crate::systemd::SOCKETS_MAX;
@@ -41,7 +41,7 @@ impl Sockets {
             let mut missing = missing.into_iter();
             return missing.try_for_each(|asked| match new(asked, &plan.sockets) {
                 Ok(_) => Ok(()),
-                Err(error) => Err(format!("{error}{}", self.holder(asked, &[]))),
+                Err(errno) => Err(self.not_opened(asked, errno, &[])),
             });
         }
         if plan.sockets.is_empty() {
@@ -59,16 +59,23 @@ impl Sockets {
                 continue;
             }
             let is_local = plan.is_proxy() && asked.name == traffic::socket::CONNECT;
-            match if is_local { new_on_loopback(asked) } else { new(asked, &plan.sockets) } {
+            match if is_local { inet::listen_on_loopback(asked.address.port()) } else { new(asked, &plan.sockets) } {
                 Ok(socket) => held.push((asked.clone(), socket)),
-                Err(error) => {
-                    outcome = Err(format!("{error}{}", self.holder(asked, own)));
+                Err(errno) => {
+                    outcome = Err(self.not_opened(asked, errno, own));
                     break;
                 }
             }
         }
         self.0.insert(service.clone(), held);
         outcome
+    }
+
+    fn not_opened(&self, asked: &GivenSocket, errno: Errno, own: &[i32]) -> String {
+        let GivenSocket { name, address, protocol } = asked;
+        let cause = why_not_bound(address.port(), &errno.into());
+        let holder = if errno == Errno::EADDRINUSE { self.holder(asked, own) } else { String::new() };
+        format!("cannot listen on {} `{address}` (`{name}`): {cause}{holder}", protocol.word())
     }
 
     /// A hint about what holds a socket's port.
@@ -140,18 +147,8 @@ fn listens(processes: &[i32], asked: &GivenSocket) -> bool {
     !inodes.is_empty() && processes.iter().any(has_one)
 }
 
-fn not_opened(asked: &GivenSocket, errno: Errno) -> String {
-    format!("cannot listen on {} `{}` (`{}`): {}", asked.protocol.word(), asked.address, asked.name, Cause::from(errno))
-}
-
-/// Opens a socket that only this host can reach, at any loopback address.
-fn new_on_loopback(asked: &GivenSocket) -> Result<OwnedFd, String> {
-    inet::listen_on_loopback(asked.address.port()).map_err(|errno| not_opened(asked, errno))
-}
-
 /// Opens `asked`, which is one of `all` the sockets of a service.
-fn new(asked: &GivenSocket, all: &[GivenSocket]) -> Result<OwnedFd, String> {
-    let failed = |errno: Errno| not_opened(asked, errno);
+fn new(asked: &GivenSocket, all: &[GivenSocket]) -> nix::Result<OwnedFd> {
     let kind = if asked.protocol == Protocol::Udp { SockType::Datagram } else { SockType::Stream };
     let port = asked.address.port();
     let has_ipv4 =
@@ -160,9 +157,9 @@ fn new(asked: &GivenSocket, all: &[GivenSocket]) -> Result<OwnedFd, String> {
     match inet::bind(asked.address, kind, versions) {
         // The wildcard address on a host without IPv6.
         Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) if asked.address.ip().is_unspecified() => {
-            inet::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port), kind, versions).map_err(failed)
+            inet::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port), kind, versions)
         }
-        socket => socket.map_err(failed),
+        socket => socket,
     }
 }
 
