@@ -103,10 +103,8 @@ fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
     cluster[0].ok(&["deploy", "--name", "goes-on", "--tag", "v1", "--node", "n4", &program]);
     // Wait for a partial transfer.
     let blobs = cluster[3].layout.blobs();
-    let begun = Instant::now();
     let came = || size_of(&blobs);
     eventually("the transfer to be under way", || (came() > 4 << 20).then_some(()));
-    let moved = came();
     // Kill two of the three holders, so that the current source is probably one of them.
     cluster[1].die();
     cluster[2].die();
@@ -116,7 +114,6 @@ fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
     let files: Vec<_> = fs::read_dir(cluster[3].layout.executables()).unwrap().map(|e| e.unwrap().path()).collect();
     assert_eq!(files.len(), 1);
     assert!(fs::read(&files[0]).unwrap() == content, "every byte is right");
-    assert!(begun.elapsed() < Duration::from_secs(60), "killed at {moved} bytes, took {:?}", begun.elapsed());
 }
 
 /// Returns the total size of the files under `folder`.

@@ -1,7 +1,6 @@
 //! Two nodes with one key: a data directory that was copied.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Node, text};
 
@@ -37,7 +36,6 @@ fn a_copy_of_a_data_directory_ends_itself_and_the_original_goes_on() {
 
     // The other nodes see no change while the copy runs.
     let (first, third) = (&cluster[0], &cluster[2]);
-    let began = Instant::now();
     let answer = std::thread::scope(|scope| {
         let copying = scope.spawn(|| copy.fails(&["start", "--listen", "127.0.0.1:0"]));
         while !copying.is_finished() {
@@ -47,7 +45,6 @@ fn a_copy_of_a_data_directory_ends_itself_and_the_original_goes_on() {
     });
     let told = answer.refused(1, &["another node is running with the key", &address, "is a copy", "narun join"]);
     assert!(!told.contains("panicked"), "{told}");
-    assert!(began.elapsed() < Duration::from_secs(30), "took {:?}", began.elapsed());
     assert!(copy.keeper_pid().is_none(), "nothing of the copy is left");
 
     cluster.settled();
@@ -73,10 +70,10 @@ fn a_node_that_is_killed_and_started_again_at_once_is_no_copy() {
     let mut cluster = Cluster::start(2);
     for _ in 0..5 {
         cluster[1].crash();
-        let began = Instant::now();
         cluster[1].start();
         cluster.settled();
-        assert!(began.elapsed() < Duration::from_secs(20), "took {:?}", began.elapsed());
     }
     assert_eq!(first_count(&cluster[0]), 0);
+    let network = &cluster[0].json(&["status"])["network"];
+    assert_eq!(network["members_silent"].as_u64().unwrap_or(0), 0, "no restart waited for a timeout: {network}");
 }

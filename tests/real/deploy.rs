@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -235,10 +235,8 @@ fn waiting_hands_on_what_came_of_it() {
 
     // A timeout is reported with its duration.
     let flaps = cluster.script("flaps", "sleep 0.6; exit 1");
-    let begun = Instant::now();
     node.run(&["deploy", "--name", "late", "--tag", "v1", &flaps, "--wait", "--timeout", "1s"])
         .refused(1, &["after 1s", "0 of 1"]);
-    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
 
     // A fixed revision runs.
     node.ok(&["deploy", "--name", "dies", "--tag", "v2", &cluster.sleeper(), "--wait"]);

@@ -9,7 +9,6 @@ mod non_members;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
@@ -79,9 +78,8 @@ impl Victim {
 
     /// Asserts that the node is unharmed and still works.
     fn is_well(&mut self) {
-        let asked = Instant::now();
+        self.node().ok(&["status", "--timeout", "10s"]);
         assert_eq!(self.node().members().len(), self.members.len(), "{:?}", self.node().members());
-        assert!(asked.elapsed() < Duration::from_secs(10), "it answered after {:?}", asked.elapsed());
         self.deploys += 1;
         let tag = format!("v{}", self.deploys);
         let sleeper = self.cluster.script("sleeper", &format!("# {tag}\nexec sleep 600"));

@@ -484,7 +484,7 @@ fn a_large_binary_on_a_slow_line_leaves_leases_alone() {
     hosts.cluster[0].ok(&["deploy", "--name", "large", "--tag", "v1", "--node", "n2", &large]);
     hosts.cluster[0].running("large", 1);
     tell("eight megabytes over 10 Mbit/s took", begun);
-    assert!(begun.elapsed() > Duration::from_secs(5), "the line is not slow");
+    assert!(hosts.network.delayed(1) > 1_000, "the line is not slow");
     let after = hosts.cluster[1].running("one", 1).remove(0);
     assert_eq!((after.run, after.restarts), (before.run, before.restarts), "its lease ran out");
 }

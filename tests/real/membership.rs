@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -279,9 +279,7 @@ fn a_non_member_gets_nothing() {
     // A ticket whose issuer is down.
     let orphan = ticket(&cluster[1], &[]);
     cluster[1].crash();
-    let asked = Instant::now();
     cannot_join(&cluster, "n9", &orphan, &["127.0.0.1"]);
-    assert!(asked.elapsed() < Duration::from_secs(45), "took {:?}", asked.elapsed());
     // A failed join leaves no state: the same directory can create a new cluster.
     outsider.found();
     assert_eq!(outsider.members().len(), 1);

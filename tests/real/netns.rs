@@ -177,6 +177,12 @@ impl Network {
         }
     }
 
+    /// How often [`Self::slow_down`] has delayed a packet to a host.
+    pub(crate) fn delayed(&self, host: usize) -> u64 {
+        let queues = self.router.tell("tc", &["-json", "-statistics", "qdisc", "show", "dev", &cable(host)], "");
+        serde_json::from_str::<serde_json::Value>(&queues).unwrap()[0]["overlimits"].as_u64().unwrap()
+    }
+
     /// Sets the MTU of a host's link, and drops larger packets without an ICMP error.
     pub(crate) fn narrow(&self, host: usize, mtu: u32) {
         self.router.ip(&format!("link set {} mtu {mtu}\n", cable(host)));

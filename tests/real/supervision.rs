@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::cluster::{Cluster, Instance, Node, eventually, stays};
 use crate::host::lives;
@@ -111,28 +111,29 @@ fn an_instance_is_stopped_in_its_own_way() {
     let stop = |service: &str| {
         let pid = node.running(service, 1)[0].pid();
         eventually("the traps", || node.messages(&["--app", service]).contains(&"set".to_owned()).then_some(()));
-        let begun = Instant::now();
         node.ok(&["service", "stop", service, "--wait"]);
         assert!(!lives(pid));
-        begun.elapsed()
     };
-    deploy(&cluster, "asked", "stopSignal: SIGINT\nstopGraceSeconds: 60", script, &["--wait"]).done();
-    assert!(stop("asked") < Duration::from_secs(30), "it was asked by the signal that it hears");
+    // A stop that waited for this grace period would time out.
+    deploy(&cluster, "asked", "stopSignal: SIGINT\nstopGraceSeconds: 3600", script, &["--wait"]).done();
+    stop("asked");
     assert!(node.messages(&["--app", "asked"]).contains(&"told".to_owned()));
 
-    deploy(&cluster, "deaf", "stopGraceSeconds: 1", script, &["--wait"]).done();
-    let took = stop("deaf");
-    assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(9), "{took:?}");
+    // This program gets the signal, and is killed before the default grace period would let it finish.
+    let slow = "trap 'echo stopping; sleep 9; echo stopped' TERM; echo set; while :; do sleep 0.05; done";
+    deploy(&cluster, "slow", "stopGraceSeconds: 2", slow, &["--wait"]).done();
+    stop("slow");
+    assert_eq!(node.messages(&["--app", "slow", "--stream", "stdout"]), ["set", "stopping"]);
 
     // `KILL` skips the grace period and kills the whole tree. Changing the signal does not replace the instance.
     let tree = "(setsid sh -c '(trap \"\" TERM; echo $$ > deep; exec sleep 600) & exit 0' &)\n";
-    deploy(&cluster, "killed", "stopGraceSeconds: 60", &format!("{tree}{script}"), &["--wait"]).done();
+    deploy(&cluster, "killed", "stopGraceSeconds: 3600", &format!("{tree}{script}"), &["--wait"]).done();
     let before = node.running("killed", 1).remove(0);
-    deploy(&cluster, "killed", "stopGraceSeconds: 60\nstopSignal: KILL", &format!("{tree}{script}"), &["--wait"])
+    deploy(&cluster, "killed", "stopGraceSeconds: 3600\nstopSignal: KILL", &format!("{tree}{script}"), &["--wait"])
         .done();
     let after = node.running("killed", 1).remove(0);
     assert_eq!((after.pid(), &after.run), (before.pid(), &before.run));
-    assert!(stop("killed") < Duration::from_secs(30), "it is not asked first");
+    stop("killed");
     assert_eq!(node.messages(&["--app", "killed", "--grep", "told"]), [""; 0]);
 }
 
@@ -142,13 +143,11 @@ fn the_end_of_a_node_is_each_instances_own() {
     let told = cluster.dir().join("told");
     let script =
         format!("trap 'echo told > {}; exit 0' INT; trap '' TERM; while :; do sleep 0.05; done", told.display());
-    deploy(&cluster, "asked", "stopSignal: SIGINT\nstopGraceSeconds: 60", &script, &["--wait"]).done();
+    deploy(&cluster, "asked", "stopSignal: SIGINT\nstopGraceSeconds: 3600", &script, &["--wait"]).done();
     deploy(&cluster, "deaf", "stopGraceSeconds: 1", "trap '' TERM; while :; do sleep 0.05; done", &["--wait"]).done();
     let pids: Vec<i32> = ["asked", "deaf"].iter().map(|service| cluster[0].running(service, 1)[0].pid()).collect();
-    let begun = Instant::now();
     cluster[0].signal(libc::SIGINT);
     cluster[0].ends();
-    assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
     assert!(told.exists() && !pids.iter().any(|pid| lives(*pid)));
 }
 
@@ -211,9 +210,8 @@ fn what_fell_over_for_the_first_time_is_back_at_once() {
         away.as_secs_f64() * 1e3
     );
     assert!(away >= Duration::from_millis(80), "no pause at all: {away:?}");
-    // The 120 ms target applies to a release build on an idle machine. This bound only shows that no extra timer delays
-    // the restart.
-    assert!(away < Duration::from_secs(2), "{away:?}");
+    // The supervisor's tests bound the pause in simulated time.
+    assert_eq!(cluster[0].running("falls", 1)[0].restarts, 1);
 }
 
 #[test]

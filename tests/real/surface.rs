@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -199,10 +198,11 @@ fn json_has_the_documented_keys_and_tables_their_columns() {
 fn what_runs_once_is_waited_for_and_hands_on_its_result() {
     let cluster = Cluster::start(1);
     let specification = |tag: &str| cluster.file("once.yaml", format!("name: once\ntag: {tag}\nrestart: never\n"));
-    let (done, failed) = (cluster.script("done", "sleep 2"), cluster.script("failed", "sleep 2; exit 3"));
-    let began = Instant::now();
+    let finished = cluster.dir().join("finished");
+    let done = cluster.script("done", &format!("sleep 2; touch {}", finished.display()));
+    let failed = cluster.script("failed", "sleep 2; exit 3");
     cluster[0].ok(&["deploy", "--config", &specification("v1"), &done, "--wait"]);
-    assert!(began.elapsed() >= Duration::from_secs(2), "it has ended");
+    assert!(finished.exists());
     let answer = cluster[0].run(&["deploy", "--config", &specification("v2"), &failed, "--wait"]);
     answer.refused(1, &["revision 2 of `once` failed", "exited with code 3", "narun logs once"]);
 }

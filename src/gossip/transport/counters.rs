@@ -85,6 +85,8 @@ counters! {
     members_newer,
     /// Connections refused because another live process with the same key is connected.
     copies_refused,
+    /// Processes that were replaced by another with the same key, because they gave no sign of life in time.
+    processes_silent,
     /// Times that a member reported this process as a duplicate without valid proof.
     copies_unproven,
     /// Streams dropped because the member reached its stream limit.

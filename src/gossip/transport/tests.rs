@@ -377,10 +377,10 @@ async fn a_member_that_announces_too_long_a_frame_is_cut_and_counted() {
 #[tokio::test]
 async fn a_silent_link_is_closed() {
     let one = Node::start().await;
+    let began = Instant::now();
     let (_, mut stream, _link, _caller) = member_by_hand(&one).await;
-    let greeted = Instant::now();
     assert!(ends_without_a_byte(&mut stream).await);
-    assert!(greeted.elapsed() + Duration::from_secs(1) > SILENCE_MIN);
+    assert!(began.elapsed() >= SILENCE_MIN);
     assert_eq!(one.transport.counters().members_silent, 1);
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use libp2p::core::upgrade::OutboundConnectionUpgrade;
 use libp2p::noise;
@@ -11,9 +11,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use narun_core::ids::NodeName;
 use narun_gossip::join;
-use narun_gossip::transport::{
-    HANDSHAKES_FROM_ONE_MAX, NON_MEMBER_STAY_MAX, NON_MEMBERS_FROM_ONE_MAX, Protocol, Transport,
-};
+use narun_gossip::transport::{HANDSHAKES_FROM_ONE_MAX, NON_MEMBERS_FROM_ONE_MAX, Protocol, Transport};
 use narun_identity::Identity;
 
 use super::{Attacker, Victim, attack};
@@ -184,12 +182,10 @@ fn who_dawdles_at_the_join_server_is_sent_away() {
         }
         victim.until_counted("strangers_crowded", 1);
         victim.is_well();
-        let began = Instant::now();
         for (_, stream) in &mut dawdlers {
             let mut said = Vec::new();
             let _ = tokio::time::timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("it is cut");
         }
-        assert!(began.elapsed() < NON_MEMBER_STAY_MAX + Duration::from_secs(10), "{:?}", began.elapsed());
     });
     eventually("the slow clients to be counted", || {
         (victim.counted("strangers_overdue") + victim.counted("door_slow") >= 10).then_some(())

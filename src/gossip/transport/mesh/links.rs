@@ -443,6 +443,7 @@ impl Mesh {
         let request = OpenRequest { protocol: Protocol::ProcessId, is_large: false, slot: None, reply };
         self.ends.swarm.behaviour_mut().open(peer, standing, request);
         let (connection, process_id) = newcomer;
+        let tally = self.ends.tally.clone();
         let identity = self.ends.identity.clone();
         self.tasks.spawn(async move {
             let asking = async {
@@ -450,7 +451,10 @@ impl Mesh {
                 let sign = frames::request_process_proof(&mut stream, process_id).await.ok()??;
                 sign.is_of(&identity, &key, process_id).then_some(sign)
             };
-            let sign = timeout(PROCESS_PROOF_MAX, asking).await.ok().flatten();
+            let sign = timeout(PROCESS_PROOF_MAX, asking).await.unwrap_or_else(|_| {
+                count(&tally.processes_silent);
+                None
+            });
             Done::Tried { key, connection, sign }
         });
     }

@@ -57,12 +57,11 @@ async fn a_process_that_does_not_answer_is_followed_by_its_successor() {
     let mut one = Node::start().await;
     let gone = frozen_member(&one).await;
     one.connected(&[gone.key()]).await;
-    let began = Instant::now();
     let mut successor = Node::start_as(gone, "127.0.0.1:0").await;
     successor.transport.set_members(vec![one.peer()]);
     successor.connected(&[one.key()]).await;
-    assert!(began.elapsed() >= PROCESS_PROOF_MAX, "the old one was asked first");
-    assert!(began.elapsed() < SILENCE_MIN, "it did not wait for the old connection to be given up");
+    assert_eq!(one.transport.counters().processes_silent, 1, "the old one was asked first");
+    assert_eq!(one.transport.counters().members_silent, 0, "it did not wait for the old connection to be given up");
     until("one hears the successor", || {
         one.transport.network().send(successor.key(), b"and you are?".to_vec());
         successor.inputs.try_recv().is_ok()
@@ -78,11 +77,10 @@ async fn a_restart_is_let_in_at_once() {
     for _ in 0..3 {
         let (identity, address) = (two.identity.clone(), two.transport.listen_address().to_string());
         two.transport.stop().await;
-        let began = Instant::now();
         let mut again = Node::start_as(identity, "127.0.0.1:0").await;
         again.transport.set_members(vec![one.peer()]);
         again.connected(&[one.key()]).await;
-        assert!(began.elapsed() < PROCESS_PROOF_MAX, "no trial: the old connection is closed ({address})");
+        assert_eq!(one.transport.counters().processes_silent, 0, "the old connection is closed ({address})");
         assert_eq!(again.transport.notices().displaced, None);
         one.connected(&[again.key()]).await;
         again.transport.stop().await;
