@@ -11,7 +11,7 @@ write_files:
     content: |
       #!/bin/sh
       set -eu
-      url=https://example.com/narun_0.13.0_amd64.deb
+      url=https://example.com/narun_0.14.0_amd64.deb
       # The package's line in the release's SHA256SUMS.
       sha256=REPLACE
       # Leave this empty to create a new cluster.

@@ -2,6 +2,7 @@
 """Checks the rules of the workspace that the compiler cannot: layers, unused dependencies, purity and comment width."""
 
 import re
+import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
@@ -99,6 +100,12 @@ FEATURE_USES = {
     "tracing-subscriber/ansi": r"\bwith_ansi\b",
 }
 
+# The packages that a crate must build without, even indirectly. A name also stands for those that start with it.
+EXCLUDED = {
+    "narun-engine": ("iroh", "libp2p", "openraft", "redb", "tokio"),
+    "narun-client": ("automerge",),
+}
+
 Table = dict[str, Any]
 
 
@@ -140,6 +147,23 @@ def upward_dependencies(crates: list[Crate]) -> Iterator[str]:
         for above in crates[:level]:
             if above.name in crate.dependencies:
                 yield f"{crate.name} depends on {above.name}, which is above it in `workspace.members`"
+
+
+def excluded_dependencies(crates: list[Crate]) -> Iterator[str]:
+    for name, excluded in EXCLUDED.items():
+        command = ["cargo", "tree", "--locked", "--package", name, "--prefix", "none"]
+        tree = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+        for package in sorted({line.split()[0] for line in tree.splitlines() if line.startswith(excluded)}):
+            yield f"{name} depends on {package}; `cargo tree -p {name} -i {package}` shows how"
+    if any(crate.name == "narun-cli" and "narun-api" in crate.manifest["dependencies"] for crate in crates):
+        yield "narun-cli imports the server; what both need belongs in narun-describe"
+
+
+def bypassed_patches(root: Table) -> Iterator[str]:
+    """Cargo ignores a patch whose version a dependency does not accept."""
+    for package in tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]:
+        if package["name"] in root["patch"]["crates-io"] and "source" in package:
+            yield f"{package['name']} {package['version']} bypasses its stub in patches/"
 
 
 def unused_dependencies(declared: Table, crates: list[Crate]) -> Iterator[str]:
@@ -202,6 +226,8 @@ def main() -> None:
     declared, crates = root["workspace"]["dependencies"], load_crates(root)
     problems = [
         *upward_dependencies(crates),
+        *excluded_dependencies(crates),
+        *bypassed_patches(root),
         *unused_dependencies(declared, crates),
         *unused_features(declared, crates),
         *(problem for crate in crates for problem in (*impurities(crate), *long_comments(crate))),

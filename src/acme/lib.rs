@@ -11,13 +11,14 @@ pub mod pem;
 mod tests;
 
 use std::fmt::Display;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use narun_core::secret_value::SecretValue;
 use narun_core::time::Wall;
 use narun_crdt::certificate::task::{Account, Inspected, NewKey, Outcome, Sealed, Task, TaskError};
 use narun_crdt::certificate::{Cause, one_line};
 use narun_secrets::vault::{Vault, seal};
+use narun_sys::clock::now;
 
 use ca::Session;
 
@@ -82,10 +83,6 @@ fn encrypted(key: &NewKey, value: &SecretValue) -> Result<Vec<u8>, TaskError> {
 
 fn failure(cause: Cause, message: impl Display) -> TaskError {
     TaskError { cause, message: one_line(&message.to_string()), retry_after: None }
-}
-
-fn now() -> Wall {
-    Wall(0).plus(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 
 /// Converts seconds since the Unix epoch. Earlier times become the epoch.

@@ -12,6 +12,7 @@ use narun_core::ids::{SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::Action;
+use narun_describe::words::nearest;
 use narun_engine::access::{Affected, authorize};
 use narun_engine::apps::view::{AppOutcome, AppView};
 use narun_engine::apps::{AppRevised, AppRollback, NewPart, PartChange, PartRevised, Up};
@@ -28,7 +29,7 @@ use crate::data::secrets;
 use crate::explain::apps::{app_of, revision_of};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::images::expect_image;
-use crate::services::{WAIT_MAX, given_of, nearest, program_of, service_name, unexpected};
+use crate::services::{WAIT_MAX, given_of, program_of, service_name, unexpected};
 
 type Revised = (Extension<Subject>, Extension<Detail>, Json<wire::AppRevised>);
 

@@ -61,7 +61,6 @@ pub use monitoring::metrics::Metrics;
 use server::error::ApiError;
 use server::peer::{Caller, SocketListener};
 use server::routes;
-pub use services::images::image_ref;
 
 /// What handlers work with. Each request gets a copy that acts for its caller.
 #[derive(Clone)]

@@ -1,8 +1,4 @@
-//! Content-addressed storage.
-//!
-//! Pure: `plan` decides which nodes store which blob; `manifest`
-//! splits a blob into pieces and chunks; `swarm` decides which node sends which piece where; `limits` defines a node's
-//! disk and bandwidth limits; `inventory` decides what to evict first.
+//! Content-addressed storage: the shells around `narun_blobs_core`, whose modules this crate re-exports.
 //!
 //! On disk: `store` holds complete blobs, `part` holds those still arriving, and `reuse` fills a part from similar
 //! blobs. `import` stores uploads, `executable` creates verified executables, and `migrate` converts 0.4.0 stores.
@@ -10,19 +6,6 @@
 //!
 //! Between hosts: `exchange` owns all transfers of a node, `fetch` and `provide` are their two sides, and `streaming`
 //! serves 0.4.0 nodes. `shell` connects all of this to the runtime.
-
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod event;
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod inventory;
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod limits;
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod manifest;
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod plan;
-#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-pub mod swarm;
 
 pub mod exchange;
 pub mod executable;
@@ -46,4 +29,5 @@ mod streaming;
 mod throttle;
 mod write_back;
 
+pub use narun_blobs_core::{event, inventory, limits, manifest, plan, swarm};
 pub use streaming::understands_request;

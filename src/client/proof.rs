@@ -6,8 +6,8 @@
 use data_encoding::BASE64;
 
 use narun_core::ids::{ClusterId, NodeKey};
-use narun_crdt::admission::{Founding, Signatures, Signed};
-use narun_crdt::trust::Trust;
+use narun_crdt_core::admission::{Founding, Signatures, Signed};
+use narun_crdt_core::trust::Trust;
 
 use crate::wire::access::Identity;
 

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use narun_core::ids::ClusterId;
-use narun_crdt::access::Bearer;
+use narun_crdt_core::bearer::Bearer;
 use narun_identity::Identity as Keys;
 
 use crate::wire::access::Identity;

@@ -4,6 +4,7 @@
 
 pub mod backoff;
 pub mod capacity;
+pub mod cidr;
 pub mod confinement;
 pub mod ids;
 pub mod image;

@@ -14,6 +14,7 @@ use narun_core::time::Wall;
 
 use crate::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
 use crate::tree::{HashTree, Version};
+use crate::trust::Statement;
 
 /// The maximum length of a document key, in bytes: twice the longest kind, a `/` and the longest name.
 const KEY_LEN_MAX: usize = 160;
@@ -44,6 +45,14 @@ impl DocKey {
     /// The document that removes a node.
     pub fn removal(key: &NodeKey) -> Self {
         Self(format!("removal/{key}"))
+    }
+
+    /// The document that holds a membership statement.
+    pub fn statement(statement: &Statement) -> Self {
+        match statement {
+            Statement::Admission(admission) => Self::admission(&admission.key),
+            Statement::Removal(removal) => Self::removal(&removal.key),
+        }
     }
 
     /// The document of a node's settings.

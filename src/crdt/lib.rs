@@ -4,13 +4,12 @@
 //!   `secret` and `workflow_file` define the content of those documents.
 //! - `roster` holds the signed single-writer records that nodes report.
 //! - `tree` is the hash tree that lets two nodes find their differences cheaply.
-//! - `admission` defines the membership statements, and `trust` derives the members from them.
-//! - `ticket` lets nodes join, and `access` defines the API tokens.
+//! - `access` defines the API tokens.
+//! - `admission`, `trust` and `ticket` are re-exported from `narun_crdt_core`.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod access;
-pub mod admission;
 pub mod app;
 pub mod catalog;
 pub mod certificate;
@@ -28,13 +27,12 @@ pub mod shared_file;
 pub mod snapshot;
 pub mod state;
 pub mod target;
-pub mod ticket;
 pub mod traffic;
 pub mod transfer;
 pub mod tree;
-pub mod trust;
 pub mod upgrade;
 pub mod workflow_file;
 
 #[cfg(any(test, feature = "testing"))]
-pub mod testing;
+pub use narun_crdt_core::testing;
+pub use narun_crdt_core::{admission, ticket, trust};

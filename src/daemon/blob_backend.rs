@@ -10,7 +10,6 @@ use tokio::sync::Mutex;
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use narun_api::backends::BlobBackend;
-use narun_api::explain::words;
 use narun_blobs::event::BlobEvent;
 use narun_blobs::exchange::{Exchange, Traffic};
 use narun_blobs::inventory::Cleanup;
@@ -22,6 +21,7 @@ use narun_blobs::store::BlobError;
 use narun_client::Content;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_describe::words;
 use narun_node::stores::{StoreReport, Stores};
 
 /// The size of one read from a blob.

@@ -9,9 +9,10 @@ use nix::sys::socket::SockType;
 use tokio::net::TcpListener;
 
 use narun_api::server::https::HttpsListener;
-use narun_api::server::https::proxies::{Proxies, Proxy};
+use narun_api::server::https::proxies::Proxies;
 use narun_api::server::https::tls::{Files, Tls, TlsError};
-use narun_sys::cause::why;
+use narun_core::cidr::Cidr;
+use narun_sys::cause::{why, why_not_bound};
 use narun_sys::inet::{self, Versions};
 
 use crate::interfaces::{self, Local, Reach};
@@ -21,7 +22,7 @@ use crate::run::Context;
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address cannot be used.
-    #[error("cannot serve the API on {address}: {}", why(cause))]
+    #[error("cannot serve the API on {address}: {}", why_not_bound(address.port(), cause))]
     Bind { address: SocketAddr, cause: io::Error },
     /// The certificate cannot be used.
     #[error(transparent)]
@@ -61,7 +62,7 @@ pub(crate) async fn open(cx: Context<'_>) -> Result<Option<HttpsListener>, HttpE
             Tls::own(files, names)?
         }
     };
-    let proxies = wanted.proxies.iter().map(|proxy| proxy.parse::<Proxy>()).collect::<Result<_, _>>();
+    let proxies = wanted.proxies.iter().map(|proxy| proxy.parse::<Cidr>()).collect::<Result<_, _>>();
     let proxies = Proxies(proxies.map_err(HttpError::Proxy)?);
     Ok(Some(HttpsListener { listener, tls, allows_plain: wanted.allows_plain, proxies }))
 }

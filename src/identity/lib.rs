@@ -16,7 +16,7 @@ use libp2p_identity::{Keypair, PublicKey, ed25519};
 
 use narun_core::ids::NodeKey;
 use narun_core::secret_value::SecretValue;
-use narun_crdt::admission::Signatures;
+use narun_crdt_core::admission::Signatures;
 use narun_folders::durable::write_durably;
 
 /// The format version, which is the first byte of the file.

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use narun_core::ids::NodeKey;
-use narun_crdt::admission::Signatures;
+use narun_crdt_core::admission::Signatures;
 
 use crate::Identity;
 

@@ -1,10 +1,8 @@
 //! Recognizes and undoes gzip and zstd by content, because media types and file names are often wrong. Shell.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufReader, Cursor, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// The size of one read from the source.
 const BUFFER_LEN: usize = 128 << 10;
@@ -54,44 +52,10 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Rea
     match format {
         Format::Tar | Format::Other => Ok(Box::new(source)),
         Format::Gzip => Ok(Box::new(MultiGzDecoder::new(source))),
-        Format::Zstd => Ok(Box::new(Zstd { source, frame: FrameDecoder::new(), is_in_frame: false })),
+        // This reads all frames. podman's `zstd:chunked` has one for each file, and skippable frames at the end.
+        Format::Zstd => Ok(Box::new(zstd::Decoder::with_buffer(source)?)),
         Format::Unsupported(name) => {
             Err(io::Error::other(format!("it is compressed with {name}; expected gzip or zstd")))
-        }
-    }
-}
-
-/// Decodes a sequence of frames. podman's `zstd:chunked` has one for each file, and skippable frames at the end.
-struct Zstd<R> {
-    source: R,
-    frame: FrameDecoder,
-    is_in_frame: bool,
-}
-
-impl<R: BufRead> Read for Zstd<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if !self.is_in_frame {
-                if self.source.fill_buf()?.is_empty() {
-                    return Ok(0);
-                }
-                match self.frame.reset(&mut self.source) {
-                    Ok(()) => self.is_in_frame = true,
-                    Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                        length, ..
-                    })) => {
-                        io::copy(&mut (&mut self.source).take(length.into()), &mut io::sink())?;
-                    }
-                    Err(error) => return Err(io::Error::other(error)),
-                }
-            } else if self.frame.can_collect() > 0 {
-                return self.frame.read(buffer);
-            } else if self.frame.is_finished() {
-                self.is_in_frame = false;
-            } else {
-                let strategy = BlockDecodingStrategy::UptoBlocks(1);
-                self.frame.decode_blocks(&mut self.source, strategy).map_err(io::Error::other)?;
-            }
         }
     }
 }

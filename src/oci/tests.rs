@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::{Value, json};
 
 use narun_core::ids::BlobHash;
@@ -93,7 +92,7 @@ fn layer() -> Vec<u8> {
 #[tokio::test]
 async fn layers_are_stored_uncompressed() {
     let plain = archive("amd64", &layer());
-    for archive in [gzip(&plain), compress_to_vec(&plain[..], CompressionLevel::Fastest), plain] {
+    for archive in [gzip(&plain), zstd::encode_all(&plain[..], 1).unwrap(), plain] {
         let store = Arc::default();
         let images = loaded(&archive, &store).await.unwrap();
         assert_eq!(images.iter().map(|image| image.name.as_ref().unwrap().to_string()).collect::<Vec<_>>(), ["app:1"]);
@@ -142,7 +141,7 @@ async fn a_layer_over_the_limit_leaves_nothing() {
 
 #[test]
 fn zstd_may_have_several_frames_and_skippable_ones() {
-    let frame = |text: &str| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest);
+    let frame = |text: &str| zstd::encode_all(text.as_bytes(), 1).unwrap();
     let stream = [frame("one "), b"\x50\x2a\x4d\x18\x02\0\0\0ab".to_vec(), frame("two")].concat();
     let mut text = String::new();
     crate::compression::decompressed(&stream[..]).unwrap().read_to_string(&mut text).unwrap();

@@ -4,6 +4,7 @@
 compile_error!("narun runs on Linux only: it needs cgroup v2, pidfds and SOCK_SEQPACKET sockets");
 
 pub mod cause;
+pub mod clock;
 pub mod events;
 pub mod frames;
 pub mod inet;

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 
+use narun_ledger::raft::store::faulty::set_len;
+
 use crate::node_process::NodeProcess;
 
 /// Cheap to clone. The contents survive process exits and power loss.
@@ -79,11 +81,11 @@ impl State {
     fn sync(&mut self) {
         for operation in std::mem::take(&mut self.unsynced) {
             match operation {
-                Operation::SetLen(len) => self.durable.resize(len, 0),
+                Operation::SetLen(len) => set_len(&mut self.durable, len),
                 Operation::Write(at, bytes) => {
                     let end = at + bytes.len();
                     if self.durable.len() < end {
-                        self.durable.resize(end, 0);
+                        set_len(&mut self.durable, end);
                     }
                     self.durable[at..end].copy_from_slice(&bytes);
                 }
@@ -134,7 +136,7 @@ impl StorageBackend for Opened {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let (mut state, len) = (self.state()?, usize::try_from(len).map_err(io::Error::other)?);
-        state.seen.resize(len, 0);
+        set_len(&mut state.seen, len);
         state.unsynced.push(Operation::SetLen(len));
         Ok(())
     }

@@ -32,6 +32,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio_util::sync::CancellationToken;
 
+use narun_client::wire::access::PAGE_SUFFIX;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::{Action, Grant, Right, Token};
 use narun_engine::access::{Affected, Intent, Object, authorize, service_of_instance};
@@ -49,9 +50,6 @@ use crate::{ApiState, Ending};
 pub(crate) use authentication::known;
 use authentication::{Failures, refused};
 use revocations::Revocations;
-
-/// Suffix of the holder's name in a token that was issued for a browser session.
-pub const PAGE_SUFFIX: &str = " (page)";
 
 /// The webhook route, through which other programs start workflows.
 pub(crate) const HOOK: &str = "begin-workflow";

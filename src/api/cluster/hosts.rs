@@ -50,7 +50,7 @@ pub(crate) fn has_left(view: &View, name: &str) -> Option<Refusal> {
 
 /// The last departure of each name that no member has now, if it was recent.
 fn departed(view: &View) -> Vec<&Departed> {
-    let now = crate::cron::now();
+    let now = narun_sys::clock::now();
     let is_listed = |gone: &&Departed| gone.is_listed(now) && view.nodes.iter().all(|node| node.name != gone.name);
     let mut all: Vec<&Departed> = view.departed.iter().filter(is_listed).collect();
     all.sort_by_key(|gone| (&gone.name, std::cmp::Reverse(gone.at)));

@@ -11,6 +11,7 @@ use narun_client::wire::{
 use narun_core::capacity::Capacity;
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_describe::words::nearest;
 use narun_engine::effect::Response;
 use narun_engine::input::{Departing, Request};
 use narun_engine::view::{DrainView, NodeView, View};
@@ -19,7 +20,7 @@ use crate::ApiState;
 use crate::access::State;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::{Next, part};
-use crate::services::{WAIT_MAX, nearest, unexpected};
+use crate::services::{WAIT_MAX, unexpected};
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<Node>>) {

@@ -7,6 +7,7 @@ use narun_client::wire::operations::{self as wire, NewSetting, SettingChanged, S
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::SecretValue;
+use narun_describe::words::nearest;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::settings::{self, Assigned, Fallback, Row, Scope, Setting};
@@ -17,7 +18,7 @@ use crate::ApiState;
 use crate::access::{Detail, State};
 use crate::data::secrets::seal_internal;
 use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::{nearest, unexpected};
+use crate::services::unexpected;
 
 type Changed = Result<(Extension<Detail>, Json<SettingChanged>), ApiError>;
 

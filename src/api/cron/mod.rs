@@ -13,7 +13,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::Path;
 use axum::response::IntoResponse;
-use chrono::Utc;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
@@ -22,7 +21,6 @@ use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryW
 use narun_client::wire::{Part, Revised};
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_core::time::Wall;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::view::{NodeView, OwnRun, ServiceView, View};
@@ -31,6 +29,7 @@ use narun_ledger::question::{Account, Answer, Question};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 use narun_spec::{CronScope, RunMode};
+use narun_sys::clock::now;
 
 use crate::ApiState;
 use crate::access::State;
@@ -288,9 +287,4 @@ async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
             Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT)
         }
     }
-}
-
-/// The current time of this host's clock.
-pub fn now() -> Wall {
-    Wall(u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default())
 }

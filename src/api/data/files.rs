@@ -9,6 +9,7 @@ use axum::{Extension, Json};
 use narun_client::wire::{FileDeleted, FileDeletion, FileStored, NewFile, Part, SharedFile};
 use narun_core::ids::{FileName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_describe::words::nearest;
 use narun_engine::effect;
 use narun_engine::input::{self, Request};
 use narun_engine::view::{FileView, ServiceView, View};
@@ -18,7 +19,7 @@ use crate::ApiState;
 use crate::access::{Access, State, Subject};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::{Next, part};
-use crate::services::{nearest, unexpected};
+use crate::services::unexpected;
 
 /// `GET /v1/files`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<SharedFile>>) {

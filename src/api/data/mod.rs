@@ -5,7 +5,7 @@ pub(crate) mod certificates;
 pub(crate) mod containers;
 pub(crate) mod export;
 pub(crate) mod files;
-pub mod image_names;
+mod image_names;
 pub(crate) mod images;
 pub(crate) mod secrets;
 pub mod snapshots;

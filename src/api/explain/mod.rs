@@ -4,4 +4,3 @@ pub(crate) mod apps;
 pub mod cron;
 pub mod wait;
 pub mod why;
-pub mod words;

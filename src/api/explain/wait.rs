@@ -8,14 +8,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::{NodeName, ServiceName};
-use narun_core::reason::{Awaited, Reason};
 use narun_core::time::Wall;
 use narun_crdt::roster::PendingRevision;
+use narun_describe::words::{self, awaited};
 use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionView, ServiceView, View};
 use narun_spec::{Restart, RunMode};
-
-use super::words;
 
 /// For how long a wait without an ID refers to the revision that this node wrote: the default timeout of `--wait`.
 const OWN_FOR: Duration = Duration::from_secs(60);
@@ -277,11 +275,6 @@ fn describe(instance: &InstanceView) -> String {
         text.extend(reason.iter().map(|reason| format!(": {reason}")));
     }
     text
-}
-
-/// What an instance is waiting for, from the reason that its node reports.
-pub(crate) fn awaited(reason: Option<&str>) -> Awaited {
-    reason.map(|reason| Reason::parse(reason).awaited()).unwrap_or_default()
 }
 
 #[cfg(test)]

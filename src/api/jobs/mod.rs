@@ -24,6 +24,7 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
+use narun_describe::images::image_ref;
 use narun_engine::access::Intent;
 use narun_engine::effect;
 use narun_engine::input::{Request, Submission};
@@ -47,7 +48,7 @@ use crate::data::files::new_file;
 use crate::ledger_client::{propose, random, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;
-use crate::services::images::{expect_image, image_ref, images_of};
+use crate::services::images::{expect_image, images_of};
 use crate::services::{service_name, unexpected};
 use crate::{ApiState, Ending};
 

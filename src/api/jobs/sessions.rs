@@ -19,6 +19,7 @@ use narun_client::wire::sessions::{At, JobEvent, JobEvents, NewExec, Told};
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::terminal::{SIDE_MAX, Size};
+use narun_describe::words::nearest;
 use narun_engine::access::Intent;
 use narun_engine::view::InstanceState;
 use narun_exec::logs::Stream;
@@ -36,7 +37,6 @@ use crate::access::sign_in::PROTOCOL;
 use crate::server::error::{ApiError, Params, invalid};
 use crate::server::stream::{ALIVE_EVERY, Form, Piece, no_websocket};
 use crate::services::logs::time_of;
-use crate::services::nearest;
 use crate::{ApiState, Ending};
 
 /// Maximum number of input messages buffered for a program.

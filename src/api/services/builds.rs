@@ -15,13 +15,14 @@ use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::{Blob, Built, Release};
+use narun_describe::images::image_ref;
 use narun_engine::effect;
 use narun_engine::input::{Request, Submission};
 use narun_engine::services::releases;
 use narun_ledger::job::{Job, JobState, NewJob};
 use narun_spec::ServiceSpec;
 
-use super::images::{expect_image, image_ref, images_of};
+use super::images::{expect_image, images_of};
 use super::unexpected;
 use crate::access::{State, Subject};
 use crate::data::containers::with_container;

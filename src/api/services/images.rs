@@ -13,7 +13,7 @@ use narun_core::release::{Blob, Built, PARTS_MAX, Release};
 use narun_engine::view::View;
 
 use crate::ApiState;
-use crate::data::containers::forms::{container_of, container_ref};
+use crate::data::containers::forms::container_of;
 use crate::server::error::invalid;
 
 /// How long to wait for a member to report the result of a build, or a layer. The ledger and the catalog can be faster.
@@ -61,24 +61,6 @@ fn release_of(asked: &wire::Release) -> Result<Release, Refusal> {
         commit: asked.commit.clone(),
         built: asked.built.as_ref().map(built).transpose()?,
     })
-}
-
-pub fn image_ref(image: &Image) -> ImageRef {
-    let blob = |blob: &Blob| wire::ReleaseBlob { hash: blob.hash.to_string(), size: blob.size };
-    let release = |Release { parts, commit, built }: &Release| wire::Release {
-        parts: parts.iter().map(blob).collect(),
-        commit: commit.clone(),
-        built: built.as_ref().map(|built| wire::Built { source: blob(&built.source), command: built.command.clone() }),
-    };
-    ImageRef {
-        os: image.platform.os.clone(),
-        arch: image.platform.arch.clone(),
-        hash: image.hash.to_string(),
-        size: image.size,
-        file_name: image.file_name.clone(),
-        release: image.release.as_ref().map(release),
-        container: image.container.as_deref().map(container_ref).map(Box::new),
-    }
 }
 
 /// Ensures that this node has an image's complete content, with the declared sizes. Another node may have it from an

@@ -25,6 +25,8 @@ use narun_client::wire::{self, Deleted, Instance, Part, Placement, Revised, Revi
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_describe::images::image_ref;
+use narun_describe::words::nearest;
 use narun_engine::effect::{Obstacle, Response};
 use narun_engine::input::{self, Request};
 use narun_engine::view::{
@@ -35,7 +37,7 @@ use narun_node::shells::Clock;
 use narun_spec::inherit::Given;
 use narun_spec::{RunMode, ServiceSpec};
 
-use self::images::{expect_image, image_ref, images_of};
+use self::images::{expect_image, images_of};
 use crate::ApiState;
 use crate::access::{Detail, State, Subject};
 use crate::data::{containers, files};
@@ -328,14 +330,6 @@ pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a ServiceView, Re
             None => refusal.hint("`narun service list` shows all services"),
         }
     })
-}
-
-/// The closest name, for a "did you mean" hint.
-pub(crate) fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // Allow one or two typos: transposed, extra or missing letters.
-    let close = (name.chars().count() / 3).clamp(1, 2);
-    let distances = names.map(|near| (strsim::damerau_levenshtein(name, near), near));
-    distances.filter(|(distance, _)| *distance <= close).min().map(|(_, near)| near)
 }
 
 pub(crate) fn service_of(view: &View, service: &ServiceView) -> Service {

@@ -2,7 +2,6 @@
 
 mod apps;
 pub mod cron;
-pub mod samples;
 
 pub use apps::{app, app_revision};
 

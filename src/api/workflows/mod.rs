@@ -15,6 +15,8 @@ use narun_client::wire::workflows::{
 };
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
+use narun_describe::images::image_ref;
+use narun_describe::words::nearest;
 use narun_engine::access::Intent;
 use narun_engine::effect;
 use narun_engine::input::Request;
@@ -25,7 +27,7 @@ use narun_spec::workflow;
 use crate::ApiState;
 use crate::access::{Access, State, Subject, tokens};
 use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::{nearest, service_name, unexpected};
+use crate::services::{service_name, unexpected};
 
 /// The maximum length of an imported token ID, which is far more than a real one has.
 const TOKEN_ID_LEN_MAX: usize = 64;
@@ -157,7 +159,7 @@ fn shown(known: &WorkflowView, runs: &WorkflowRunPage, access: &Access) -> Workf
         deployed_by: by.clone(),
         deployer: known.file.deployer.as_ref().and_then(|deployer| shown_deployer(deployer, access)),
         paused: *is_paused,
-        images: known.file.images.iter().map(crate::image_ref).collect(),
+        images: known.file.images.iter().map(image_ref).collect(),
         inputs: parsed.iter().flat_map(|parsed| &parsed.inputs).map(input).collect(),
         steps: parsed.as_ref().map(|parsed| parsed.steps.clone()).unwrap_or_default(),
         last_run: last.map(|workflow_run| LastRun {

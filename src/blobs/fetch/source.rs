@@ -210,12 +210,3 @@ fn unexpected(reply: Option<&Reply>) -> Fault {
         None => Fault::Broken("stream closed by the peer".to_owned()),
     }
 }
-
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::InvalidData => Self::Wrong(error.to_string()),
-            _ => Self::Broken(error.to_string()),
-        }
-    }
-}

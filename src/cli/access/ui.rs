@@ -11,9 +11,9 @@ use clap::Args;
 use nix::unistd::{Uid, User};
 use serde_json::json;
 
-use narun_api::access::PAGE_SUFFIX;
 use narun_client::Client;
 use narun_client::wire::Hidden;
+use narun_client::wire::access::PAGE_SUFFIX;
 use narun_client::wire::access::{NewLink, NewToken};
 
 use crate::connection::Connection;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use narun_api::server::https::proxies::Proxy;
+use narun_core::cidr::Cidr;
 use narun_node::config::ProxyOptions;
 use narun_spec::{CONNECTIONS_MAX, NodeFile};
 
@@ -44,7 +44,7 @@ impl Ingress {
         };
         let trusted = if self.ingress_trust.is_empty() { &file.ingress_trust } else { &self.ingress_trust };
         let network = |text: &String| {
-            text.parse().map(Proxy::network).map_err(|wrong| Failure::usage(format!("`--ingress-trust`: {wrong}")))
+            text.parse().map(Cidr::network).map_err(|wrong| Failure::usage(format!("`--ingress-trust`: {wrong}")))
         };
         Ok(ProxyOptions {
             ingress: self.ingress.or(file.ingress),

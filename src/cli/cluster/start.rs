@@ -14,8 +14,8 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt, registry};
 
-use narun_api::server::https::proxies::Proxy;
 use narun_blobs::limits::{Limit, Limits};
+use narun_core::cidr::Cidr;
 use narun_core::ids::{NAME_LEN_MAX, NodeName};
 use narun_crdt::node_settings::is_address;
 use narun_crdt::ticket::Ticket;
@@ -272,7 +272,7 @@ impl Host {
         labels.extend(given);
         let proxies = if self.http_proxy.is_empty() { file.http_proxies } else { self.http_proxy };
         for proxy in &proxies {
-            proxy.parse::<Proxy>().map_err(|wrong| Failure::usage(format!("`--http-proxy`: {wrong}")))?;
+            proxy.parse::<Cidr>().map_err(|wrong| Failure::usage(format!("`--http-proxy`: {wrong}")))?;
         }
         let http = Http {
             at: self.http.or(file.http).as_deref().map(|text| answer_at("--http", text)).transpose()?,

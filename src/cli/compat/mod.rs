@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use narun_client::Client;
 use narun_compat::listener;
 use narun_compat::origin::Origin;
+use narun_sys::cause::why_not_bound;
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -106,7 +107,8 @@ impl Listener {
                  --role operate --run-as USER --scope '{scope}'`"
             ))
         })?;
-        let cannot = |error| Failure::failed(format!("cannot listen on `{address}`: {error}"));
+        let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
+        let cannot = |error| Failure::failed(format!("cannot listen on `{address}`: {}", why_not_bound(port, &error)));
         let socket = TcpListener::bind(address).await.map_err(cannot)?;
         let bound = socket.local_addr().map_err(cannot)?;
         note(format!("listening on {bound}; programs run as `{user}`"));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 
-pub(crate) use narun_api::explain::words::{count, pending, seconds, short, size};
 pub(crate) use narun_core::time::{UNITS, duration};
+pub(crate) use narun_describe::words::{count, pending, seconds, short, size};
 
 /// Parses a point in time: RFC 3339, a date, a Unix time, or a duration before `now`.
 pub(crate) fn moment(text: &str, now: DateTime<Utc>) -> Result<DateTime<Utc>, String> {

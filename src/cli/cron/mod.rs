@@ -11,15 +11,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::Instant;
 
-use narun_api::cron::now;
-use narun_api::explain::cron::slots::{Slot, slots};
-use narun_api::explain::why::only;
 use narun_client::Client;
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::{Revised, Service};
 use narun_core::reason::Reason;
+use narun_describe::slots::{Slot, slots};
+use narun_describe::why::only;
 use narun_spec::schedule::SLOTS_MAX;
 use narun_spec::{RunMode, ServiceSpec};
+use narun_sys::clock::now;
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;

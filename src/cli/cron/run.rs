@@ -6,10 +6,10 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 
-use narun_api::explain::why::outcome;
 use narun_client::wire::cron::{CronHistory, CronRow, HistoryWanted, RunAsked, RunNow};
 use narun_client::wire::states::CronStatus;
 use narun_client::{Client, ClientError};
+use narun_describe::why::outcome;
 
 use crate::connection::Connection;
 use crate::console::escape::one_line;
@@ -148,7 +148,7 @@ fn waits(history: &CronHistory) -> String {
 
 #[cfg(test)]
 mod tests {
-    use narun_api::testing::samples::{nightly, run};
+    use narun_describe::samples::{nightly, run};
 
     use super::*;
 

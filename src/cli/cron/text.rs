@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use narun_api::explain::cron::slots::Slot;
 use narun_client::wire::cron::{Cron, CronHistory, CronRow};
 use narun_client::wire::states::CronStatus;
+use narun_describe::slots::Slot;
 use narun_spec::{CatchUp, Concurrency, CronScope, CronSpec, OnNodeLoss};
 
 use crate::console::escape::one_line;
@@ -198,10 +198,10 @@ fn indented(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use narun_api::explain::why::outcome;
-    use narun_api::testing::samples::{gap, nightly, run};
     use narun_client::wire::cron::{Barred, CronJob};
     use narun_core::time::Wall;
+    use narun_describe::samples::{gap, nightly, run};
+    use narun_describe::why::outcome;
     use narun_spec::{RunMode, ServiceSpec};
 
     use super::*;
@@ -270,7 +270,7 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
     fn a_cron_spec_is_shown_in_full() {
         let spec = "{name: nightly, tag: v1, cronSchedule: '30 2 * * *', timezone: Europe/Berlin, jobMaxRetries: 2}";
         let spec = ServiceSpec::parse(spec).unwrap();
-        let next = narun_api::explain::cron::slots::slots(&spec, Wall(1_792_843_200_000), 1).unwrap();
+        let next = narun_describe::slots::slots(&spec, Wall(1_792_843_200_000), 1).unwrap();
         let RunMode::Cron(cron) = &spec.mode else { panic!("a schedule") };
         let mut history = nightly(vec![run("success", 28)]);
         history.barred.push(Barred { node: "n2".into(), reason: "it is drained".into() });

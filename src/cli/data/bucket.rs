@@ -10,9 +10,9 @@ use clap::Args;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use narun_api::data::targets::{credentials, stored};
 use narun_client::wire::Hidden;
 use narun_crdt::target::Location;
+use narun_describe::backups::{credentials, stored};
 use narun_folders::beneath::Folder;
 use narun_snapshots::{Bucket, Error, Restore, Totals};
 

@@ -12,10 +12,10 @@ use futures::TryStreamExt;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
-use narun_api::data::targets::cluster::{EXPORT, IDENTITY};
 use narun_client::Client;
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
+use narun_describe::backups::{EXPORT, IDENTITY};
 
 use super::backup_choice::{Volumes, choose, is_per_node, plan_volumes};
 use super::export_format::Catalog;

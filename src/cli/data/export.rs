@@ -11,12 +11,12 @@ use futures::stream::BoxStream;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use narun_api::cron::now;
 use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;
 use narun_client::wire::operations::Setting;
 use narun_client::wire::routes::Route;
+use narun_sys::clock::now;
 
 use super::export_format::{
     BLOBS, CATALOG, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use narun_api::services::contents::{of_mounted_file, of_mounted_folder, of_release};
 use narun_client::Client;
 use narun_client::wire::releases::{FileChange, RevisionFile};
 use narun_core::ids::FileName;
 use narun_core::release::Blob;
+use narun_describe::files::{of_mounted_file, of_mounted_folder, of_release};
 use narun_spec::{ServiceSpec, Source};
 
 use super::program::Program;

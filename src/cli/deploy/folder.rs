@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use narun_api::image_ref;
 use narun_client::Client;
 use narun_client::wire::ImageRef;
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::release::Release;
+use narun_describe::images::image_ref;
 use narun_folders::beneath::Folder as OpenFolder;
 use narun_folders::release::{self, Index};
 

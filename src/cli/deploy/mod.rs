@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 use clap::{ArgAction, Args};
 use serde_json::json;
 
-use narun_api::explain::cron::slots::{self, Slot};
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{self, ImageRef};
 use narun_client::{Client, ClientError};
 use narun_core::ids::{FileName, NodeName};
+use narun_describe::slots::{self, Slot};
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
 use narun_spec::app::check_tag;
@@ -227,7 +227,7 @@ impl Deploy {
         if let RunMode::Cron(cron) = &spec.mode {
             cron::note_firing(&client, spec.name.as_str(), cron.policy.suspend).await?;
         }
-        let next_slots = || slots::slots(&spec, narun_api::cron::now(), cron::NEXT).map_err(Failure::failed);
+        let next_slots = || slots::slots(&spec, narun_sys::clock::now(), cron::NEXT).map_err(Failure::failed);
         let next = next_slots()?;
         if next.is_empty() && matches!(spec.mode, RunMode::Cron(_)) {
             note(format!("warning: `{}` will not be due again: all its slots are in the past", spec.name));

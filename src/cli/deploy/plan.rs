@@ -108,7 +108,7 @@ fn binaries(before: &[ImageRef], after: &[ImageRef]) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
-    use narun_api::testing::samples::web;
+    use narun_describe::samples::web;
 
     use super::*;
 

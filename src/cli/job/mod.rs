@@ -3,6 +3,7 @@
 
 pub(crate) mod create;
 pub(crate) mod edit;
+mod image_names;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod queue;

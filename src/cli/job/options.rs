@@ -10,15 +10,16 @@ use clap::{ArgAction, Args};
 use futures::StreamExt;
 use serde_json::{Map, Value, json};
 
-use narun_api::data::image_names;
 use narun_client::Client;
 use narun_client::wire::jobs::{NewJob, Submitted};
 use narun_core::ids::{BlobHash, NAME_LEN_MAX};
 use narun_core::oci::Reference;
 use narun_core::platform::Platform;
 use narun_core::terminal::Size;
+use narun_engine::blobs::names::NOT_STORED;
 use narun_spec::ServiceSpec;
 
+use super::image_names;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::console::own_terminal;
@@ -223,7 +224,7 @@ impl Options {
             None
         } else if let Some(name) = &self.image {
             let images = image_names::named(client.images().await?, name);
-            new.images = images.map_err(|error| Failure::usage(error).hint(image_names::NOT_STORED))?;
+            new.images = images.map_err(|error| Failure::usage(error).hint(NOT_STORED))?;
             self.put_args(&mut fields);
             name_after(&mut fields, &new.images[0].file_name);
             None

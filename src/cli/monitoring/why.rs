@@ -2,11 +2,12 @@
 
 use clap::Args;
 
-use narun_api::explain::why::{Finding, Known, failure, findings, meant, of_parts, routed_host, unknown};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::routes::Route;
 use narun_client::wire::states::ServiceMode;
 use narun_client::{Client, ClientError};
+use narun_describe::why::{Finding, Known, failure, findings, meant, of_parts, routed_host, unknown};
+use narun_sys::clock::now;
 
 use crate::connection::Connection;
 use crate::console::escape::one_line;
@@ -43,6 +44,7 @@ impl Why {
             Some(cron) => Some(history(&client, &cron.service).await?),
             None => None,
         };
+        let history = history.map(|history| (history, now()));
         let mut findings = findings(&self.thing, &Known { status: &status, services: &services, history });
         if findings.is_empty()
             && let Ok(app) = client.app(&self.thing).await
@@ -107,12 +109,12 @@ fn text(findings: &[Finding]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use narun_api::testing::samples::{instance, web};
     use narun_client::wire::cron::Ledger;
     use narun_client::wire::{
         Drain, Enforced, Instance, Left, Node, PendingRevision, Problem, Service, ServiceCount, Status,
     };
     use narun_core::reason::Reason;
+    use narun_describe::samples::{instance, web};
 
     use super::*;
     use crate::cluster::node_text::tests::node;

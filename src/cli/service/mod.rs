@@ -11,11 +11,11 @@ pub(crate) mod usage_text;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use narun_api::explain::cron::slots;
 use narun_client::wire::cron::HistoryWanted;
 use narun_client::wire::states::ServiceMode;
 use narun_client::wire::{Restoration, Revised, Rollback, Scale as ScaleRequest, Service as ServiceForm};
 use narun_client::{Client, ClientError};
+use narun_describe::slots;
 use narun_spec::RunMode;
 
 use crate::connection::Connection;
@@ -328,7 +328,7 @@ async fn cron_info(client: &Client, service: &ServiceForm, output: &mut Output) 
         Err(error) => return Err(error.into()),
     };
     history.iter().for_each(cron::note_source);
-    let next = slots::slots(&spec, narun_api::cron::now(), cron::NEXT).map_err(Failure::failed)?;
+    let next = slots::slots(&spec, narun_sys::clock::now(), cron::NEXT).map_err(Failure::failed)?;
     let info = cron::text::Info { next: &next, history: history.as_ref() };
     let answer = usage_text::Answer { service, usage: None, cron: Some(&info) };
     output.answer(&answer, || {

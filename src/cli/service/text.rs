@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-use narun_api::explain::why::last_exit;
 use narun_client::wire::states::RevisionHealth;
 use narun_client::wire::states::{NodeStatus, ServiceMode};
 use narun_client::wire::{Endpoint, Instance, Placement, Revision, Service};
+use narun_describe::why::last_exit;
 
 use super::failure_text::last_lines;
 use crate::console::escape::{fields, one_line};
@@ -317,7 +317,7 @@ fn rollback(revision: &Revision) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use narun_api::testing::samples::{placement, web};
+    use narun_describe::samples::{placement, web};
 
     use super::*;
 

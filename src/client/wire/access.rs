@@ -9,6 +9,9 @@ use narun_core::ids::ClusterId;
 
 use super::Hidden;
 
+/// Suffix of the holder's name in a token that was issued for a browser session.
+pub const PAGE_SUFFIX: &str = " (page)";
+
 /// A token, without its secret. `GET /v1/tokens`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]

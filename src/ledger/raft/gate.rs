@@ -9,7 +9,7 @@ use super::runtime;
 
 /// The gate of one process.
 #[derive(Clone, Default)]
-pub(crate) struct Gate {
+pub struct Gate {
     state: Arc<Mutex<State>>,
 }
 
@@ -22,12 +22,12 @@ struct State {
 
 impl Gate {
     /// Pauses the tasks behind the gate.
-    pub(crate) fn shut(&self) {
+    pub fn shut(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).is_shut = true;
     }
 
     /// Resumes the tasks behind the gate.
-    pub(crate) fn open(&self) {
+    pub fn open(&self) {
         let waiting = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             state.is_shut = false;
@@ -49,6 +49,6 @@ impl runtime::Gate for Gate {
 }
 
 /// Runs a future, and all tasks that it starts, behind a gate.
-pub(crate) fn behind<F: Future>(gate: Gate, future: F) -> impl Future<Output = F::Output> {
+pub fn behind<F: Future>(gate: Gate, future: F) -> impl Future<Output = F::Output> {
     runtime::behind(Arc::new(gate), future)
 }

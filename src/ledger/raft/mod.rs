@@ -11,9 +11,11 @@
 //! `succession`, which replaces a leader that is down; and one for each voter change (`voter_changes`). All of them
 //! draw their random numbers in a [`runtime::scope`].
 
+#[cfg(any(test, feature = "testing"))]
+pub mod fabric;
 mod forms;
-#[cfg(test)]
-pub(crate) mod gate;
+#[cfg(any(test, feature = "testing"))]
+pub mod gate;
 mod leader_task;
 pub mod network;
 mod ordered;
@@ -286,8 +288,8 @@ impl Ledger {
         self.shared.guard.doubt();
     }
 
-    #[cfg(test)]
-    pub(crate) fn machine(&self) -> crate::machine::Machine {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn machine(&self) -> crate::machine::Machine {
         self.shared.machines.applied().machine.clone()
     }
 

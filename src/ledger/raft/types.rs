@@ -3,7 +3,6 @@
 //! openraft draws its random election timeouts from the task that it runs in. To make elections reproducible from a
 //! seed, everything that starts or calls openraft runs in a [`super::runtime::scope`].
 
-use std::fmt;
 use std::time::Duration;
 
 use openraft::impls::leader_id_std;
@@ -44,13 +43,6 @@ pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, bytes::Bytes>;
 
 pub fn log_id(term: u64, index: u64) -> LogId {
     openraft::LogId { leader_id: openraft::alias::CommittedLeaderIdOf::<TypeConfig>::new(term), index }
-}
-
-/// openraft logs entries.
-impl fmt::Display for Stamped {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.command)
-    }
 }
 
 /// The interval of a leader's heartbeats. One interval, delayed by a fifth as openraft may do, fits in the shortest

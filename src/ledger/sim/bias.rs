@@ -7,7 +7,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::fabric::MessageFaults;
+use narun_ledger::raft::fabric::MessageFaults;
+
 use super::faults::{self, Fault, Target};
 use super::history::Moment;
 

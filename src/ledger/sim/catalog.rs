@@ -10,16 +10,16 @@ use rand::rngs::StdRng;
 
 use narun_core::ids::ServiceName;
 use narun_crdt::document::RevisionId;
+use narun_ledger::command::{CronKey, LeaseKey};
+use narun_ledger::leader::{Wanted, Wants};
+use narun_ledger::runner::{CronPlan, Specs};
+use narun_ledger::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
 
 use super::EPOCH;
 use super::history::Moment;
 use super::keeper::Behaviour;
-use crate::command::{CronKey, LeaseKey};
-use crate::leader::{Wanted, Wants};
-use crate::runner::{CronPlan, Specs};
-use crate::time::Slot;
 
 /// More than a simulation can produce, so that the checker sees the whole history.
 const HISTORY_LIMIT: u32 = 1_000;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::fabric::MessageFaults;
+use narun_ledger::raft::fabric::MessageFaults;
+
 use super::history::Moment;
 
 /// Spans are in milliseconds.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::RunId;
 use narun_core::time::Wall;
+use narun_ledger::command::CronKey;
+use narun_ledger::run::Run;
 
 use super::jobs::Submitted;
 use super::workflow_runs::Begun;
-use crate::command::CronKey;
-use crate::run::Run;
 
 /// Milliseconds since the simulation started.
 pub(super) type Moment = u64;

@@ -16,20 +16,20 @@ use tokio::time::{Instant, sleep_until};
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::plan::Ended;
 use narun_core::time::{Mono, Now, Wall};
+use narun_ledger::job::JobClass;
+use narun_ledger::question::Answer;
+use narun_ledger::raft::fabric::Fabric;
+use narun_ledger::raft::gate::{Gate, behind};
+use narun_ledger::raft::runtime::scope;
+use narun_ledger::raft::store::faulty::Disk;
+use narun_ledger::raft::store::{Store, WriterTask};
+use narun_ledger::raft::{Ledger, Running, Settings};
+use narun_ledger::runner::{Act, Runner};
 
 use super::catalog::View;
-use super::fabric::Fabric;
 use super::history::{History, Moment};
 use super::keeper::Keeper;
 use super::{EPOCH, jobs};
-use crate::job::JobClass;
-use crate::question::Answer;
-use crate::raft::gate::{Gate, behind};
-use crate::raft::runtime::scope;
-use crate::raft::store::faulty::Disk;
-use crate::raft::store::{Store, WriterTask};
-use crate::raft::{Ledger, Running, Settings};
-use crate::runner::{Act, Runner};
 
 /// The wall clock may be wrong; the boot clock is always right.
 pub(super) struct HostClock {

@@ -7,12 +7,12 @@ use rand::{RngExt, SeedableRng};
 
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::time::Wall;
+use narun_ledger::command::CronKey;
+use narun_ledger::job::{ClassSample, JobBody, JobClass, NewJob, Offer};
+use narun_ledger::run::OnNodeLoss;
 
 use super::history::Moment;
 use super::keeper::Behaviour;
-use crate::command::CronKey;
-use crate::job::{ClassSample, JobBody, JobClass, NewJob, Offer};
-use crate::run::OnNodeLoss;
 
 /// How many jobs a host runs concurrently.
 const SLOTS: u32 = 4;

@@ -14,13 +14,13 @@ use tokio::time::sleep;
 use narun_core::ids::RunId;
 use narun_core::plan::Ended;
 use narun_core::time::Wall;
+use narun_ledger::command::CronKey;
+use narun_ledger::run::Run;
+use narun_ledger::runner::HeldAttempt;
 
 use super::history::{Cause, End, History, Start};
 use super::host::{HostClock, Input};
 use super::jobs;
-use crate::command::CronKey;
-use crate::run::Run;
-use crate::runner::HeldAttempt;
 
 /// How long a program takes to start, and to end after it was stopped, in milliseconds.
 const STARTS_WITHIN: Range<u64> = 1..10;

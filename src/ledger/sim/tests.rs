@@ -11,8 +11,8 @@ use super::*;
 /// How many slots to simulate unless `NARUN_TRIAL_SLOTS` is set, as `scripts/test.sh --long` does.
 const SLOTS: u64 = 6_000;
 
-/// A bug must be caught within this much CPU time.
-const CAUGHT_WITHIN: Duration = Duration::from_secs(60);
+/// A bug must be caught by one of this many consecutive seeds.
+const CATCH_SEEDS_MAX: u64 = 40;
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
@@ -29,7 +29,7 @@ fn assert_clean(seed: u64, outcome: &Outcome) {
     assert!(
         violations.is_empty(),
         "{} guarantees were violated: {violations:#?}\nto reproduce: \
-         NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 cargo test -p narun-ledger sim::tests::promises -- --nocapture",
+         NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 scripts/test.sh --test ledgersim promises -- --nocapture",
         violations.len()
     );
 }
@@ -139,17 +139,15 @@ fn workflow_runs_end_whatever_happens() {
 
 /// Checks that some seed from `first` on catches the bug.
 fn catch(bug: Bug, bias: Bias, first: u64) {
-    let began = cpu_time();
     let first = number("NARUN_TRIAL_SEED").unwrap_or(first);
-    for seed in first.. {
-        let outcome = live(setup_for(bug, seed, bias), Some(bug));
-        let took = cpu_time() - began;
-        if let Some(wrong) = outcome.verdict.violations.first() {
-            println!("{bug:?}: {took:?}, by seed {seed}: {wrong}");
+    let seeds = first..first + CATCH_SEEDS_MAX;
+    for seed in seeds.clone() {
+        if let Some(wrong) = live(setup_for(bug, seed, bias), Some(bug)).verdict.violations.first() {
+            println!("{bug:?}: caught by seed {seed}: {wrong}");
             return;
         }
-        assert!(took < CAUGHT_WITHIN, "{bug:?} was not caught within {took:?}, by seeds from {first} to {seed}");
     }
+    panic!("{bug:?} was not caught by the seeds {seeds:?}");
 }
 
 /// The value that an environment variable names.

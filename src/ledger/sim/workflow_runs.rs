@@ -7,14 +7,14 @@ use rand::rngs::StdRng;
 
 use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
+use narun_ledger::job::NewJob;
+use narun_ledger::run::Overlap;
+use narun_ledger::workflow_run::{NewWorkflowRun, StepOf, WorkflowRunStep};
 use narun_spec::workflow::concurrency::Group;
 use narun_spec::workflow::graph::Link;
 
 use super::history::Moment;
 use super::jobs;
-use crate::job::NewJob;
-use crate::run::Overlap;
-use crate::workflow_run::{NewWorkflowRun, StepOf, WorkflowRunStep};
 
 /// Maximum steps per workflow run.
 const STEPS_MAX: u32 = 8;

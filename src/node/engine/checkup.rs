@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use narun_blobs::plan::COPIES;
+use narun_blobs_core::plan::COPIES;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
-use narun_ledger::question::{Answer, FailedCronJob, Question};
-use narun_ledger::survey::{FailedWorkflow, Survey, SurveyScope, Usage, WaitingJobs, Work};
-use narun_ledger::workflow_run::commit::UnreportedWorkflow;
+use narun_ledger_core::question::{Answer, FailedCronJob, Question};
+use narun_ledger_core::survey::{FailedWorkflow, Survey, SurveyScope, Usage, WaitingJobs, Work};
+use narun_ledger_core::workflow_run::commit::UnreportedWorkflow;
 use narun_spec::RunMode;
 use narun_spec::workflow::outline::Outline;
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use narun_blobs::inventory::Inventory;
-use narun_blobs::plan::{Sweep, Urgency};
+use narun_blobs_core::inventory::Inventory;
+use narun_blobs_core::plan::{Sweep, Urgency};
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName, VolumeId, WorkflowRunId};
 use narun_core::network::Directory;
 use narun_core::plan::{LaunchPlan, PortProbe};
@@ -20,10 +20,10 @@ use narun_crdt::certificate::Settings;
 use narun_crdt::certificate::task::Task;
 use narun_crdt::secret::{Reader, Sealing};
 use narun_crdt::trust::Gone;
-use narun_ledger::job::NewJob;
-use narun_ledger::leader::Wants;
-use narun_ledger::question::Question;
-use narun_ledger::voters::Candidate;
+use narun_ledger_core::job::NewJob;
+use narun_ledger_core::leader::Wants;
+use narun_ledger_core::question::Question;
+use narun_ledger_core::voters::Candidate;
 use narun_spec::ServiceSpec;
 
 use crate::blobs::references::{Reference, Referred};

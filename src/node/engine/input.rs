@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
-use narun_blobs::inventory::Cleanup;
+use narun_blobs_core::event::BlobEvent;
+use narun_blobs_core::inventory::Cleanup;
 use narun_core::ids::{
     BlobHash, FileName, InstanceId, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId, VolumeName,
 };
@@ -19,14 +19,14 @@ use narun_crdt::admission::{Role, Signed};
 use narun_crdt::certificate::task::Outcome;
 use narun_crdt::roster::{AuditEntry, HeldVolume, HostProblem};
 use narun_crdt::secret::Reader;
-use narun_gossip::event::{Admit, NetworkEvent};
-use narun_ledger::job::JobBody;
-use narun_ledger::question::{Answer, LedgerStatus};
-use narun_ledger::run::Overlap;
-use narun_ledger::runner::triggers::Causes;
-use narun_ledger::time::Slot;
-use narun_ledger::workflow_run::WorkflowRun;
-use narun_ledger::workflow_run::commit::RunCommit;
+use narun_gossip_core::event::{Admit, NetworkEvent};
+use narun_ledger_core::job::JobBody;
+use narun_ledger_core::question::{Answer, LedgerStatus};
+use narun_ledger_core::run::Overlap;
+use narun_ledger_core::runner::triggers::Causes;
+use narun_ledger_core::time::Slot;
+use narun_ledger_core::workflow_run::WorkflowRun;
+use narun_ledger_core::workflow_run::commit::RunCommit;
 use narun_spec::ServiceSpec;
 use narun_spec::inherit::Given;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::{NodeKey, WorkflowRunId};
 use narun_core::time::Mono;
-use narun_ledger::question::{Answer, Question};
+use narun_ledger_core::question::{Answer, Question};
 
 use crate::Engine;
 use crate::effect::Effect;

@@ -90,9 +90,9 @@ use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
 use narun_crdt::catalog::Catalog;
 use narun_crdt::document::Actor;
 use narun_crdt::roster::{HashPart, Roster};
-use narun_gossip::dissemination::Dissemination;
-use narun_gossip::membership::Membership;
-use narun_gossip::sync::Rounds;
+use narun_gossip_core::dissemination::Dissemination;
+use narun_gossip_core::membership::Membership;
+use narun_gossip_core::sync::Rounds;
 
 use access::tokens::Tokens;
 use apps::Apps;
@@ -373,7 +373,7 @@ impl Engine {
                 self.copies.occupied.apply(&event);
                 self.apply_process(event, out);
             }
-            Input::Blob(narun_blobs::event::BlobEvent::ArchiveStored(attempt, stored)) => {
+            Input::Blob(narun_blobs_core::event::BlobEvent::ArchiveStored(attempt, stored)) => {
                 self.archive_stored(attempt, stored, out);
             }
             Input::Blob(event) => self.apply_blob(event),

@@ -2,7 +2,7 @@
 
 use narun_core::ids::NodeKey;
 use narun_core::refusal::Refusal;
-use narun_gossip::message::Message;
+use narun_gossip_core::message::Message;
 
 use crate::effect::{Change, Effect, Pending, Response, Table, Turn};
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_blobs::plan::COPIES;
+use narun_blobs_core::plan::COPIES;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 use narun_core::reason::{Awaited, InstanceSubject, Reason};

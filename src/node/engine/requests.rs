@@ -14,8 +14,8 @@ use narun_crdt::places::Places;
 use narun_crdt::revision::{DESIRED_LEN_MAX, Observed, Revision};
 use narun_crdt::shared_file::Pinned;
 use narun_crdt::ticket::Ticket;
-use narun_ledger::question::Question;
-use narun_ledger::survey::{Survey, SurveyScope};
+use narun_ledger_core::question::Question;
+use narun_ledger_core::survey::{Survey, SurveyScope};
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec, inherit};
 
 use crate::Engine;
@@ -616,7 +616,7 @@ impl Engine {
         draft: Draft,
         acknowledge: bool,
         out: &mut Out,
-    ) -> (Response, narun_gossip::message::UpdateId) {
+    ) -> (Response, narun_gossip_core::message::UpdateId) {
         self.revise_at(spec, draft, None, acknowledge, out)
     }
 
@@ -628,7 +628,7 @@ impl Engine {
         places: Option<Places>,
         acknowledge: bool,
         out: &mut Out,
-    ) -> (Response, narun_gossip::message::UpdateId) {
+    ) -> (Response, narun_gossip_core::message::UpdateId) {
         let (id, news) = self.write_revision(spec, draft, (self.next_part_of(&spec.name), places), acknowledge, out);
         (Response::Revised { revision: id.number, changed: true }, news)
     }
@@ -641,7 +641,7 @@ impl Engine {
         app: Option<PartOf>,
         acknowledge: bool,
         out: &mut Out,
-    ) -> (RevisionId, narun_gossip::message::UpdateId) {
+    ) -> (RevisionId, narun_gossip_core::message::UpdateId) {
         self.write_revision(spec, draft, (app, None), acknowledge, out)
     }
 
@@ -652,7 +652,7 @@ impl Engine {
         (app, places): (Option<PartOf>, Option<Places>),
         acknowledge: bool,
         out: &mut Out,
-    ) -> (RevisionId, narun_gossip::message::UpdateId) {
+    ) -> (RevisionId, narun_gossip_core::message::UpdateId) {
         let key = DocKey::service(&spec.name);
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());

@@ -13,9 +13,9 @@ use narun_crdt::catalog::{Catalog, DocKey, RowError};
 use narun_crdt::roster::{Facts, Record, Roster, Subject, Taken, parse_record_key, record_key};
 use narun_crdt::secret::Reader;
 use narun_crdt::trust::{Gone, Trust};
-use narun_gossip::dissemination::Dissemination;
-use narun_gossip::membership::Membership;
-use narun_gossip::sync::Rounds;
+use narun_gossip_core::dissemination::Dissemination;
+use narun_gossip_core::membership::Membership;
+use narun_gossip_core::sync::Rounds;
 
 use crate::access::tokens::Tokens;
 use crate::blobs::copies::Copies;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
-use narun_ledger::command::{Command, CronKey, Stamped};
-use narun_ledger::leader::{Leader, Wants};
-use narun_ledger::machine::Machine;
-use narun_ledger::question::{Account, Answer, LedgerStatus, NodeUpdate, Question};
-use narun_ledger::voters::Candidate;
+use narun_ledger_core::command::{Command, CronKey, Stamped};
+use narun_ledger_core::leader::{Leader, Wants};
+use narun_ledger_core::machine::Machine;
+use narun_ledger_core::question::{Account, Answer, LedgerStatus, NodeUpdate, Question};
+use narun_ledger_core::voters::Candidate;
 
 use crate::effect::{Effect, Response};
 use crate::input::{Input, LedgerEvent};
@@ -191,7 +191,7 @@ impl SoloCluster {
         }
     }
 
-    pub(crate) fn apply(&mut self, command: Command) -> narun_ledger::command::Reply {
+    pub(crate) fn apply(&mut self, command: Command) -> narun_ledger_core::command::Reply {
         self.index += 1;
         let now = self.node.now;
         let at = self.leader.stamp(now.mono, &self.machine);

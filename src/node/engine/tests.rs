@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::confinement::Enforced;
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
@@ -13,9 +13,9 @@ use narun_core::refusal::RefusalCode;
 use narun_core::testing::some_capacity;
 use narun_crdt::admission::Role;
 use narun_crdt::testing::HashSignatures;
-use narun_gossip::event::{Admit, NetworkEvent};
-use narun_gossip::membership::{Believed, Liveness};
-use narun_gossip::message::Message;
+use narun_gossip_core::event::{Admit, NetworkEvent};
+use narun_gossip_core::membership::{Believed, Liveness};
+use narun_gossip_core::message::Message;
 use narun_spec::ServiceSpec;
 
 use crate::effect::{Committed, Effect, Response, Table};
@@ -541,8 +541,8 @@ fn a_forged_record_is_counted_against_its_sender() {
     let mut record: narun_crdt::roster::Record = minicbor::decode(&signed.body).unwrap();
     record.stamp.version += 10;
     signed.body = minicbor::to_vec(&record).unwrap();
-    let news = narun_gossip::message::Update::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
+    let news = narun_gossip_core::message::Update::Record(signed).encode();
+    let bytes = narun_gossip_core::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: NodeKey([2; 32]), bytes }));
     let view = a.engine.view();
     assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("tampered")));
@@ -558,8 +558,8 @@ fn what_an_earlier_boot_said_of_its_connections_is_taken_back() {
     let earlier = Stamp { boot: a.engine.boot_before, version: 9 };
     let signatures = a.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::links(), earlier, Some(&missing)).unwrap();
-    let news = narun_gossip::message::Update::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
+    let news = narun_gossip_core::message::Update::Record(signed).encode();
+    let bytes = narun_gossip_core::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: other, bytes }));
     let said: Record = minicbor::decode(&a.engine.roster.signed(&me, &Subject::links()).unwrap().body).unwrap();
     assert!(said.content.is_empty() && said.stamp.boot == a.engine.boot, "{said:?}");
@@ -573,8 +573,8 @@ pub(crate) fn hear_version(a: &mut Node, b: &Node, version: &str) {
     let stamp = Stamp { boot: b.engine.boot, version: 1_000 };
     let signatures = b.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::facts(), stamp, Some(&facts)).unwrap();
-    let news = narun_gossip::message::Update::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
+    let news = narun_gossip_core::message::Update::Record(signed).encode();
+    let bytes = narun_gossip_core::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: b.engine.me, bytes }));
 }
 
@@ -608,7 +608,7 @@ fn a_blob_is_swept_once_nothing_has_named_it_for_a_while() {
     node.jump(60 * minute);
     assert!(!swept(&node), "a job may need it, and the ledger has not said yet");
     node.deploy("{name: web, tag: v1}").unwrap();
-    node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     node.jump(60 * minute);
     assert!(!swept(&node), "a kept revision names it");
     node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();

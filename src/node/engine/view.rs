@@ -19,7 +19,7 @@ use narun_crdt::failure::Failure;
 use narun_crdt::roster::{AuditEntry, HashPart, PendingRevision};
 use narun_crdt::shared_file::Content;
 use narun_crdt::workflow_file::WorkflowFile;
-use narun_ledger::run::Run;
+use narun_ledger_core::run::Run;
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::triggers::status::StatusTarget;

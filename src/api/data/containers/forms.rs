@@ -1,7 +1,6 @@
-//! Converts container images to and from JSON. Pure.
+//! Converts container images from JSON. Pure.
 
 use narun_client::wire::containers::{self as wire, ContainerCheck, ContainerConfig, ContainerLayer, ContainerPort};
-use narun_client::wire::releases::ReleaseBlob;
 use narun_core::oci::{Config, Container, ExposedPort, Healthcheck, Layer};
 use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
@@ -38,36 +37,4 @@ pub(crate) fn container_of(asked: &wire::Container) -> Result<Container, Refusal
     let config = Config { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck };
     Container::new(reference.parse().map_err(invalid)?, digest.parse().map_err(invalid)?, layers, config)
         .map_err(invalid)
-}
-
-pub(crate) fn container_ref(container: &Container) -> wire::Container {
-    let Container { reference, digest, index, layers, config } = container.clone();
-    let layer = |Layer { blob, diff_id }| ContainerLayer {
-        hash: blob.hash.to_string(),
-        size: blob.size,
-        diff_id: diff_id.to_string(),
-    };
-    let Config { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck } = config;
-    let exposed_ports =
-        exposed_ports.into_iter().map(|ExposedPort { port, is_udp }| ContainerPort { port, udp: is_udp }).collect();
-    let healthcheck = healthcheck.map(|Healthcheck { command, interval_ms, timeout_ms, start_period_ms, retries }| {
-        ContainerCheck { command, interval_ms, timeout_ms, start_period_ms, retries }
-    });
-    wire::Container {
-        reference: reference.to_string(),
-        digest: digest.to_string(),
-        index: ReleaseBlob { hash: index.hash.to_string(), size: index.size },
-        layers: layers.into_iter().map(layer).collect(),
-        config: ContainerConfig {
-            entrypoint,
-            cmd,
-            env,
-            user,
-            working_dir,
-            stop_signal,
-            exposed_ports,
-            volumes,
-            healthcheck,
-        },
-    }
 }

@@ -16,6 +16,7 @@ use narun_core::ids::{InstanceId, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::snapshot::{Cause, SnapshotId, State};
 use narun_crdt::target::{Backup, Run, RunState, retained};
+use narun_describe::backups::{EXPORT, IDENTITY, SERIES, backup_of};
 use narun_engine::effect::Response;
 use narun_engine::input::{self, WhichVolumes};
 use narun_engine::snapshots::{self, Take};
@@ -23,18 +24,10 @@ use narun_engine::targets::Request;
 use narun_engine::view::{View, VolumeState};
 use narun_node::snapshots::blocking;
 use narun_node::targets::{ask, bucket, keys};
-use narun_snapshots::bucket::Label;
 use narun_snapshots::{Error, Key, Series, Writer};
 
 use crate::ApiState;
 use crate::services::unexpected;
-
-/// The files of a backup.
-pub const EXPORT: &str = "export.tar";
-pub const IDENTITY: &str = "identity.txt";
-
-/// The start of the name of a cluster's series. The name of a volume has no space.
-const SERIES: &str = "cluster ";
 
 /// The number of instances whose snapshots are requested at a time. They share the link to the bucket.
 const INSTANCES_AT_ONCE: usize = 4;
@@ -45,14 +38,6 @@ const ACCEPTED_WITHIN: Duration = Duration::from_secs(120);
 /// The series of this cluster's backups. Each cluster has its own, so that it never deletes those of another.
 pub(super) fn series_of(view: &View) -> String {
     format!("{SERIES}{}", view.me.cluster)
-}
-
-pub(super) fn cluster_of(label: &Label) -> Option<&str> {
-    label.series.strip_prefix(SERIES)
-}
-
-pub(super) fn backup_of(label: &Label) -> Option<Backup> {
-    cluster_of(label).and_then(|_| minicbor::decode(&label.record).ok())
 }
 
 /// The backups in a series, oldest first.

@@ -11,19 +11,20 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
 use narun_blobs::pipe::written_by;
+use narun_client::wire::ErrorWords;
 use narun_client::wire::targets::*;
-use narun_client::wire::{ErrorWords, Hidden};
 use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
-use narun_crdt::target::{Backup, Location, RunState, TargetKeys, secret_of};
+use narun_crdt::target::{Location, RunState, TargetKeys, secret_of};
+use narun_describe::backups::{KEY_LEN_MAX, backup_of, cluster_backup, credentials, record_of, stored};
 use narun_engine::targets::{self, Request, TargetView};
 use narun_engine::view::View;
 use narun_engine::{input, snapshots};
 use narun_node::snapshots::blocking;
 use narun_node::targets::{ask, bucket, sealed};
-use narun_snapshots::bucket::{Checked, Credentials, Label, Pruned};
+use narun_snapshots::bucket::{Checked, Label, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
 
 use crate::access::{State, Subject};
@@ -34,9 +35,6 @@ use crate::{ApiState, Ending};
 
 /// How often a check reports its progress.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-
-/// The length limit of a key or passphrase, in bytes.
-const KEY_LEN_MAX: usize = 1_024;
 
 /// `GET /v1/backup-targets`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<BackupTarget>> {
@@ -74,17 +72,6 @@ pub(crate) async fn add(
     let sealed = Some(Box::new((location, bucket.key().name(), secret)));
     ask(&state.node, Request::Put { name: name.clone(), may_replace, sealed }).await?;
     Ok((Extension(Subject(Some(name.to_string()))), Json(BackupTargetAdded { name: name.to_string(), initialized })))
-}
-
-/// Checks the keys of an S3 account. They become part of a header.
-pub fn credentials(access_key: &Hidden, secret_key: &Hidden) -> Result<Credentials, Refusal> {
-    let checked = |what: &str, key: &Hidden| match key.expose().trim() {
-        key if (1..=KEY_LEN_MAX).contains(&key.len()) && key.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => {
-            Ok(key.to_owned().into())
-        }
-        _ => Err(invalid(format!("invalid {what}: expected between 1 and {KEY_LEN_MAX} printable ASCII characters"))),
-    };
-    Ok(Credentials { access_key: checked("access key", access_key)?, secret_key: checked("secret key", secret_key)? })
 }
 
 /// `POST /v1/backup-targets/{name}/schedule`
@@ -191,7 +178,7 @@ pub(crate) async fn download(
     Path((name, id, file)): Path<(String, String, String)>,
 ) -> Result<Response, ApiError> {
     let (bucket, labels) = find(&state, &name, &id).await?;
-    let label = labels.into_iter().find(|label| cluster::backup_of(label).is_some());
+    let label = labels.into_iter().find(|label| backup_of(label).is_some());
     let label = label.ok_or_else(|| invalid(format!("`{id}` is not a backup of a cluster")))?;
     let (snapshot, file) = blocking(move || {
         let snapshot = bucket.series(&label.series).open(&label.id)?;
@@ -246,31 +233,12 @@ fn checked(bucket: &Bucket, progress: &Progress) -> Result<Vec<CheckedSnapshot>,
         found.peek().is_some() && found.all(|result| result.damage.is_none())
     };
     let row = |Checked { id, series, damage }: &Checked| {
-        let backup = labels.iter().filter(|label| label.id == *id).find_map(cluster::backup_of);
+        let backup = labels.iter().filter(|label| label.id == *id).find_map(backup_of);
         let lost = backup.into_iter().flat_map(|backup| backup.snapshots).find(|id| !is_sound(&id.to_string()));
         let damage = damage.clone().or(lost.map(|id| format!("its snapshot {id} is missing or damaged")));
         CheckedSnapshot { id: id.clone(), of: series.clone(), damage }
     };
     Ok(results.iter().map(row).collect())
-}
-
-fn record_of(label: &Label) -> Option<Snapshot> {
-    minicbor::decode(&label.record).ok().filter(|_| cluster::cluster_of(label).is_none())
-}
-
-/// Describes a snapshot in a bucket.
-pub fn stored(label: &Label) -> StoredSnapshot {
-    let cluster = cluster::cluster_of(label).map(str::to_owned);
-    StoredSnapshot {
-        id: label.id.clone(),
-        taken_at: label.taken_at.to_string(),
-        volume: cluster.is_none().then(|| label.series.clone()),
-        node: record_of(label).map(|record| record.node_name),
-        size: label.bytes,
-        key: label.key_name(),
-        backup: cluster::backup_of(label).as_ref().map(told_backup),
-        cluster,
-    }
 }
 
 fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
@@ -284,7 +252,7 @@ fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
         timezone: target.schedule.as_ref().map(|timing| timing.timezone.clone()),
         keep: target.keep,
         next_at: known.next_attempt(name).map(|(at, _)| at.to_string()),
-        backups: history.backups.iter().map(told_backup).collect(),
+        backups: history.backups.iter().map(cluster_backup).collect(),
         last_run: history.last.as_ref().map(|run| BackupRun {
             id: run.id.to_string(),
             node: view.nodes.iter().find(|node| node.key == run.node).map(|node| node.name.to_string()),
@@ -292,15 +260,5 @@ fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
             state: run.state.word().to_owned(),
             error: if let RunState::Failed(error) = &run.state { Some(error.clone()) } else { None },
         }),
-    }
-}
-
-fn told_backup(backup: &Backup) -> ClusterBackup {
-    ClusterBackup {
-        id: backup.id.to_string(),
-        taken_at: backup.at.to_string(),
-        snapshots: backup.snapshots.iter().map(ToString::to_string).collect(),
-        incomplete: backup.incomplete.iter().map(ToString::to_string).collect(),
-        omitted_secrets: backup.omitted.clone(),
     }
 }

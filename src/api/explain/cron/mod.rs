@@ -3,12 +3,12 @@
 pub(crate) mod barred;
 pub(crate) mod nats_values;
 pub(crate) mod rows;
-pub mod slots;
 
 use narun_client::wire::cron::{Cron, CronHistory, CronJob, CronRow};
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
+use narun_describe::slots;
 use narun_engine::view::{RevisionView, ServiceView, View};
 use narun_ledger::command::CronKey;
 use narun_ledger::question::Account;

@@ -31,7 +31,7 @@ fn rewrite(row: &mut CronRow, has_launcher: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::samples::run;
+    use narun_describe::samples::run;
 
     #[test]
     fn attempts_count_from_zero_and_failures_to_start_have_three_words() {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::time::Wall;
 use narun_core::traffic::{Failure, FailureCause};
+use narun_describe::words;
 use narun_engine::traffic::view::RouteState;
 use narun_engine::view::View;
 
 use super::Finding;
 use crate::ApiState;
-use crate::explain::words;
 use crate::traffic::{Totals, cause_word, totals};
 
 /// How long a failure is mentioned: long enough for a user who has been alerted to ask.
@@ -18,13 +18,6 @@ const MENTIONED_FOR: Duration = Duration::from_secs(3_600);
 
 /// How long after its last failure a route counts as failing.
 const FAILING_FOR: Duration = Duration::from_secs(60);
-
-/// The entry of `hosts` that serves a host name: the name itself, or else its wildcard.
-pub fn routed_host<'a>(name: &str, hosts: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let name = name.trim_end_matches('.').to_ascii_lowercase();
-    let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    hosts.filter(|host| *host == name || Some(*host) == wildcard.as_deref()).min_by_key(|host| *host != name)
-}
 
 /// The state of the API's route, if it has this host.
 pub(super) fn of_api(view: &View, host: &str) -> Option<Finding> {
@@ -61,7 +54,7 @@ pub(super) async fn findings(state: &ApiState, view: &View, service: &str, host:
             format!("`narun service maintenance {name} off` ends it"),
         )
     });
-    let now = crate::cron::now();
+    let now = narun_sys::clock::now();
     let mut routes = totals(state.usage.requests(name).await.routes);
     routes.retain(|route| host.is_none_or(|host| route.sums.host == host));
     let failures = routes.iter().flat_map(|route| route.failures.iter().map(move |failure| (route, failure)));

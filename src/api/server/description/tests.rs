@@ -42,11 +42,11 @@ use narun_client::wire::workflows::{
 use narun_client::wire::*;
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
+use narun_describe::why::Finding;
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 
-use crate::explain::why::Finding;
 use crate::server::routes::{Route, routes};
 use crate::testing::{Api, app, app_revision, view};
 use narun_client::wire::impact::{Impact, ImpactWanted};

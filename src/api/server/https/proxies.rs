@@ -1,60 +1,19 @@
 //! Trusted reverse proxies, which report the client's address and their path prefix. Pure.
 
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use axum::http::header::FORWARDED;
 use axum::http::{HeaderMap, Request, Uri};
+
+use narun_core::cidr::Cidr;
 
 /// `X-Forwarded-For` and `X-Forwarded-Prefix`, as nginx, Caddy, HAProxy and Traefik send them.
 const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 
-/// An IP address or a CIDR network.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
-#[cbor(map)]
-pub struct Proxy {
-    #[n(0)]
-    address: IpAddr,
-    /// The prefix length.
-    #[n(1)]
-    bits: u8,
-}
-
-impl Proxy {
-    /// The address and the prefix length.
-    pub fn network(self) -> (IpAddr, u8) {
-        (self.address, self.bits)
-    }
-
-    fn contains(&self, address: IpAddr) -> bool {
-        let bits = |address: IpAddr| match address {
-            IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, false),
-            IpAddr::V6(address) => (address.to_bits(), true),
-        };
-        let ((own, kind), (other, other_kind)) = (bits(self.address), bits(address));
-        let rest = 128 - u32::from(self.bits);
-        kind == other_kind && own.checked_shr(rest) == other.checked_shr(rest)
-    }
-}
-
-impl FromStr for Proxy {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("invalid address or network `{text}`: expected a form such as `10.0.0.1` or `10.0.0.0/8`");
-        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let address: IpAddr = address.trim().parse().map_err(|_| wrong())?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(most), |bits| bits.trim().parse().map_err(|_| wrong()))?;
-        if bits > most { Err(wrong()) } else { Ok(Self { address, bits }) }
-    }
-}
-
 /// The trusted proxies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Proxies(pub Vec<Proxy>);
+pub struct Proxies(pub Vec<Cidr>);
 
 impl Proxies {
     fn trust(&self, address: IpAddr) -> bool {
@@ -150,11 +109,11 @@ mod tests {
             ("fd00::/8", "fd12::1", "fe80::1"),
             ("::/0", "::1", "1.2.3.4"),
         ] {
-            let network: Proxy = network.parse().unwrap();
+            let network: Cidr = network.parse().unwrap();
             assert!(network.contains(address(inside)) && !network.contains(address(outside)), "{network:?}");
         }
         for wrong in ["", "10.0.0.0/33", "host", "10.0.0.0/x", "10.0.0.0/-1"] {
-            assert!(wrong.parse::<Proxy>().is_err(), "{wrong}");
+            assert!(wrong.parse::<Cidr>().is_err(), "{wrong}");
         }
     }
 

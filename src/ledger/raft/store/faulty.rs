@@ -13,7 +13,7 @@ const SECTOR_LEN: usize = 512;
 
 /// A disk that outlives the process. Its clones are the same disk.
 #[derive(Clone)]
-pub(crate) struct Disk {
+pub struct Disk {
     platter: Arc<Mutex<Platter>>,
     /// The process that owns this handle. Once a later process has taken over the disk, this handle fails.
     boot_id: u64,
@@ -48,7 +48,7 @@ impl std::fmt::Debug for Disk {
 
 impl Disk {
     /// An empty disk. `seed` determines what a power cut destroys.
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         let platter = Platter {
             boot_id: 0,
             durable: Vec::new(),
@@ -63,7 +63,7 @@ impl Disk {
     }
 
     /// Hands the disk to the host's next process. The previous process cannot use it any more.
-    pub(crate) fn taken_over(&self) -> Self {
+    pub fn taken_over(&self) -> Self {
         self.restart(None);
         let mut platter = self.lock();
         platter.boot_id += 1;
@@ -71,18 +71,18 @@ impl Disk {
     }
 
     /// Simulates killing the process. The kernel still flushes its writes to disk.
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         let mut platter = self.lock();
         platter.sync();
         platter.has_power = false;
     }
 
-    pub(crate) fn has_power(&self) -> bool {
+    pub fn has_power(&self) -> bool {
         self.lock().has_power
     }
 
     /// Creates a new disk with this disk's durable content.
-    pub(crate) fn copy(&self, seed: u64) -> Self {
+    pub fn copy(&self, seed: u64) -> Self {
         let copy = Self::new(seed);
         copy.lock().durable = self.lock().durable.clone();
         copy.restart(None);
@@ -90,12 +90,12 @@ impl Disk {
     }
 
     /// Cuts the power now.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.lock().cut();
     }
 
     /// Restores power until operation `cut_at`.
-    pub(crate) fn restart(&self, cut_at: Option<u64>) {
+    pub fn restart(&self, cut_at: Option<u64>) {
         let mut platter = self.lock();
         platter.cut();
         platter.seen = platter.durable.clone();
@@ -103,13 +103,13 @@ impl Disk {
     }
 
     /// Cuts the power after this many more operations.
-    pub(crate) fn cut_after(&self, operations: u64) {
+    pub fn cut_after(&self, operations: u64) {
         let mut platter = self.lock();
         platter.cut_at = Some(platter.operations + operations);
     }
 
     /// The number of operations since power was restored.
-    pub(crate) fn operations(&self) -> u64 {
+    pub fn operations(&self) -> u64 {
         self.lock().operations
     }
 
@@ -118,10 +118,16 @@ impl Disk {
     }
 }
 
+/// Truncates the image of a disk, or extends it with zeros. Without optimization, `Vec::resize` writes single bytes.
+pub fn set_len(image: &mut Vec<u8>, len: usize) {
+    image.truncate(len);
+    image.extend_from_slice(&vec![0; len - image.len()]);
+}
+
 /// Writes bytes, and fills the gap before them if there is one.
 fn put(image: &mut Vec<u8>, at: usize, bytes: &[u8]) {
     if image.len() < at + bytes.len() {
-        image.resize(at + bytes.len(), 0);
+        set_len(image, at + bytes.len());
     }
     image[at..at + bytes.len()].copy_from_slice(bytes);
 }
@@ -144,7 +150,7 @@ impl Platter {
     fn sync(&mut self) {
         for operation in std::mem::take(&mut self.unsynced) {
             match operation {
-                Operation::SetLen(len) => self.durable.resize(len, 0),
+                Operation::SetLen(len) => set_len(&mut self.durable, len),
                 Operation::Write(at, bytes) => put(&mut self.durable, at, &bytes),
             }
         }
@@ -171,7 +177,7 @@ impl Platter {
             match operation {
                 Operation::SetLen(len) => {
                     if number < whole || self.random.random_bool(likely) {
-                        self.durable.resize(len, 0);
+                        set_len(&mut self.durable, len);
                     }
                 }
                 Operation::Write(at, bytes) => {
@@ -214,7 +220,7 @@ impl StorageBackend for Disk {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let (mut platter, len) = (self.lock(), usize::try_from(len).map_err(io::Error::other)?);
         platter.step(self.boot_id)?;
-        platter.seen.resize(len, 0);
+        set_len(&mut platter.seen, len);
         platter.unsynced.push(Operation::SetLen(len));
         Ok(())
     }

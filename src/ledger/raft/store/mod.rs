@@ -16,8 +16,8 @@ mod writer;
 
 #[cfg(test)]
 mod conformance;
-#[cfg(test)]
-pub(crate) mod faulty;
+#[cfg(any(test, feature = "testing"))]
+pub mod faulty;
 #[cfg(test)]
 mod torn;
 

@@ -12,6 +12,8 @@ use redb::Database;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use narun_ledger_core::bug;
+
 use super::rows::{self, Write};
 use super::seal::Seal;
 use crate::raft::types::TypeConfig;

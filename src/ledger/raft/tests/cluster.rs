@@ -18,6 +18,7 @@ use narun_crdt::document::RevisionId;
 use crate::command::{Claim, Command, CronKey, Decide, LeaseKey, Reply, SessionId};
 use crate::leader::{Wanted, Wants};
 use crate::question::{Answer, LedgerStatus, Question};
+use crate::raft::fabric::Fabric;
 use crate::raft::gate::Gate;
 use crate::raft::runtime::scope;
 use crate::raft::store::faulty::Disk;
@@ -25,7 +26,6 @@ use crate::raft::store::recover::recover_in;
 use crate::raft::store::{Store, WriterTask};
 use crate::raft::{Ledger, Running, Settings, Stopped};
 use crate::run::{OnNodeLoss, Overlap, Trigger};
-use crate::sim::fabric::Fabric;
 use crate::time::Slot;
 use crate::voters::Candidate;
 

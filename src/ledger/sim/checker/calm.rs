@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Evidence;
-use crate::sim::history::{Affected, Moment};
+use crate::history::{Affected, Moment};
 
 /// The largest set of hosts that were up throughout the interval, could reach each other, and included a majority of
 /// the voters. Every other host was cut off from all of them or from none.

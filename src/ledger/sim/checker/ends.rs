@@ -1,9 +1,10 @@
 //! Checks the ends of runs: each record describes the program that ran under its fence.
 
+use narun_ledger::run::{Run, RunEnd, RunStatus, Trigger};
+
 use super::calm::sound_majority;
 use super::{Case, due};
-use crate::run::{Run, RunEnd, RunStatus, Trigger};
-use crate::sim::history::{Affected, End, Moment, Start};
+use crate::history::{Affected, End, Moment, Start};
 
 /// How long a run may stay open after its last program has exited. This includes retry delays and the wait for an
 /// unreachable node.
@@ -84,7 +85,7 @@ fn check_loss(case: &Case<'_>, run: &Run, end: &RunEnd, starts: &[&Start], viola
 /// Checks that every end is recorded once all faults are over.
 fn check_open(case: &Case<'_>, run: &Run, starts: &[&Start], violations: &mut Vec<String>) {
     let last = starts.iter().map(|start| start.end.map_or(case.evidence.end, |end| end.at)).max();
-    let since = last.unwrap_or_else(|| due(crate::time::Slot::at(run.scheduled)));
+    let since = last.unwrap_or_else(|| due(narun_ledger::time::Slot::at(run.scheduled)));
     if case.evidence.end.saturating_sub(since) > OPEN_FOR {
         violations.push(format!(
             "{:?} is open, {} ms after its last sign of life",

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::RunId;
+use narun_ledger::job::{Job, JobQuery};
+use narun_ledger::machine::Machine;
+use narun_ledger::run::{OnNodeLoss, RunEnd, RunStatus};
 
 use super::Evidence;
-use crate::job::{Job, JobQuery};
-use crate::machine::Machine;
-use crate::run::{OnNodeLoss, RunEnd, RunStatus};
-use crate::sim::history::{Affected, Cause, Moment, Start};
-use crate::sim::jobs::is_job;
+use crate::history::{Affected, Cause, Moment, Start};
+use crate::jobs::is_job;
 
 /// How long after its timeout or cancellation a job must have ended.
 const STOPS_WITHIN: Moment = 4_000;

@@ -13,14 +13,14 @@ mod workflow_runs;
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::RunId;
+use narun_ledger::machine::Machine;
+use narun_ledger::question::Account;
+use narun_ledger::run::Run;
+use narun_ledger::time::Slot;
 
 use super::EPOCH;
 use super::catalog::{Catalog, CronJob};
 use super::history::{History, Moment, Start};
-use crate::machine::Machine;
-use crate::question::Account;
-use crate::run::Run;
-use crate::time::Slot;
 
 /// Everything known after a simulation.
 pub(super) struct Evidence<'a> {

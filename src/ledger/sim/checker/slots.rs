@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use narun_ledger::run::{Gap, GapReason, RunStatus, Trigger};
+use narun_ledger::runner::CronPlan;
+use narun_ledger::time::Slot;
 use narun_spec::CatchUp;
 
 use super::calm::sound_majority;
 use super::{Case, Verdict, due};
-use crate::run::{Gap, GapReason, RunStatus, Trigger};
-use crate::runner::CronPlan;
-use crate::sim::VIEW_LAG;
-use crate::sim::catalog::slot_of;
-use crate::sim::history::Moment;
-use crate::time::Slot;
+use crate::VIEW_LAG;
+use crate::catalog::slot_of;
+use crate::history::Moment;
 
 /// How far the ledger may be behind after the faults are over.
 const BEHIND: Moment = 42_000;

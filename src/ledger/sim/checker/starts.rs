@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::RunId;
+use narun_ledger::run::{Fence, OnNodeLoss, Overlap, RunStatus, Trigger};
 use narun_spec::{CatchUp, Concurrency, CronPolicy};
 
 use super::calm::sound_majority;
 use super::{Case, due};
-use crate::run::{Fence, OnNodeLoss, Overlap, RunStatus, Trigger};
-use crate::sim::VIEW_LAG;
-use crate::sim::history::{Affected, Cause, History, Moment, Start};
-use crate::sim::jobs::is_job;
+use crate::VIEW_LAG;
+use crate::history::{Affected, Cause, History, Moment, Start};
+use crate::jobs::is_job;
 
 /// How long before its slot a run may start: the clocks of its node and of the leader may each be off by half of this.
 const EARLY: Moment = 4_000;

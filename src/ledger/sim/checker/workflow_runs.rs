@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use narun_core::ids::RunId;
+use narun_ledger::job::{JobQuery, JobState};
+use narun_ledger::machine::Machine;
+use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery, WorkflowRunStep};
 use narun_spec::workflow::graph::Outcome;
 
 use super::Evidence;
 use super::starts::is_host_troubled;
-use crate::job::{JobQuery, JobState};
-use crate::machine::Machine;
-use crate::sim::history::{Cause, Moment, Start};
-use crate::sim::workflow_runs::Begun;
-use crate::workflow_run::{WorkflowRun, WorkflowRunQuery, WorkflowRunStep};
+use crate::history::{Cause, Moment, Start};
+use crate::workflow_runs::Begun;
 
 /// How long after a cancellation a node may still start a job that it was assigned earlier. A node that was paused or
 /// cut off may do so later.

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use rand::RngExt;
 
 use super::{Event, SimCluster};
-use crate::sim::faults::Fault;
-use crate::sim::history::Affected;
+use crate::faults::Fault;
+use crate::history::Affected;
 
 impl SimCluster {
     pub(super) async fn inject(&mut self, fault: Fault) {

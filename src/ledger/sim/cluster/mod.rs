@@ -17,8 +17,9 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::sleep_until;
 
+use narun_ledger::raft::fabric::{Fabric, MessageFaults};
+
 use super::catalog::{Catalog, View};
-use super::fabric::{Fabric, MessageFaults};
 use super::history::{Affected, History, Moment};
 use super::host::{Host, Input, ProcessExit};
 use super::{DISK_PAUSE_US, Setup, node};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use narun_core::ids::NodeKey;
+use narun_ledger::machine::Machine;
+use narun_ledger::question::LedgerStatus;
+use narun_ledger::voters::Candidate;
 
 use super::{SETTLED_WITHIN, SimCluster};
-use crate::machine::Machine;
-use crate::question::LedgerStatus;
-use crate::sim::faults::Target;
-use crate::voters::Candidate;
+use crate::faults::Target;
 
 impl SimCluster {
     /// The current targets for faults.
@@ -118,7 +118,7 @@ impl SimCluster {
     }
 
     /// The voters' state machines once all have applied the same entries, or as they are after a timeout.
-    pub(in crate::sim) async fn settled_machines(&mut self) -> Vec<(usize, Machine)> {
+    pub(crate) async fn settled_machines(&mut self) -> Vec<(usize, Machine)> {
         for _ in 0..SETTLED_WITHIN {
             let machines = self.machines();
             let applied: BTreeSet<u64> = machines.iter().map(|(_, machine)| machine.applied()).collect();

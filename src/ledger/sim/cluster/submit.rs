@@ -5,14 +5,15 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::sleep;
 
+use narun_ledger::command::{Command, Reply};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::raft::Ledger;
+use narun_ledger::workflow_run::WorkflowRunStep;
+
 use super::{Event, SimCluster};
-use crate::command::{Command, Reply};
-use crate::question::{Answer, Question};
-use crate::raft::Ledger;
-use crate::sim::history::Moment;
-use crate::sim::jobs::{Submitted, draw};
-use crate::sim::workflow_runs::{self, Begun};
-use crate::workflow_run::WorkflowRunStep;
+use crate::history::Moment;
+use crate::jobs::{Submitted, draw};
+use crate::workflow_runs::{self, Begun};
 
 /// The interval between two submissions, in milliseconds.
 const EVERY: std::ops::Range<Moment> = 20..600;
@@ -32,7 +33,7 @@ impl SimCluster {
         let is_double = self.random.random_range(0..10) == 0;
         let second = is_double.then(|| {
             let again = draw(&mut self.random, super::super::EPOCH);
-            crate::job::NewJob { id: again.id, ..first.clone() }
+            narun_ledger::job::NewJob { id: again.id, ..first.clone() }
         });
         for new in [Some(first), second].into_iter().flatten() {
             let job = self.lock().jobs.len();

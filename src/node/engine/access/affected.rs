@@ -6,7 +6,7 @@ use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
 use narun_crdt::traffic::DEFAULT_PAGE;
-use narun_ledger::survey::{Survey, Work};
+use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::traffic::Tls;
 use narun_spec::workflow::{self, Workflow};
 use narun_spec::{QUEUE_DEFAULT, RunMode, ServiceSpec};

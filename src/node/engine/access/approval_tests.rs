@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use narun_core::time::Wall;
-use narun_ledger::command::Command;
-use narun_ledger::workflow_run::approval::{self, ApprovalRequest};
-use narun_ledger::workflow_run::{ApprovalDecision, WorkflowRun};
+use narun_ledger_core::command::Command;
+use narun_ledger_core::workflow_run::approval::{self, ApprovalRequest};
+use narun_ledger_core::workflow_run::{ApprovalDecision, WorkflowRun};
 use narun_spec::workflow::graph::Outcome;
 
 use super::tests::{PLAIN, World};
@@ -38,7 +38,7 @@ impl World {
     }
 
     fn states(&self) -> String {
-        let state = |step: &narun_ledger::workflow_run::WorkflowRunStep| match &step.end {
+        let state = |step: &narun_ledger_core::workflow_run::WorkflowRunStep| match &step.end {
             Some(end) => end.outcome.word(),
             None if step.begun.is_some() => "open",
             None => "pending",

@@ -20,7 +20,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::root::STEPS_DIR;
 use narun_crdt::access::{Action, Grant, Right, Token};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
-use narun_ledger::states::StepAttempt;
+use narun_ledger_core::states::StepAttempt;
 use narun_spec::workflow::recipe::Recipe;
 use narun_spec::workflow::{Step, Work};
 
@@ -277,8 +277,8 @@ mod tests {
     use std::time::Duration;
 
     use narun_crdt::ticket::ticket_id;
-    use narun_ledger::command::Command;
-    use narun_ledger::job::NewJob;
+    use narun_ledger_core::command::Command;
+    use narun_ledger_core::job::NewJob;
 
     use super::super::tests::{By, PLAIN, World};
     use super::*;
@@ -451,7 +451,7 @@ mod tests {
         let (attempt, _) = world.attempt("a1").unwrap();
         world.solo.end(attempt, 1);
         world.pass(10);
-        let query = narun_ledger::job::JobQuery { limit: 1, ..Default::default() };
+        let query = narun_ledger_core::job::JobQuery { limit: 1, ..Default::default() };
         let job = world.solo.machine.jobs(&query).jobs.remove(0).new;
         let copy = NewJob { id: RunId([9; 16]), request: [9; 16], like: Some(job.id), ..job };
         world.solo.launched.clear();

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::confinement::Reach;
 use narun_core::ids::{BlobHash, FileName, InstanceId, SecretName};
 use narun_core::image::Image;
 use narun_core::plan::{LaunchPlan, ProcessEvent};
 use narun_core::platform::Platform;
 use narun_crdt::ticket::ticket_id;
-use narun_ledger::command::Command;
-use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery};
+use narun_ledger_core::command::Command;
+use narun_ledger_core::workflow_run::{WorkflowRun, WorkflowRunQuery};
 
 use super::*;
 use crate::effect::{Effect, Response};

@@ -8,7 +8,7 @@ use narun_crdt::access::{Grant, Right, Token};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::ticket::ticket_id;
 use narun_crdt::workflow_file::Deployer;
-use narun_ledger::survey::{Survey, UNSTARTED_MAX};
+use narun_ledger_core::survey::{Survey, UNSTARTED_MAX};
 
 use super::authorize;
 use crate::Engine;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::SecretName;
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
 use narun_core::platform::Platform;
 use narun_crdt::access::{Grant, Right};
 use narun_crdt::ticket::ticket_id;
-use narun_ledger::command::Command;
+use narun_ledger_core::command::Command;
 
 use super::view::AppOutcome;
 use super::*;

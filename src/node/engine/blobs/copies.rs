@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 
-use narun_blobs::event::BlobEvent;
-use narun_blobs::inventory::{Item, Reason};
-use narun_blobs::plan::{Holders, Sweep, Urgency};
+use narun_blobs_core::event::BlobEvent;
+use narun_blobs_core::inventory::{Item, Reason};
+use narun_blobs_core::plan::{Holders, Sweep, Urgency};
 use narun_core::backoff::Backoff;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;

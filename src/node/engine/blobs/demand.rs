@@ -7,7 +7,7 @@ use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::release::Blob;
 use narun_crdt::catalog::DocKey;
-use narun_ledger::job::{BlobChanges, JobBlob};
+use narun_ledger_core::job::{BlobChanges, JobBlob};
 
 /// A reference to a blob from one retained revision of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]

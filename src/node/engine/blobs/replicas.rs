@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_blobs::plan::{Holders, replica_nodes};
+use narun_blobs_core::plan::{Holders, replica_nodes};
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_crdt::roster::{HashPart, Holdings, Subject};
 

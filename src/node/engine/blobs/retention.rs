@@ -5,8 +5,8 @@ pub(crate) mod occupied;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use narun_blobs::inventory::{Cleanup, Inventory, Reason};
-use narun_blobs::plan::{Sweep, replica_nodes};
+use narun_blobs_core::inventory::{Cleanup, Inventory, Reason};
+use narun_blobs_core::plan::{Sweep, replica_nodes};
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::roster::HostProblem;

@@ -8,7 +8,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Epoch;
-use narun_gossip::message::UpdateId;
+use narun_gossip_core::message::UpdateId;
 
 use crate::effect::Response;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::{Mono, Wall};
-use narun_gossip::sync::Offer;
+use narun_gossip_core::sync::Offer;
 
 use crate::Engine;
 use crate::view::NodeStatus;

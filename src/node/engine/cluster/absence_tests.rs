@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use narun_crdt::catalog::DocKey;
-use narun_gossip::event::NetworkEvent;
-use narun_gossip::sync::Offer;
+use narun_gossip_core::event::NetworkEvent;
+use narun_gossip_core::sync::Offer;
 
 use crate::effect::Table;
 use crate::input::Request;
@@ -179,7 +179,7 @@ fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
     let role = narun_crdt::admission::Role::MEMBER;
     a.request(Request::CreateTicket { ttl, uses: 1, role, secret }).unwrap();
     let name = NodeName::new("n3").unwrap();
-    a.request(Request::Admit(narun_gossip::event::Admit {
+    a.request(Request::Admit(narun_gossip_core::event::Admit {
         key: NodeKey([3; 32]),
         name,
         addresses: vec![],

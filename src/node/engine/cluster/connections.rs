@@ -1,8 +1,8 @@
 //! Decides which connections this node keeps, and sends the gossip that is due. Pure.
 //!
-//! A small cluster is a full mesh. In a larger one a node keeps only its neighbors (`narun_gossip::neighbors`), and for
-//! a while the members that it has a message for. The transport dials any other member when a stream is opened, and
-//! closes that connection when it is idle. So code that needs a member asks whether it is
+//! A small cluster is a full mesh. In a larger one a node keeps only its neighbors (`narun_gossip_core::neighbors`),
+//! and for a while the members that it has a message for. The transport dials any other member when a stream is opened,
+//! and closes that connection when it is idle. So code that needs a member asks whether it is
 //! [`reachable`](super::Cluster::reachable), not whether it is connected.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
-use narun_gossip::membership::Liveness;
-use narun_gossip::message::Message;
-use narun_gossip::neighbors::FULL_MESH_MAX;
-use narun_gossip::sync::{self, Roots};
+use narun_gossip_core::membership::Liveness;
+use narun_gossip_core::message::Message;
+use narun_gossip_core::neighbors::FULL_MESH_MAX;
+use narun_gossip_core::sync::{self, Roots};
 
 use crate::Engine;
 use crate::compat::Feature;

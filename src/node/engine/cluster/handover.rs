@@ -16,10 +16,10 @@ use rand::RngExt;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
-use narun_gossip::sync;
-use narun_ledger::command::{self, Command, Reply};
-use narun_ledger::question::{Answer as Answered, LedgerStatus, Question};
-use narun_ledger::survey::{Survey, SurveyScope};
+use narun_gossip_core::sync;
+use narun_ledger_core::command::{self, Command, Reply};
+use narun_ledger_core::question::{Answer as Answered, LedgerStatus, Question};
+use narun_ledger_core::survey::{Survey, SurveyScope};
 
 use super::votes::PATIENCE;
 use crate::Engine;

@@ -189,7 +189,7 @@ mod tests {
     use narun_core::ids::ClusterId;
     use narun_core::time::{Now, Wall};
     use narun_crdt::admission::{Admission, Role};
-    use narun_gossip::membership::{Believed, Liveness};
+    use narun_gossip_core::membership::{Believed, Liveness};
 
     use super::*;
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::admission::Admission;
-use narun_gossip::membership::{Believed, Liveness};
+use narun_gossip_core::membership::{Believed, Liveness};
 
 use crate::view::NodeStatus;
 

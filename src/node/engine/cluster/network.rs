@@ -7,9 +7,9 @@ use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
 use narun_crdt::roster::{HashPart, Subject, Taken, record_key};
-use narun_gossip::event::NetworkEvent;
-use narun_gossip::message::{Message, Stretch, Tombstone, Update, is_of_later_version};
-use narun_gossip::sync::{self, Offer, Roots};
+use narun_gossip_core::event::NetworkEvent;
+use narun_gossip_core::message::{Message, Stretch, Tombstone, Update, is_of_later_version};
+use narun_gossip_core::sync::{self, Offer, Roots};
 
 use super::addresses::to_dial;
 use super::reports::About;
@@ -206,7 +206,7 @@ impl Engine {
                 out.send(from, &sync::roots(&self.catalog, &self.roster));
             }
             Ok(_) => {
-                let id = narun_gossip::message::UpdateId::of(bytes);
+                let id = narun_gossip_core::message::UpdateId::of(bytes);
                 out.send_when_durable(from, &Message::Acknowledge(id));
             }
             Err(_) => {}
@@ -420,7 +420,7 @@ impl Engine {
     }
 
     /// Gossips a local change to a document once it is durable. Returns the update's ID.
-    pub(crate) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> narun_gossip::message::UpdateId {
+    pub(crate) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> narun_gossip_core::message::UpdateId {
         self.spread_document_and(delta, false, out)
     }
 
@@ -442,7 +442,7 @@ impl Engine {
         delta: DocDelta,
         acknowledge: bool,
         out: &mut Out,
-    ) -> narun_gossip::message::UpdateId {
+    ) -> narun_gossip_core::message::UpdateId {
         let news = Update::Document(delta).encode();
         let peers = self.membership.peers().unwrap_or(self.cluster.connected());
         let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, acknowledge);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::NodeName;
 use narun_core::plan::ProcessEvent;
 use narun_core::refusal::RefusalCode;

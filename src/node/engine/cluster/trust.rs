@@ -14,8 +14,8 @@ use narun_crdt::catalog::{DocDelta, DocKey};
 use narun_crdt::document::{REVISIONS_MAX, RevisionId};
 use narun_crdt::roster::{Subject, record_key};
 use narun_crdt::trust::{ADMISSIONS_MAX, Gone, Trust};
-use narun_gossip::event::Admit;
-use narun_gossip::message::{Message, Update, UpdateId};
+use narun_gossip_core::event::Admit;
+use narun_gossip_core::message::{Message, Update, UpdateId};
 
 use crate::Engine;
 use crate::effect::{Effect, Response, Table};
@@ -407,13 +407,13 @@ impl Engine {
             return Ok(Response::MembershipProof(self.trust_state.trust.proof(key)));
         }
         let mut trust = self.trust_state.trust.clone();
-        let news: Vec<&Signed> = shown.iter().filter(|signed| trust.document_of(signed).is_none()).collect();
+        let news: Vec<&Signed> = shown.iter().filter(|signed| trust.statement(signed).is_none()).collect();
         for signed in &news {
             trust.take(&*self.config.signatures, signed);
         }
         if !news.is_empty() && trust.verdict().members.contains_key(key) {
             for signed in news {
-                if let Some(document) = trust.document_of(signed) {
+                if let Some(document) = trust.statement(signed).map(DocKey::statement) {
                     self.state(&document, signed, out);
                 }
             }

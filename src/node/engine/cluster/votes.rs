@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use narun_core::ids::NodeKey;
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_ledger::question::LedgerStatus;
+use narun_ledger_core::question::LedgerStatus;
 
 use super::handover::Verdict;
 use crate::Engine;

@@ -281,7 +281,7 @@ impl Engine {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::ids::RunId;
     use narun_core::plan::ProcessEvent;
 
@@ -508,7 +508,7 @@ pub(crate) mod tests {
         assert_eq!((refusal.code, refusal.message.contains("`web`")), (RefusalCode::Conflict, true));
         assert_eq!(delete(&mut node, "conf", true), Ok(Response::Deleted { existed: true }));
         assert_eq!(delete(&mut node, "conf", false), Ok(Response::Deleted { existed: false }));
-        node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         // The blob stays as long as a retained revision needs it.
         node.wait(std::time::Duration::from_secs(3600));
         assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());

@@ -19,7 +19,7 @@ use narun_core::ids::{
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::revision::Revision;
-use narun_ledger::question::{Answer, Question};
+use narun_ledger_core::question::{Answer, Question};
 
 use crate::Engine;
 use crate::effect::{Effect, Table};

@@ -22,7 +22,7 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::document::Content as Document;
 use narun_crdt::secret::{Reader, Sealing, Secret};
-use narun_ledger::survey::Survey;
+use narun_ledger_core::survey::Survey;
 use narun_spec::{OnChange, ServiceSpec};
 
 use crate::Engine;
@@ -682,7 +682,7 @@ fn score(name: &SecretName, node: &NodeKey) -> [u8; 32] {
 mod tests {
     use std::time::Duration;
 
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::ids::NodeName;
     use narun_core::plan::LaunchPlan;
 

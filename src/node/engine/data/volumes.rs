@@ -273,9 +273,9 @@ impl Engine {
 mod tests {
     use std::time::Duration;
 
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::ids::{NodeName, VolumeName};
-    use narun_gossip::event::NetworkEvent;
+    use narun_gossip_core::event::NetworkEvent;
 
     use super::*;
     use crate::effect::Response;

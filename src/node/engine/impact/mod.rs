@@ -8,7 +8,7 @@ mod objects;
 
 use narun_core::ids::{FileName, NodeName, SecretName, ServiceName};
 use narun_core::refusal::Refusal;
-use narun_ledger::survey::{Survey, Work};
+use narun_ledger_core::survey::{Survey, Work};
 
 use crate::Engine;
 use crate::input::WhichVolumes;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_blobs::plan::replica_nodes;
+use narun_blobs_core::plan::replica_nodes;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::State;
-use narun_ledger::survey::Survey;
+use narun_ledger_core::survey::Survey;
 use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};

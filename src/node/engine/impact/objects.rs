@@ -5,7 +5,7 @@ use std::fmt;
 use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::roster::HeldVolume;
-use narun_ledger::survey::{Survey, Work};
+use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};

@@ -18,7 +18,7 @@ use narun_core::plan::{Kept, PortProbe, ProcessEvent};
 use narun_core::time::{Mono, Now};
 use narun_core::traffic::Port;
 use narun_crdt::roster::State;
-use narun_ledger::command::LeaseKey;
+use narun_ledger_core::command::LeaseKey;
 use narun_spec::traffic::{DRAIN_SECONDS, Target};
 use narun_spec::{ServiceSpec, Timing};
 

@@ -18,7 +18,7 @@ use narun_core::release::GivenRelease;
 use narun_core::root::GivenRoot;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::shared_file::Pinned;
-use narun_ledger::run::{Fence, Run};
+use narun_ledger_core::run::{Fence, Run};
 use narun_spec::workflow::STEP_PROGRAM;
 use narun_spec::workflow::recipe::{Recipe, places};
 use narun_spec::{Health, ListenSocket, Mount, Placement, RunMode, ServiceSpec, Source, Volume};

@@ -27,7 +27,7 @@ use narun_core::ports::GivenPort;
 use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
 use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
-use narun_ledger::run::Fence;
+use narun_ledger_core::run::Fence;
 use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing};
 
 use crate::EngineConfig;

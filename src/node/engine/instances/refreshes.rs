@@ -134,7 +134,7 @@ impl Refreshes {
 
 #[cfg(test)]
 mod tests {
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::confinement::Enforced;
     use narun_core::plan::{Kept, ProcessEvent};
     use narun_core::refusal::RefusalCode;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use narun_core::confinement::Enforced;
 use narun_core::ids::RunId;
 use narun_core::plan::{Ended, ProcessEvent};
-use narun_ledger::run::RunStatus;
+use narun_ledger_core::run::RunStatus;
 
 use crate::effect::Effect;
 use crate::input::Input;

@@ -112,7 +112,7 @@ impl Engine {
 mod tests {
     use std::time::Duration;
 
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::confinement::Enforced;
     use narun_core::ids::{NodeName, RunId};
     use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};

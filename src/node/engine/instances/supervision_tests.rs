@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{NodeName, RunId, ServiceName};
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};

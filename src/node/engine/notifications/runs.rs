@@ -8,10 +8,10 @@ use std::time::Duration;
 use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, State};
-use narun_ledger::job::{Job, JobQuery};
-use narun_ledger::question::{Answer, Happened, Happening, HappeningPage, Question};
-use narun_ledger::run::{Run, RunStatus};
-use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery};
+use narun_ledger_core::job::{Job, JobQuery};
+use narun_ledger_core::question::{Answer, Happened, Happening, HappeningPage, Question};
+use narun_ledger_core::run::{Run, RunStatus};
+use narun_ledger_core::workflow_run::{WorkflowRun, WorkflowRunQuery};
 
 use super::topics::{about, short};
 use super::{Known, Sender, digest, progress};

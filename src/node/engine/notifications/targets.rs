@@ -7,7 +7,7 @@ use rand::RngExt;
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target};
-use narun_ledger::survey::Survey;
+use narun_ledger_core::survey::Survey;
 
 use super::SENDER;
 use crate::Engine;

@@ -10,8 +10,8 @@ use narun_core::layout::{Layout, owner_of};
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent, Stop};
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
-use narun_ledger::run::Run;
-use narun_ledger::runner::{HeldAttempt, Permit};
+use narun_ledger_core::run::Run;
+use narun_ledger_core::runner::{HeldAttempt, Permit};
 use narun_spec::RunMode;
 use narun_spec::workflow::recipe::Report;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use narun_core::time::{Mono, Now, Wall};
-use narun_ledger::question::Answer;
+use narun_ledger_core::question::Answer;
 
 /// How long the ledger may be silent before that is reported. An election takes a second or two.
 const SILENCE_MAX: Duration = Duration::from_secs(4);

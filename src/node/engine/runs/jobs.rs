@@ -13,7 +13,7 @@ use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, job_service};
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
-use narun_ledger::job::{ClassSample, Job, JobBody, JobClass, Offer};
+use narun_ledger_core::job::{ClassSample, Job, JobBody, JobClass, Offer};
 use narun_spec::workflow::recipe::Recipe;
 
 use super::steps::Told;

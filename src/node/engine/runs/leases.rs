@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::{Mono, Wall};
-use narun_ledger::command::{CronKey, LeaseKey};
-use narun_ledger::leader::{Wanted, Wants};
-use narun_ledger::time::Slot;
-use narun_ledger::voters::{Candidate, DEAD_FOR};
+use narun_ledger_core::command::{CronKey, LeaseKey};
+use narun_ledger_core::leader::{Wanted, Wants};
+use narun_ledger_core::time::Slot;
+use narun_ledger_core::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
 use crate::Engine;

@@ -28,10 +28,10 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
-use narun_ledger::command::{CronKey, LeaseKey};
-use narun_ledger::question::LedgerStatus;
-use narun_ledger::runner::{Act, CronPlan, Runner, Specs};
-use narun_ledger::time::Slot;
+use narun_ledger_core::command::{CronKey, LeaseKey};
+use narun_ledger_core::question::LedgerStatus;
+use narun_ledger_core::runner::{Act, CronPlan, Runner, Specs};
+use narun_ledger_core::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{CronPolicy, RunMode};
 

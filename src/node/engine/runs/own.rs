@@ -12,9 +12,9 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
-use narun_ledger::run::{Fence, OnNodeLoss, Run, RunStatus, Trigger};
-use narun_ledger::runner::{Runner, attempt_of};
-use narun_ledger::time::{LedgerTime, Slot};
+use narun_ledger_core::run::{Fence, OnNodeLoss, Run, RunStatus, Trigger};
+use narun_ledger_core::runner::{Runner, attempt_of};
+use narun_ledger_core::time::{LedgerTime, Slot};
 
 use crate::view::OwnRun;
 

@@ -9,9 +9,9 @@ use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::LaunchPlan;
 use narun_core::prepared::PREPARED_MAX;
 use narun_core::time::Wall;
-use narun_ledger::command::CronKey;
-use narun_ledger::run::Run;
-use narun_ledger::runner::{EXPECTED_AFTER, Specs};
+use narun_ledger_core::command::CronKey;
+use narun_ledger_core::run::Run;
+use narun_ledger_core::runner::{EXPECTED_AFTER, Specs};
 
 use crate::Engine;
 use crate::effect::Effect;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeName, SecretName};
 use narun_core::plan::{LaunchPlan, ProcessEvent};
-use narun_ledger::runner::{EXPECTED_AFTER, EXPECTED_BEFORE};
+use narun_ledger_core::runner::{EXPECTED_AFTER, EXPECTED_BEFORE};
 
 use crate::effect::{Effect, Response};
 use crate::input::{Input, NewSecret, Request, SealedSecret};

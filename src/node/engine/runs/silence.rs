@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use narun_core::ids::ServiceName;
 use narun_core::time::{Mono, Now};
-use narun_ledger::runner::Runner;
-use narun_ledger::time::Slot;
+use narun_ledger_core::runner::Runner;
+use narun_ledger_core::time::Slot;
 
 /// How far ahead the last decided slot must be. Ordinary clock skew is smaller.
 const AHEAD_MIN: Duration = Duration::from_secs(5);

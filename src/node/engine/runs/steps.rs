@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{
     BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, WorkflowRunId,
     attempt_digits, attempt_service, workflow_run_digits, workflow_run_service,

@@ -9,8 +9,8 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
-use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob, PLAIN_BLOBS_MAX};
-use narun_ledger::run::OnNodeLoss;
+use narun_ledger_core::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob, PLAIN_BLOBS_MAX};
+use narun_ledger_core::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use crate::Engine;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::refusal::RefusalCode;
-use narun_ledger::command::{Command, CronKey, LeaseKey};
-use narun_ledger::run::RunStatus;
+use narun_ledger_core::command::{Command, CronKey, LeaseKey};
+use narun_ledger_core::run::RunStatus;
 
 use super::*;
 use crate::effect::Response;
@@ -334,7 +334,7 @@ fn what_was_suspended_is_known_by_its_revisions() {
     solo.end(run, 0);
     solo.wait(Duration::from_secs(2));
     let gaps: Vec<_> = solo.account("tick").gaps.iter().map(|gap| gap.reason).collect();
-    assert!(gaps.contains(&narun_ledger::run::GapReason::Suspended), "{gaps:?}");
+    assert!(gaps.contains(&narun_ledger_core::run::GapReason::Suspended), "{gaps:?}");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use narun_core::plan::LaunchPlan;
 use narun_core::trace::{SpanContext, TRACEPARENT};
-use narun_ledger::job::NewJob;
-use narun_ledger::run::Run;
+use narun_ledger_core::job::NewJob;
+use narun_ledger_core::run::Run;
 use narun_spec::{EnvVar, ServiceSpec};
 
 use crate::Engine;

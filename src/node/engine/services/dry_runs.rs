@@ -14,7 +14,7 @@ use narun_core::plan::ProcessEvent;
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
-use narun_gossip::message::Message;
+use narun_gossip_core::message::Message;
 use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 
 use super::eligibility::Fit;

@@ -168,7 +168,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use narun_blobs::event::BlobEvent;
+    use narun_blobs_core::event::BlobEvent;
     use narun_core::plan::Ended;
 
     use super::*;

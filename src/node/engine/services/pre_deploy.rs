@@ -21,9 +21,9 @@ use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
 use narun_crdt::roster::InstanceReport;
-use narun_ledger::command::{Command, CronKey};
-use narun_ledger::question::{Account, Answer, Question};
-use narun_ledger::run::{Run, RunStatus, Trigger};
+use narun_ledger_core::command::{Command, CronKey};
+use narun_ledger_core::question::{Account, Answer, Question};
+use narun_ledger_core::run::{Run, RunStatus, Trigger};
 
 use super::{Rev, Service};
 use crate::Engine;

@@ -13,7 +13,7 @@ use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::{Blob, PARTS_MAX, Release};
 use narun_crdt::document::RevisionId;
-use narun_ledger::job::NewJob;
+use narun_ledger_core::job::NewJob;
 use narun_spec::{NamedPlace, Place, Placement, ServiceSpec};
 
 use super::eligibility::Ineligible;

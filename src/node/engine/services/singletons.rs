@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::Mono;
-use narun_ledger::command::LeaseKey;
-use narun_ledger::run::Fence;
+use narun_ledger_core::command::LeaseKey;
+use narun_ledger_core::run::Fence;
 
 use super::Service;
 use super::placement::Assignment;

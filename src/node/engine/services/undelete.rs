@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_deleted_service_comes_back_with_its_data() {
         let mut node = Node::founder();
-        node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
         node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
         assert_eq!(started(&mut node), ["web-0"]);
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn after_a_day_the_binary_may_go() {
         let mut node = Node::founder();
-        node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         node.deploy("{name: web, tag: v1}").unwrap();
         node.obey();
         delete(&mut node, false);

@@ -14,7 +14,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use narun_blobs::limits::{Limit, Limits};
+use narun_blobs_core::limits::{Limit, Limits};
 use narun_core::ids::{NodeKey, NodeName, SecretName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun_blobs::limits::Limit;
+use narun_blobs_core::limits::Limit;
 use narun_core::ids::SecretName;
 use narun_core::time;
 use narun_spec::SLOTS_MAX;

@@ -138,7 +138,8 @@ fn a_node_that_would_run_programs_as_root_cannot_join() {
     node.request(input::Request::CreateTicket { ttl, uses: 1, role, secret }).unwrap();
     let mut join = |version: &str| {
         let (key, name) = (NodeKey([2; 32]), NodeName::new("n2").unwrap());
-        let admit = narun_gossip::event::Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
+        let admit =
+            narun_gossip_core::event::Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
         node.request(input::Request::Admit(admit))
     };
     assert!(join("0.12.1").unwrap_err().message.contains("programs.allow-root"));

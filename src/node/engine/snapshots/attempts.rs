@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_blobs::event::BlobEvent;
-use narun_blobs::plan::Sweep;
+use narun_blobs_core::event::BlobEvent;
+use narun_blobs_core::plan::Sweep;
 use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::plan::{Probe, ProcessEvent};

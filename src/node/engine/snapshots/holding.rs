@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_blobs::plan::{Holders, replica_nodes};
+use narun_blobs_core::plan::{Holders, replica_nodes};
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;

@@ -11,9 +11,9 @@ use rand::RngExt;
 use narun_core::ids::{InstanceId, VolumeId};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::snapshot::{Cause, Order, SnapshotId};
-use narun_ledger::command::{Command, CommandError, Reply};
-use narun_ledger::question::{Answer, Question};
-use narun_ledger::time::Slot;
+use narun_ledger_core::command::{Command, CommandError, Reply};
+use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::time::Slot;
 
 use super::{LOOK_EVERY, Stage};
 use crate::Engine;

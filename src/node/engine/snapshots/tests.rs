@@ -1,6 +1,6 @@
 //! The order of an attempt's steps, and what a failure at each of them leaves behind.
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{BlobHash, InstanceId};
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Blob;

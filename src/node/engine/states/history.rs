@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_blobs::plan::Sweep;
+use narun_blobs_core::plan::Sweep;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::state::{Record, Standing, Version};
-use narun_ledger::states::StateRow;
+use narun_ledger_core::states::StateRow;
 
 use crate::Engine;
 use crate::blobs::demand::Use;

@@ -22,10 +22,10 @@ use narun_core::time::Mono;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::secret::Reader;
 use narun_crdt::state::{StateContent, Version};
-use narun_ledger::command::{Command, CommandError, Reply};
-use narun_ledger::machine::STATES_MAX;
-use narun_ledger::question::{Answer, Question};
-use narun_ledger::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
+use narun_ledger_core::command::{Command, CommandError, Reply};
+use narun_ledger_core::machine::STATES_MAX;
+use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
 
 use crate::Engine;
 use crate::compat::Feature;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{BlobHash, SecretName};
 use narun_crdt::state::{KEY_AREA, StateContent};
-use narun_ledger::command::Command;
+use narun_ledger_core::command::Command;
 
 use super::{StateRequest, Write};
 use crate::input::{Input, Request};

@@ -15,7 +15,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::catalog::{DocKey, DocState};
 use narun_crdt::state::{Standing, StateContent, Version};
-use narun_ledger::states::{StateChange, StateRow, StepAttempt};
+use narun_ledger_core::states::{StateChange, StateRow, StepAttempt};
 
 use super::{Asking, StateResponse, Write, in_conflict, no_such_state, unavailable};
 use crate::Engine;

@@ -9,7 +9,7 @@ use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::target::{Backup, KEY_AREA, Location, RunState, Target, Timing, secret_of};
-use narun_ledger::survey::Survey;
+use narun_ledger_core::survey::Survey;
 use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use narun_core::time::Mono;
 use narun_crdt::upgrade::{Turn, Upgrade};
-use narun_ledger::command::{Command, Reply};
-use narun_ledger::question::{Answer, Question};
+use narun_ledger_core::command::{Command, Reply};
+use narun_ledger_core::question::{Answer, Question};
 
 use super::NodeState;
 use crate::Engine;

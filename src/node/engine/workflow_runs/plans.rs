@@ -11,10 +11,10 @@ use data_encoding::BASE64;
 use narun_core::ids::{NodeKey, SecretName, WorkflowRunId};
 use narun_core::time::Mono;
 use narun_crdt::secret::{Reader, Sealing};
-use narun_ledger::command::Command;
-use narun_ledger::question::{Answer, Question};
-use narun_ledger::survey::WaitingPlan;
-use narun_ledger::workflow_run::{ResealedPlan, WorkflowRunQuery};
+use narun_ledger_core::command::Command;
+use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::survey::WaitingPlan;
+use narun_ledger_core::workflow_run::{ResealedPlan, WorkflowRunQuery};
 
 use crate::Engine;
 use crate::effect::Effect;

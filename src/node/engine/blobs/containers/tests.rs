@@ -1,11 +1,11 @@
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
-use narun_blobs::inventory::Cleanup;
+use narun_blobs_core::event::BlobEvent;
+use narun_blobs_core::inventory::Cleanup;
 use narun_core::oci::{Config, Container, Layer};
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Release as Folder;
-use narun_ledger::job::BlobChanges;
+use narun_ledger_core::job::BlobChanges;
 
 use super::*;
 use crate::blobs::references::Release;

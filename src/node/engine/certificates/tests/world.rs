@@ -6,17 +6,17 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::plan::ProcessEvent;
 use narun_core::time::Now;
 use narun_crdt::admission::Role;
 use narun_crdt::certificate::task::{Outcome, Task};
-use narun_gossip::event::{Admit, NetworkEvent};
-use narun_ledger::command::{Command, Reply, Stamped};
-use narun_ledger::leader::{Leader, Wants};
-use narun_ledger::machine::Machine;
-use narun_ledger::question::{Answer, LedgerStatus, Question};
+use narun_gossip_core::event::{Admit, NetworkEvent};
+use narun_ledger_core::command::{Command, Reply, Stamped};
+use narun_ledger_core::leader::{Leader, Wants};
+use narun_ledger_core::machine::Machine;
+use narun_ledger_core::question::{Answer, LedgerStatus, Question};
 
 use super::ca::Ca;
 use crate::certificates::view::CertificateView;
@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    fn stamp(&self) -> narun_ledger::time::LedgerTime {
+    fn stamp(&self) -> narun_ledger_core::time::LedgerTime {
         self.leader.stamp(self.now.mono, &self.machine)
     }
 

@@ -11,10 +11,10 @@ use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
 use narun_core::time::Mono;
 use narun_crdt::snapshot::Snapshot;
 use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
-use narun_ledger::command::{CommandError, Reply};
-use narun_ledger::generation::Purpose;
-use narun_ledger::question::Answer;
-use narun_ledger::run::Fence;
+use narun_ledger_core::command::{CommandError, Reply};
+use narun_ledger_core::generation::Purpose;
+use narun_ledger_core::question::Answer;
+use narun_ledger_core::run::Fence;
 use narun_spec::backup::Consistency;
 
 use super::GenerationCall;

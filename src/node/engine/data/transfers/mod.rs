@@ -29,10 +29,10 @@ use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::snapshot::SnapshotId;
 use narun_crdt::transfer::{Custody, Replaced, Transfer};
-use narun_ledger::command::Command;
-use narun_ledger::generation::{GenerationCommand, Purpose};
-use narun_ledger::question::{Answer, Question};
-use narun_ledger::run::Fence;
+use narun_ledger_core::command::Command;
+use narun_ledger_core::generation::{GenerationCommand, Purpose};
+use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::run::Fence;
 
 use crate::Engine;
 use crate::ledger_calls::Call;

@@ -8,9 +8,9 @@ use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::snapshot::SnapshotId;
 use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
-use narun_ledger::command::{CommandError, Reply};
-use narun_ledger::generation::Purpose;
-use narun_ledger::question::Answer as LedgerAnswer;
+use narun_ledger_core::command::{CommandError, Reply};
+use narun_ledger_core::generation::Purpose;
+use narun_ledger_core::question::Answer as LedgerAnswer;
 use narun_spec::{NamedPlace, Place, Placement, RunMode};
 
 use super::GenerationCall;

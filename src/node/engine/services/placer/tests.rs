@@ -1,6 +1,6 @@
 //! Placement across services, with two engines. Each node has 8192 MiB.
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::NodeName;
 use narun_core::image::Image;
 use narun_core::plan::{LaunchPlan, ProcessEvent};

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::time::Mono;
-use narun_ledger::command::CronKey;
-use narun_ledger::question::{Answer, Question};
-use narun_ledger::run::{Run, Trigger};
+use narun_ledger_core::command::CronKey;
+use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::run::{Run, Trigger};
 
 use super::{ANSWERED_WITHIN, CONTENT_LEN, PreDeploys, Request, SKIPS_MAX, has_succeeded, request, skips_before};
 use crate::Engine;

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::BlobHash;
 use narun_core::release::Built;
-use narun_ledger::command::Command;
-use narun_ledger::job::{JobQuery, JobState};
+use narun_ledger_core::command::Command;
+use narun_ledger_core::job::{JobQuery, JobState};
 
 use super::*;
 use crate::effect::Effect;
@@ -110,7 +110,8 @@ fn a_node_that_cannot_run_folders_cannot_join_a_cluster_that_has_one() {
     node.request(Request::CreateTicket { ttl: Duration::from_secs(60), uses: 1, role, secret }).unwrap();
     let mut join = |version: &str| {
         let (key, name) = (narun_core::ids::NodeKey([2; 32]), "n2".parse().unwrap());
-        let admit = narun_gossip::event::Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
+        let admit =
+            narun_gossip_core::event::Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
         node.request(Request::Admit(admit))
     };
     assert!(join("0.12.1").unwrap_err().message.contains("version"));
@@ -120,7 +121,7 @@ fn a_node_that_cannot_run_folders_cannot_join_a_cluster_that_has_one() {
 #[test]
 fn an_upload_outlasts_the_builds_of_the_other_parts() {
     let mut node = Node::founder();
-    node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     upload(&mut node, &[1, 10]);
     let mut swept_after = |hours: u64| {
         node.jump(Duration::from_secs(hours * 3_600));
@@ -133,7 +134,7 @@ fn an_upload_outlasts_the_builds_of_the_other_parts() {
 #[test]
 fn the_directory_of_a_release_is_removed_after_its_last_use() {
     let mut node = Node::founder();
-    node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     for blobs in [[1, 10], [2, 11]] {
         let image = upload(&mut node, &blobs);
         deploy(&mut node, "command: serve", &image).unwrap();
@@ -142,7 +143,7 @@ fn the_directory_of_a_release_is_removed_after_its_last_use() {
     node.wait(Duration::from_secs(20 * 60));
     let swept =
         node.take(|effect| if let Effect::Sweep(hash, what) = effect { Some((hash.0[0], *what)) } else { None });
-    assert_eq!((swept, node.engine.view().overlooked), (vec![(1, narun_blobs::plan::Sweep::Executable)], 0));
+    assert_eq!((swept, node.engine.view().overlooked), (vec![(1, narun_blobs_core::plan::Sweep::Executable)], 0));
     node.request(Request::RollBack { service: name("web"), revision: None }).unwrap();
     assert_eq!(started(&mut node), [1]);
 }

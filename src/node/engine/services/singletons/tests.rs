@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::NodeName;
 use narun_core::plan::Kept;
 
@@ -37,7 +37,7 @@ fn it_runs_under_a_lease_that_is_put_off_with_each_renewal() {
     let last = solo.extended.last().expect("renewals go on").1;
     assert!(last > until && last > solo.node.now.mono, "{last:?} at {:?}", solo.node.now.mono);
     let of_session = last.since(solo.node.now.mono);
-    assert!(of_session < narun_ledger::leader::SESSION_TTL - Duration::from_millis(500), "{of_session:?}");
+    assert!(of_session < narun_ledger_core::leader::SESSION_TTL - Duration::from_millis(500), "{of_session:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use narun_blobs::event::BlobEvent;
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
 use narun_core::oci::{Config, Container, Digest, Layer};

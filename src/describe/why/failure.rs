@@ -5,7 +5,7 @@ use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{Revision, Service};
 
 use super::Finding;
-use crate::explain::words;
+use crate::words;
 
 /// The service whose history may explain the findings about `thing`, if any of them is not well.
 pub fn failing<'a>(thing: &str, services: &'a [Service], findings: &[Finding]) -> Option<&'a str> {

@@ -6,7 +6,7 @@ use narun_core::time::Wall;
 use narun_spec::schedule::Schedule;
 use narun_spec::{RunMode, ServiceSpec};
 
-use crate::explain::words;
+use crate::words;
 
 /// A due time, formatted for display.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]

@@ -45,7 +45,7 @@ impl Machine {
             return Err(SnapshotError::Version(*version));
         }
         let state: State = minicbor::decode(body).map_err(SnapshotError::Damaged)?;
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         let state = with_bugs(state);
         check(&state).map_err(SnapshotError::Contradiction)?;
         let index = Index::build(&state);
@@ -55,7 +55,7 @@ impl Machine {
 }
 
 /// Applies deliberate bugs to a snapshot.
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 fn with_bugs(mut state: State) -> State {
     for cron_job in state.cron_jobs.values_mut().map(std::sync::Arc::make_mut) {
         if bug!(SnapshotForgetsClaims) {

@@ -1,10 +1,11 @@
-//! Deliberate bugs that the checker in `ledger::sim` or the invariants in `tests/netsim/` must find. Pure.
+//! Deliberate bugs that the checker in `src/ledger/sim/` or the invariants in `tests/netsim/` must find. Pure.
 //!
 //! Outside tests, [`bug!`] is `false` and none of this is compiled. In a test, a bug is enabled for one thread while
 //! its [`Switch`] exists.
 
 /// Whether this bug is enabled.
 #[cfg(any(test, feature = "testing"))]
+#[macro_export]
 macro_rules! bug {
     ($bug:ident) => {
         $crate::bugs::is_on($crate::bugs::Bug::$bug)
@@ -13,6 +14,7 @@ macro_rules! bug {
 
 /// Always false outside tests.
 #[cfg(not(any(test, feature = "testing")))]
+#[macro_export]
 macro_rules! bug {
     ($bug:ident) => {
         false
@@ -145,7 +147,7 @@ mod switch {
     }
 
     impl Bug {
-        /// The bugs that other tests than `ledger::sim` find.
+        /// The bugs that other tests than `src/ledger/sim/` find.
         pub const ELSEWHERE: &[Bug] = &[
             Bug::RetriedTwice,
             Bug::AppliesOverlap,

@@ -20,18 +20,18 @@ use crate::raft::network::{Broken, Channel, Wire};
 /// Delay of a message without faults, in microseconds.
 const DELAY_US: Range<u64> = 100..3_000;
 
-pub(crate) struct Fabric {
+pub struct Fabric {
     state: Mutex<State>,
-    pub(crate) began: Instant,
+    pub began: Instant,
 }
 
-pub(crate) struct State {
+pub struct State {
     endpoints: BTreeMap<NodeKey, Endpoint>,
     /// The process of each host that may send.
     lives: BTreeMap<NodeKey, u64>,
     /// Connections that are cut, each in one direction.
-    pub(crate) cut: BTreeSet<(NodeKey, NodeKey)>,
-    pub(crate) faults: MessageFaults,
+    pub cut: BTreeSet<(NodeKey, NodeKey)>,
+    pub faults: MessageFaults,
     random: StdRng,
     trace: blake3::Hasher,
     messages: u64,
@@ -39,13 +39,13 @@ pub(crate) struct State {
 
 /// The faults of messages.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MessageFaults {
+pub struct MessageFaults {
     /// Percentage that is lost.
-    pub(crate) lost: u32,
+    pub lost: u32,
     /// Percentage that arrives twice, the second time late.
-    pub(crate) doubled: u32,
+    pub doubled: u32,
     /// Percentage that is slow, and the longest delay.
-    pub(crate) slow: (u32, Duration),
+    pub slow: (u32, Duration),
 }
 
 /// Where a process receives messages.
@@ -56,7 +56,7 @@ struct Endpoint {
 }
 
 impl Fabric {
-    pub(crate) fn new(seed: u64) -> Arc<Self> {
+    pub fn new(seed: u64) -> Arc<Self> {
         let state = State {
             endpoints: BTreeMap::new(),
             lives: BTreeMap::new(),
@@ -69,12 +69,12 @@ impl Fabric {
         Arc::new(Self { state: Mutex::new(state), began: Instant::now() })
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The connection of a host's next process.
-    pub(crate) fn port(self: &Arc<Self>, own: NodeKey) -> Arc<dyn Wire> {
+    pub fn port(self: &Arc<Self>, own: NodeKey) -> Arc<dyn Wire> {
         let mut state = self.lock();
         let boot_id = state.lives.entry(own).or_default();
         *boot_id += 1;
@@ -82,29 +82,29 @@ impl Fabric {
     }
 
     /// Lets the process receive messages.
-    pub(crate) fn open(&self, own: NodeKey, ledger: Ledger, gate: Gate) {
+    pub fn open(&self, own: NodeKey, ledger: Ledger, gate: Gate) {
         self.lock().endpoints.insert(own, Endpoint { ledger, gate });
     }
 
     /// The process neither receives nor sends any more.
-    pub(crate) fn close(&self, own: NodeKey) {
+    pub fn close(&self, own: NodeKey) {
         let mut state = self.lock();
         state.endpoints.remove(&own);
         *state.lives.entry(own).or_default() += 1;
     }
 
     /// Stops all delivery. This breaks a reference cycle: ports hold the fabric, and the fabric holds the ledgers.
-    pub(crate) fn close_all(&self) {
+    pub fn close_all(&self) {
         self.lock().endpoints.clear();
     }
 
     /// All ledgers that can receive.
-    pub(crate) fn ledgers(&self) -> Vec<Ledger> {
+    pub fn ledgers(&self) -> Vec<Ledger> {
         self.lock().endpoints.values().map(|endpoint| endpoint.ledger.clone()).collect()
     }
 
     /// Adds an event to the trace, which must be identical for the same seed.
-    pub(crate) fn note(&self, from: NodeKey, to: NodeKey, bytes: &[u8]) {
+    pub fn note(&self, from: NodeKey, to: NodeKey, bytes: &[u8]) {
         let at = self.began.elapsed().as_micros();
         let mut state = self.lock();
         state.messages += 1;
@@ -112,7 +112,7 @@ impl Fabric {
     }
 
     /// A hash of all events so far, and the number of messages.
-    pub(crate) fn trace(&self) -> (String, u64) {
+    pub fn trace(&self) -> (String, u64) {
         let state = self.lock();
         (state.trace.finalize().to_hex().to_string(), state.messages)
     }

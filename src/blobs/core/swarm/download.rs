@@ -3,6 +3,7 @@
 //! Times are durations since the start of the fetch, because a piece may take less than a millisecond.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
@@ -84,6 +85,15 @@ pub enum Fault {
     /// The source was unreachable, or the stream broke.
     #[error("failed: {0}")]
     Broken(String),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::Wrong(error.to_string()),
+            _ => Self::Broken(error.to_string()),
+        }
+    }
 }
 
 /// An action concerning another node.

@@ -15,7 +15,6 @@ mod bias;
 mod catalog;
 mod checker;
 mod cluster;
-pub(crate) mod fabric;
 mod faults;
 mod history;
 mod host;
@@ -26,13 +25,13 @@ mod workflow_runs;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
+use narun_ledger::bugs::{Bug, Switch};
+use narun_ledger::raft::runtime::scope;
 
 use self::bias::Bias;
 use self::checker::{Evidence, Verdict};
 use self::cluster::SimCluster;
 use self::history::Moment;
-use crate::bugs::{Bug, Switch};
-use crate::raft::runtime::scope;
 
 /// The wall clock time at the start of every simulation, in milliseconds.
 const EPOCH: Wall = Wall(1_800_000_000_000);

@@ -21,7 +21,6 @@ use narun_core::ids::{ClusterId, NodeKey, NodeName};
 use narun_core::time::Wall;
 
 use crate::admission::{ADMISSION_DOMAIN, Admission, Founding, REMOVAL_DOMAIN, Removal, Role, Signatures, Signed};
-use crate::catalog::DocKey;
 
 /// The limit on admissions over a cluster's lifetime. Each takes about 400 bytes on every node permanently, and a
 /// joining node receives all of them. Replacing a host every hour reaches the limit after a year.
@@ -30,8 +29,9 @@ pub const ADMISSIONS_MAX: usize = 10_000;
 /// Identifies a statement by the hash of all its bytes.
 type StatementId = [u8; 32];
 
+/// The content of a statement whose signature is valid.
 #[derive(Clone, Debug)]
-enum Statement {
+pub enum Statement {
     Admission(Admission),
     Removal(Removal),
 }
@@ -231,12 +231,9 @@ impl Trust {
         self.removals().filter(by).cloned().collect()
     }
 
-    /// The key of the document that holds a known statement.
-    pub fn document_of(&self, signed: &Signed) -> Option<DocKey> {
-        self.statements.get(&id_of(signed)).map(|(statement, _)| match statement {
-            Statement::Admission(admission) => DocKey::admission(&admission.key),
-            Statement::Removal(removal) => DocKey::removal(&removal.key),
-        })
+    /// The content of a known statement.
+    pub fn statement(&self, signed: &Signed) -> Option<&Statement> {
+        self.statements.get(&id_of(signed)).map(|(statement, _)| statement)
     }
 
     /// The statements that prove a key's membership status to a node that knows only the founder: those about the key,

@@ -8,9 +8,9 @@ use narun_client::wire::states::CronStatus;
 use narun_core::time::Wall;
 use narun_spec::{RunMode, ServiceSpec};
 
-use super::super::words;
 use super::Finding;
-use crate::explain::cron::slots;
+use crate::slots;
+use crate::words;
 
 /// The inputs for explaining a cron spec.
 pub(super) struct Known<'a> {
@@ -209,7 +209,7 @@ mod tests {
     use narun_client::wire::cron::{Barred, CronJob};
 
     use super::*;
-    use crate::testing::samples::{gap, nightly, run, web};
+    use crate::samples::{gap, nightly, run, web};
 
     fn spec() -> Service {
         let mut service = web();

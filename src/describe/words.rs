@@ -3,9 +3,7 @@
 use chrono::{DateTime, SecondsFormat};
 
 use narun_client::wire::PendingRevision;
-use narun_core::reason::Awaited;
-
-use super::wait::awaited;
+use narun_core::reason::{Awaited, Reason};
 
 /// Explains why a revision has not replaced an instance yet.
 pub fn pending(pending: &PendingRevision) -> String {
@@ -17,8 +15,13 @@ pub fn pending(pending: &PendingRevision) -> String {
     }
 }
 
+/// What an instance is waiting for, from the reason that its node reports.
+pub fn awaited(reason: Option<&str>) -> Awaited {
+    reason.map(|reason| Reason::parse(reason).awaited()).unwrap_or_default()
+}
+
 /// Describes what an instance or a revision is waiting for.
-pub(crate) fn waiting(awaited: Awaited) -> &'static str {
+pub fn waiting(awaited: Awaited) -> &'static str {
     match awaited {
         Awaited::Secrets => "waits for its secrets",
         Awaited::Files => "waits for its files",
@@ -70,4 +73,12 @@ pub fn size(bytes: u64) -> String {
         number /= STEP;
     }
     format!("{number:.1} {unit}")
+}
+
+/// The closest name, for a "did you mean" hint.
+pub fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // Allow one or two typos: transposed, extra or missing letters.
+    let close = (name.chars().count() / 3).clamp(1, 2);
+    let distances = names.map(|near| (strsim::damerau_levenshtein(name, near), near));
+    distances.filter(|(distance, _)| *distance <= close).min().map(|(_, near)| near)
 }

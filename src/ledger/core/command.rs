@@ -64,6 +64,13 @@ pub struct Stamped {
     pub wall: Wall,
 }
 
+/// openraft logs entries.
+impl std::fmt::Display for Stamped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", self.command)
+    }
+}
+
 /// A command to the state machine. Each variant names who may propose it.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Command {

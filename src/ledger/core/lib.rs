@@ -1,0 +1,43 @@
+//! The ledger: the state that the cluster must agree on. It records which node holds which lease, which node claimed
+//! which slot, and the outcome of each run. Pure.
+//!
+//! A Raft group of one, three or five voters keeps one log of [`command::Command`]s. [`machine::Machine`] is the
+//! resulting state; it is pure and identical on every voter. Its time is [`time::LedgerTime`], which the leader stamps
+//! on each command and which never decreases. Neither a claim nor the end of a session depends on a wall clock.
+//!
+//! Each cron job has a *cursor*: its last decided slot. A [`command::Decide`] names the cursor that its proposer knew
+//! and covers all slots up to the one that it claims. The state machine rejects it if the cursor has moved. If two
+//! nodes claim one slot, the first claim in the log therefore wins and the other is rejected, however late it arrives.
+//!
+//! Voters of different versions must compute the same state. The rules of 0.12.1 therefore apply until the entry
+//! [`command::Command::Upgrade`], which the leader proposes once every member runs 0.13.0 or later.
+//!
+//! - `command`, `run`, `job`, `workflow_run`, `states`, `question`, `survey`, `time`: the shared types.
+//! - `machine`: the replicated state machine.
+//! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
+//! - `leader`: the leader's work outside the log: sessions, leases and time.
+//! - `voters`: which nodes vote.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+#[macro_use]
+pub mod bugs;
+
+pub mod command;
+pub mod generation;
+pub mod job;
+pub mod leader;
+pub mod machine;
+pub mod question;
+pub mod run;
+pub mod runner;
+pub mod states;
+pub mod survey;
+pub mod time;
+pub mod voters;
+pub mod workflow_run;
+
+/// Whether a field can be left out of the encoding, so that values that do not use it keep their earlier bytes.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
