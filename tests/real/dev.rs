@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 
 use crate::cluster::{Cluster, eventually, free_port, narun_at};
 use crate::host::lives;
@@ -19,7 +19,16 @@ services:
 ";
 
 /// The nodes stop when this process is killed.
-struct Dev(Child);
+pub(crate) struct Dev(pub(crate) Child);
+
+impl Dev {
+    /// Presses Ctrl-C, and waits for the exit.
+    pub(crate) fn interrupt(&mut self) -> ExitStatus {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.0.id().cast_signed()), nix::sys::signal::SIGINT)
+            .unwrap();
+        eventually("the command to exit", || self.0.try_wait().unwrap())
+    }
+}
 
 impl Drop for Dev {
     fn drop(&mut self) {
@@ -61,7 +70,6 @@ fn a_folder_is_deployed_whenever_it_changes_and_nothing_is_left_behind() {
     };
     assert_eq!(json(&["node", "list"]).as_array().unwrap().len(), 3);
     let pid = eventually("an instance", || json(&["service", "info", "site-web"])["instances"][0]["pid"].as_i64());
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(dev.0.id().cast_signed()), nix::sys::signal::SIGINT).unwrap();
-    assert!(eventually("the command to exit", || dev.0.try_wait().unwrap()).success(), "{}", printed());
+    assert!(dev.interrupt().success(), "{}", printed());
     assert!(!lives(pid.try_into().unwrap()) && !Path::new(&data_dir).parent().unwrap().exists());
 }

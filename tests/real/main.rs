@@ -82,4 +82,5 @@ mod users_text;
 mod variables;
 mod volume_moves;
 mod volumes;
+mod without_root;
 mod workflows;

@@ -14,6 +14,7 @@ use narun_client::wire::apps::{self as wire, AppRevised, NewPart};
 use narun_client::wire::states::PartChange;
 use narun_client::wire::{Given, Hidden, ImageRef, Revision};
 use narun_client::{Client, ClientError};
+use narun_core::confinement::Limits;
 use narun_core::ids::FileName;
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
@@ -80,6 +81,9 @@ pub(crate) struct Up {
     /// Deploy every route with `tls: off`, for the cluster of `narun dev`, which has no certificates
     #[arg(long, hide = true)]
     no_tls: bool,
+    /// Deploy every part that has limits with `enforce: best-effort`, because `narun dev` may have no cgroups
+    #[arg(long, hide = true)]
+    relax_limits: bool,
     #[command(flatten)]
     compose: ComposeArgs,
 }
@@ -115,6 +119,11 @@ impl Up {
         if self.no_tls {
             let routes = file.app.parts.iter_mut().flat_map(|part| &mut part.spec.traffic.routes);
             routes.for_each(|route| route.tls = Tls::Off);
+        }
+        if self.relax_limits {
+            for confinement in file.app.parts.iter_mut().map(|part| &mut part.spec.confinement) {
+                confinement.best_effort |= confinement.limits != Limits::default();
+            }
         }
         let client = connection.client()?;
         if !Feature::Apps.is_in(&client.version().await?.version) {

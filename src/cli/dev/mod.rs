@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
+use narun_sys::cause::why_not_bound;
+
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -78,7 +80,7 @@ impl Dev {
         ui.args(self.no_open.then_some("--no-open")).status().await.map_err(Failure::failed)?;
         let mut watch = Watch::new(folder).await;
         loop {
-            let mut up = nodes.command(1, &["up", "--yes", "--no-tls"]);
+            let mut up = nodes.command(1, &["up", "--yes", "--no-tls", "--relax-limits"]);
             // A change also ends the wait for a revision that does not become ready.
             let deployed = tokio::select! {
                 status = up.arg(folder).status() => Some(status.map_err(Failure::failed)?),
@@ -98,7 +100,8 @@ fn free_address(given: Option<SocketAddr>) -> Result<SocketAddr, Failure> {
         Some(address) => TcpListener::bind(address),
         None => TcpListener::bind(INGRESS_DEFAULT).or_else(|_| TcpListener::bind((INGRESS_DEFAULT.ip(), 0))),
     };
-    bound
-        .and_then(|it| it.local_addr())
-        .map_err(|error| Failure::failed(format!("`--ingress`: cannot listen: {error}")))
+    bound.and_then(|it| it.local_addr()).map_err(|error| {
+        let cause = why_not_bound(given.unwrap_or(INGRESS_DEFAULT).port(), &error);
+        Failure::failed(format!("`--ingress`: cannot listen: {cause}"))
+    })
 }

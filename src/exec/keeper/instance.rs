@@ -777,11 +777,18 @@ impl Instance {
 
     /// Kills all of the run's processes.
     pub(super) fn kill_tree(&mut self) {
-        self.is_killed = true;
+        let was_killed = std::mem::replace(&mut self.is_killed, true);
         if let Some(Watched { group, .. }) = &self.tree.group
             && let Err(error) = group.kill()
         {
             tracing::warn!(instance = %self.plan.instance, %error, "cannot kill a process tree");
+        }
+        if let Tree { group: None, init: None, .. } = self.tree
+            && !(was_killed && self.is_reaped)
+        {
+            // A command in its instance's PID namespace leads a process group. What leaves that ends with the instance.
+            // SAFETY: takes no pointers. A PID is not reused while its process group has members.
+            unsafe { libc::killpg(self.child.as_raw(), libc::SIGKILL) };
         }
         // Also kill the child: it may not have entered its cgroup yet, and killing an init kills its whole namespace.
         if !self.is_reaped {

@@ -256,8 +256,8 @@ pub(super) fn spawn(
         }
         Grouping::Namespaces { why, .. } => {
             let missing = cgroup::without_groups(plan, why).map_err(LaunchError::from)?;
-            // From namespaces of its own, a command could not enter those of its image. It ends with the instance.
-            let is_guest = plan.root.is_some() && plan.alongside().is_some();
+            // From a user or PID namespace of its own, a command could not enter those of its instance (setns(2)).
+            let is_guest = plan.alongside().is_some();
             (if is_guest { CloneFlags::empty() } else { CloneFlags::CLONE_NEWPID }, None, missing)
         }
     };

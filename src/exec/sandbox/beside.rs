@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::io;
 
-use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
@@ -45,14 +44,8 @@ pub(crate) fn enter(pid: u32) -> io::Result<bool> {
     let has_mounts = others.iter().any(|(kind, _)| *kind == CloneFlags::CLONE_NEWNS);
     let mut is_parent = false;
     for (kind, namespace) in others {
-        let entered =
-            if kind == CloneFlags::CLONE_NEWNS { chroot::enter_mounts(namespace) } else { setns(namespace, kind) };
-        match entered {
-            Ok(()) => is_parent |= kind == CloneFlags::CLONE_NEWPID,
-            // Without cgroups, this process is in its own PID namespace, from which it cannot enter another.
-            Err(Errno::EINVAL | Errno::EPERM) if kind == CloneFlags::CLONE_NEWPID => {}
-            Err(errno) => return Err(errno.into()),
-        }
+        if kind == CloneFlags::CLONE_NEWNS { chroot::enter_mounts(namespace) } else { setns(namespace, kind) }?;
+        is_parent |= kind == CloneFlags::CLONE_NEWPID;
     }
     if !is_parent {
         return Ok(has_mounts);

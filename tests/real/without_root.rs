@@ -1,0 +1,85 @@
+//! Nodes of an ordinary user who has no cgroup. Root runs these tests as itself, and again as `nobody`.
+
+use std::fs;
+use std::path::Path;
+
+use crate::cluster::{Cluster, eventually};
+use crate::host::{again_unprivileged, lives};
+
+/// Reports each SIGHUP.
+const SERVER: &str = "trap 'echo reloaded' HUP; touch ready; while :; do sleep 0.05; done";
+
+/// Deploys [`SERVER`] with an `exec` health check, and waits until that check passes.
+fn deploy(cluster: &Cluster, fields: &str) {
+    let spec = format!("name: web\ntag: v1\nhealth: {{exec: {{command: [test, -e, ready]}}}}\n{fields}");
+    let spec = cluster.file("web.yaml", spec);
+    cluster[0].ok(&["deploy", "--config", &spec, &cluster.script("web", SERVER), "--wait"]);
+}
+
+fn wait_for_line(cluster: &Cluster, line: &str) {
+    eventually(line, || cluster[0].messages(&["web"]).iter().any(|message| message == line).then_some(()));
+}
+
+/// Whether a process has this argument. PIDs that a command reports may belong to another namespace.
+fn is_running(argument: &str) -> bool {
+    let pids = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| lives(*pid))
+        .any(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(argument)))
+}
+
+#[test]
+fn commands_run_beside_an_instance() {
+    let cluster = Cluster::start(1);
+    deploy(&cluster, "onChange: reload\nreload: [sh, -c, 'kill -HUP $MAINPID']");
+    let exec = cluster[0].run(&["exec", "web-0", "--", "sh", "-c", "ls ready; exit 7"]);
+    assert_eq!((exec.code, exec.stdout.as_str()), (7, "ready\n"), "{exec:?}");
+    cluster[0].ok(&["service", "reload", "web"]);
+    wait_for_line(&cluster, "reloaded");
+}
+
+#[test]
+fn a_command_leaves_no_background_process() {
+    let cluster = Cluster::start(1);
+    deploy(&cluster, "");
+    let background = cluster.script("background", "touch started; while :; do sleep 1; done");
+    let command = format!("{background} >/dev/null 2>&1 & until [ -e started ]; do sleep 0.05; done");
+    cluster[0].ok(&["exec", "web-0", "--", "sh", "-c", &command]);
+    eventually("the background process to be killed", || (!is_running(&background)).then_some(()));
+    assert_eq!(cluster[0].running("web", 1)[0].restarts, 0);
+}
+
+#[test]
+fn a_mounted_secret_is_reloaded() {
+    let cluster = Cluster::start(1);
+    cluster[0].feed(&["secret", "set", "key"], "first value").done();
+    deploy(&cluster, "onChange: signal:HUP\nmounts: [{path: key, source: {secret: key}}]");
+    cluster[0].feed(&["secret", "set", "key"], "the second value").done();
+    let size = || cluster[0].ok(&["exec", "web-0", "--", "wc", "-c", "key"]);
+    eventually("the new value", || (size() == "16 key\n").then_some(()));
+    assert_eq!(cluster[0].running("web", 1)[0].restarts, 0);
+}
+
+#[test]
+fn a_snapshot_runs_its_command_first() {
+    let cluster = Cluster::start(1);
+    deploy(&cluster, "volumes: [{name: data, path: data, backup: {consistency: none, before: [touch, data/dump]}}]");
+    cluster[0].ok(&["volume", "snapshot", "web-0"]);
+    cluster[0].ok(&["exec", "web-0", "--", "test", "-e", "data/dump"]);
+}
+
+#[test]
+fn dev_runs_an_app_with_limits() {
+    let files = Cluster::empty();
+    let started = files.dir().join("started");
+    let part = format!("{{command: 'touch {}; exec sleep 600', memoryMaxMB: 64}}", started.display());
+    let app = files.file("narun.yaml", format!("name: site\nservices: {{web: {part}}}"));
+    let mut command = files.host("unused").command(&["dev", "--no-open", "--nodes", "1", "--ingress", "127.0.0.1:0"]);
+    let mut dev = crate::dev::Dev(command.arg(Path::new(&app).parent().unwrap()).spawn().unwrap());
+    eventually("the program to start", || started.exists().then_some(()));
+    assert!(dev.interrupt().success());
+}
+
+#[test]
+fn all_of_this_holds_for_an_unprivileged_user() {
+    again_unprivileged("without_root::", "without_root::commands_run_beside_an_instance");
+}
