@@ -119,7 +119,8 @@ def simulator() -> str:
     """The path of the simulator's test program, or nothing. A run with a given binary compiles no Rust."""
     if os.environ.get("NETSIM") or os.environ.get("NARUN"):
         return os.environ.get("NETSIM", "")
-    messages = map(json.loads, output("scripts/test.sh", "--no-run", "--message-format", "json").splitlines())
+    built = output("scripts/test.sh", "-O", "--test", "netsim", "--no-run", "--message-format", "json")
+    messages = map(json.loads, built.splitlines())
     return str(next(it["executable"] for it in messages if it.get("executable") and it["target"]["name"] == "netsim"))
 
 

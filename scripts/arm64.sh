@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 
 readonly TARGET=aarch64-unknown-linux-gnu
 readonly RUST=${NARUN_VM_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/narun-vm}/rust
-readonly OUT=${CARGO_TARGET_DIR:-$PWD/target}/$TARGET/quick
+readonly OUT=${CARGO_TARGET_DIR:-$PWD/target}/$TARGET/debug
 readonly TESTS=(escapes:: sandbox:: limits::)
 # The machine is emulated, and the program is not optimized.
 readonly SECONDS_MAX=1800
@@ -57,7 +57,7 @@ cross() {
 
 build() {
     local tests
-    tests=$(cross test --locked --profile quick --test real --no-run --message-format=json-render-diagnostics |
+    tests=$(cross test --locked --test real --no-run --message-format=json-render-diagnostics |
         sed -n 's/.*"target":{[^}]*"name":"real".*"executable":"\([^"]*\)".*/\1/p' | tail -1)
     # The machine holds its files in memory.
     aarch64-linux-gnu-strip -o "$OUT/real" "$tests"

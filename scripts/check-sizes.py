@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks a narun binary against budgets that do not depend on load: its size, and the memory and traffic of idle nodes.
 
-Run it as root in its own network namespace, with CI's build: `unshare --net scripts/check-sizes.py target/suite/narun`.
+Run it as root in its own network namespace, with CI's build: `unshare --net scripts/check-sizes.py target/debug/narun`.
 A change that raises a budget must say why. docs/reference/benchmarks.md has the figures of the release build.
 """
 
@@ -19,7 +19,7 @@ sys.path.insert(0, str(ROOT / "benches"))
 from host import memory, payload_bytes  # noqa: E402
 from nodes import Cluster  # noqa: E402
 
-# Stripped. The `suite` profile leaves most crates unoptimized, so a release build is much smaller.
+# Stripped. The test build leaves most crates unoptimized, so a release build is much smaller.
 BINARY_MB_MAX = 148.0
 # Anonymous memory: code is read from the file, and shared by all nodes of a host.
 NODE_MIB_MAX = 10.2

@@ -3,7 +3,7 @@
 
 All `sh` blocks run in order in one Bash process, which stops at the first failing command. A `text` block directly
 after an `sh` block is that block's sample output. The checks use names, columns and state words, never the wording of
-a message. scripts/check-shop.sh runs part 2 in a network of its own.
+a message. scripts/check-tutorials.sh runs both parts, each in a network of its own.
 """
 
 import argparse

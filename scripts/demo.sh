@@ -28,20 +28,6 @@ show() {
     esac
 }
 
-# Prints the path of a busybox that includes httpd.
-web_server() {
-    local found
-    if ! command -v busybox >/dev/null && [[ $UID == 0 ]] && command -v apt-get >/dev/null; then
-        say "installing busybox-static, to have a web server to deploy"
-        apt-get install -y -qq busybox-static >/dev/null 2>&1 ||
-            { apt-get update -qq && apt-get install -y -qq busybox-static; } >&2
-    fi
-    if ! found=$(command -v busybox) || [[ $'\n'$("$found" --list)$'\n' != *$'\nhttpd\n'* ]]; then
-        fail "the demo deploys busybox as a web server: install the package \`busybox-static\`"
-    fi
-    realpath "$found"
-}
-
 # Prints the first of COUNT consecutive unused ports.
 free_ports() {
     local count=$1 first port used
@@ -66,15 +52,6 @@ replicas: $WEB_REPLICAS
 env:
   - name: PORT
     value: "$2"
-args:
-  - sh
-  - -c
-  - |
-    port=\$((PORT + NARUN_REPLICA_INDEX))
-    mkdir -p www
-    echo "Hello from \$NARUN_INSTANCE_ID on \$NARUN_NODE_ID" > www/index.html
-    echo "serving at http://127.0.0.1:\$port/"
-    exec httpd -f -p "127.0.0.1:\$port" -h www
 TEXT
     # With the default `concurrencyPolicy: skip`, a slot that is due while a delayed run is in progress gets no run.
     cat >"$1/tick.yaml" <<TEXT
@@ -103,7 +80,16 @@ has_status() {
 # The ledger survives the loss of a node only after all three have become voters.
 has_three_voters() { [[ $(ask 1 status -o json) =~ \"in_reach\":\ *3 ]]; }
 
-responds() { curl -fsS --max-time 2 "http://127.0.0.1:$1/" >/dev/null 2>&1; }
+# get URL: prints the page at http://127.0.0.1:PORT/. Bash connects by itself, so the demo needs no HTTP client.
+get() {
+    local port=${1##*:}
+    {
+        printf 'GET / HTTP/1.0\r\n\r\n' >&0
+        timeout "$READY_SECONDS" sed '1,/^\r$/d'
+    } <>"/dev/tcp/127.0.0.1/${port%/}"
+}
+
+responds() { [[ $(get "http://127.0.0.1:$1/" 2>/dev/null) == Hello* ]]; }
 
 # wait_for_web PORT SECONDS
 wait_for_web() {
@@ -117,7 +103,7 @@ wait_for_web() {
 show_web() {
     local k=$1 port
     for ((port = $2; port < $2 + WEB_REPLICAS; port++)); do
-        show "$k" curl -sS "http://127.0.0.1:$port/"
+        show "$k" get "http://127.0.0.1:$port/"
     done
 }
 
@@ -169,27 +155,27 @@ verify_slots() {
 }
 
 demo() {
-    local bold='' plain='' busybox files port victim witness
+    local bold='' plain='' files port victim witness
     if [[ -t 1 && -z ${NO_COLOR-} ]]; then
         bold=$'\e[1m' plain=$'\e[0m'
     fi
-    command -v curl >/dev/null || fail "the demo fetches pages with curl: install the package \`curl\`"
-    busybox=$(web_server)
     up 3
     trap 'say "the cluster is still running; \`scripts/local-cluster.sh down\` stops it"; exit 130' INT
     # shellcheck disable=SC2154  # local-cluster.sh sets it
     files=$cluster/demo
     port=$(free_ports "$WEB_REPLICAS")
     write_specifications "$files" "$port"
+    # shellcheck disable=SC2154  # local-cluster.sh sets it
+    rustc --edition 2024 -C strip=symbols -o "$files/hello" "$repository/examples/hello.rs"
     cd "$files" || return
     wait_until "$READY_SECONDS" "the ledger has three voters" has_three_voters
 
     narrate "Three nodes are running. Any of them accepts commands for the whole cluster."
     show 3 narun node list
 
-    narrate "Deploy three instances of busybox's web server. narun copies the binary to the other nodes."
+    narrate "Deploy three instances of a web server. narun copies the binary to the other nodes."
     show 2 cat web.yaml
-    show 2 narun deploy --config web.yaml "$busybox" --wait
+    show 2 narun deploy --config web.yaml ./hello --wait
     wait_for_web "$port" "$READY_SECONDS"
     show_web 1 "$port"
 

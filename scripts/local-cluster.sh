@@ -45,7 +45,7 @@ A cluster of real nodes on this machine.
 
 Environment:
   NARUN_CLUSTER_DIR   the cluster's folder (now: @folder@)
-  NARUN_BIN           the program to run, instead of building one with `cargo build --profile quick`
+  NARUN_BIN           the program to run, instead of building one
 TEXT
 }
 
@@ -244,8 +244,9 @@ program() {
         return
     fi
     say "building narun (the first time takes some minutes)"
-    (cd "$repository" && cargo build --profile quick --locked) >&2
-    (cd "$repository" && realpath "${CARGO_TARGET_DIR:-target}/quick/narun")
+    # With an example among the targets, Cargo enables the same features as for the tests, which then reuse this build.
+    (cd "$repository" && cargo build --locked --workspace --bin narun --example hello) >&2
+    (cd "$repository" && realpath "${CARGO_TARGET_DIR:-target}/debug/narun")
 }
 
 up() {
@@ -371,6 +372,8 @@ down() {
     done
     [[ -z $failed ]] || fail "something is still running; $cluster was left as it is"
     ! has_namespaces || remove_namespaces
+    # Releases and image layers are read-only. chmod follows no symbolic link that it finds.
+    ((EUID == 0)) || chmod -R u+rwX "$cluster"
     rm -rf "$cluster"
     say "the cluster is down"
 }

@@ -14,7 +14,7 @@ readonly SECONDS_MAX=900
 kernels=("$@")
 ((${#kernels[@]} > 0)) || kernels=(6.12 6.1)
 
-tests=$(cargo test --locked --profile suite --workspace --no-run --message-format=json 2>/dev/null |
+tests=$(scripts/test.sh -O --test real --no-run --message-format=json 2>/dev/null |
     sed -n 's/.*"target":{[^}]*"name":"real".*"executable":"\([^"]*\)".*/\1/p' | tail -1)
 [[ -x $tests ]] || {
     echo "vm-tests.sh: the tests cannot be built" >&2

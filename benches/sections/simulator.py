@@ -12,7 +12,7 @@ TEST = "spread::flooded_updates_reach_a_thousand_nodes_in_time"
 
 def measure() -> None:
     if not os.environ["NETSIM"]:
-        raise Failed("NARUN is set, so NETSIM must name the simulator's test program (target/suite/deps/netsim-*)")
+        raise Failed("NARUN is set, so NETSIM must name the simulator's test program (target/debug/deps/netsim-*)")
     # The test prints its figures before it checks their limits.
     command = [os.environ["NETSIM"], "--exact", TEST, "--nocapture"]
     printed = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout

@@ -31,34 +31,23 @@ async fn no_case_gets_out_as_root() {
     assert!(held >= HELD_MIN, "only {held} cases were refused, wanted {HELD_MIN}");
 }
 
-/// The part of the next test that runs as the ordinary user.
+/// Root runs this test again as an ordinary user.
 #[tokio::test]
-async fn no_case_gets_out_of_an_ordinary_users_node() {
-    if host::is_unprivileged() {
-        let built = PathBuf::from(std::env::var_os(BUILT_VARIABLE).expect("the compiled cases"));
-        run_all(&built, As::User).await;
-    }
-}
-
-#[test]
-fn no_case_gets_out_as_an_ordinary_user() {
-    const NAME: &str = "no_case_gets_out_as_an_ordinary_user";
-    if host::is_unprivileged() {
+async fn no_case_gets_out_as_an_ordinary_user() {
+    const NAME: &str = "escapes::no_case_gets_out_as_an_ordinary_user";
+    let Some(built) = built() else { return };
+    if !host::is_root() {
+        run_all(&built.path, As::User).await;
         return;
     }
-    if !host::is_root() {
-        return skip(NAME, "only root can become another user");
-    }
-    let Some(built) = built() else { return };
-    let inner = "escapes::no_case_gets_out_of_an_ordinary_users_node";
-    let Some(mut again) = host::again_as_nobody(inner, None) else {
+    let Some(mut again) = host::again_as_nobody(NAME, None) else {
         return skip(NAME, "unprivileged user namespaces, setpriv or unshare are not available");
     };
     let output = again.command.arg("--nocapture").env(BUILT_VARIABLE, &built.path).output().expect("setpriv starts");
     let text = String::from_utf8_lossy(&output.stdout);
     eprint!("{text}");
     assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert!(text.contains(&format!("test {inner} ... ")), "{text}");
+    assert!(text.contains(&format!("test {NAME} ... ")), "{text}");
 }
 
 /// Runs every case that applies to this user and returns how many were blocked.

@@ -9,6 +9,7 @@
 mod checker;
 mod field;
 mod history;
+mod loopback;
 mod stamps;
 
 use std::path::PathBuf;
