@@ -281,7 +281,7 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     umask(UMASK);
     let main_pid = plan.probe().and_then(|probe| beside::own_number(probe.pid?));
     let place = match plan.probe() {
-        Some(probe) => beside(plan, probe)?,
+        Some(probe) => beside(start, probe)?,
         None => prepare(start, user, &mut enforced)?,
     };
     let inside = plan.root.as_ref().map(|_| plan.inside_root());
@@ -367,12 +367,14 @@ fn run_commands(
     become_program(&Start { plan: &plan, invocation: &Invocation::of(&plan)?, ..*start }, place, enforced)
 }
 
-/// The file system view in which a program starts.
+/// The view of files and processes in which a program starts.
 #[derive(Clone, Copy)]
 struct Place {
     provided: Provided,
     /// Whether the host's paths that the program may not write to are mounted read-only, or not at all.
     is_read_only: bool,
+    /// Whether this is a command in the PID namespace of its instance.
+    shares_pids: bool,
 }
 
 /// Sets up an instance's network, working directory, files and mounts.
@@ -404,7 +406,7 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
     given.outside.extend(volumes::place(plan, user, can_mount, &mut enforced.missing)?);
     mount_points::mount_inside(&given)?;
     if let Some(overlay) = overlay {
-        return Ok(Place { provided: root::enter(start, &overlay, given)?, is_read_only: true });
+        return Ok(Place { provided: root::enter(start, &overlay, given)?, is_read_only: true, shares_pids: false });
     }
     or_left_out(start, enforced, mounts::mounts(start))?;
     // This step resolves paths under `/proc` and `/sys`, which the next step may cover.
@@ -415,17 +417,19 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
         enforced.missing.extend(release::protect(plan).err().map(|error| error.to_string()));
     }
     let is_read_only = confinement.landlock.is_some() && hidden.has_mounts && mounts::close(start, &controlled)?;
-    Ok(Place { provided: hidden.provided, is_read_only })
+    Ok(Place { provided: hidden.provided, is_read_only, shares_pids: false })
 }
 
 /// Enters the namespaces and working directory of a running instance.
-fn beside(plan: &LaunchPlan, probe: &Probe) -> Result<Place, LaunchError> {
+fn beside(start: &Start<'_>, probe: &Probe) -> Result<Place, LaunchError> {
+    let plan = start.plan;
     let pid = probe.pid.unwrap_or_default();
-    let has_mounts = beside::enter(pid).map_err(|e| LaunchError::Beside(e.into()))?;
+    let entered = beside::enter(pid, start.report).map_err(|e| LaunchError::Beside(e.into()))?;
+    let has_mounts = entered.contains(CloneFlags::CLONE_NEWNS);
     let path = if plan.root.is_some() { Path::new(WORK_DIR) } else { &plan.work_dir };
     unistd::chdir(path).map_err(|e| WorkDirError::Enter { path: path.to_owned(), cause: e.into() })?;
     let is_read_only = has_mounts && (plan.confinement.landlock.is_some() || plan.root.is_some());
-    Ok(Place { provided: Provided::default(), is_read_only })
+    Ok(Place { provided: Provided::default(), is_read_only, shares_pids: entered.contains(CloneFlags::CLONE_NEWPID) })
 }
 
 /// Applies the final restrictions and execs the program.
@@ -779,7 +783,7 @@ fn restrict(
     let is_parted = is_parted(start.plan);
     let Some(landlock) = &confinement.landlock else {
         if confinement.reach != Some(Reach::Host) && start.plan.root.is_none() {
-            landlock::part(is_parted, enforced);
+            landlock::part(is_parted, place.shares_pids, enforced);
         }
         return Ok(());
     };
@@ -805,6 +809,7 @@ fn restrict(
         interpreters: &program.interpreters(),
         may_wait: start.may_wait,
         is_parted,
+        shares_pids: place.shares_pids,
         keeps_modes: place.is_read_only || calls_beside(start.plan).modes,
     };
     landlock::restrict(&asked, enforced)

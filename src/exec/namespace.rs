@@ -186,9 +186,10 @@ fn stop_asked() -> Option<i32> {
     }
 }
 
-fn keep_only(status: &OwnedFd) {
-    let number = status.as_raw_fd().unsigned_abs();
-    // SAFETY: this process uses only `status` from here on. The owners of the other file descriptors are in a copy of
+/// Closes all other file descriptors, in a fork of the keeper that only waits from here on.
+pub(crate) fn keep_only(kept: &OwnedFd) {
+    let number = kept.as_raw_fd().unsigned_abs();
+    // SAFETY: this process uses only `kept` from here on. The owners of the other file descriptors are in a copy of
     // the keeper's memory that is never used again.
     unsafe {
         if number > 0 {

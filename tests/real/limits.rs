@@ -499,7 +499,8 @@ async fn limits_that_an_unprivileged_user_cannot_have_are_refused_or_told() {
     for (limits, beginning) in asked {
         let mut plan = limited(host.script("limited", "exit 0"), limits);
         let error = node.launch_failing(&plan).await;
-        assert!(error.starts_with(beginning), "{error}");
+        let (error, hint) = error.split_once("\nhint: ").expect("a hint");
+        assert!(error.starts_with(beginning) && hint.contains("Delegate=yes"), "{error}: {hint}");
         plan = LaunchPlan { run: host.plan("again", "none").run, ..plan };
         plan.confinement.best_effort = true;
         assert_eq!(missing(&mut node, &plan).await, [error]);

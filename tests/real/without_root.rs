@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::cluster::{Cluster, eventually};
-use crate::host::{again_unprivileged, lives};
+use crate::host::{again_unprivileged, has_groups, lives};
 
 /// Reports each SIGHUP.
 const SERVER: &str = "trap 'echo reloaded' HUP; touch ready; while :; do sleep 0.05; done";
@@ -30,7 +30,12 @@ fn is_running(argument: &str) -> bool {
 #[test]
 fn commands_run_beside_an_instance() {
     let cluster = Cluster::start(1);
-    deploy(&cluster, "onChange: reload\nreload: [sh, -c, 'kill -HUP $MAINPID']");
+    // Without cgroups, every instance has a PID namespace.
+    let namespaces = if has_groups() { "namespaces: [pid]" } else { "" };
+    deploy(&cluster, &format!("onChange: reload\nreload: [sh, -c, 'kill -HUP $MAINPID']\n{namespaces}"));
+    assert_eq!(cluster[0].feed(&["exec", "web-0", "--", "timeout", "60", "wc", "-c"], "input").done(), "5\n");
+    let signal_node = format!("kill -0 {}", cluster[0].pid());
+    assert_eq!(cluster[0].run(&["exec", "web-0", "--", "sh", "-c", &signal_node]).code, 1);
     let exec = cluster[0].run(&["exec", "web-0", "--", "sh", "-c", "ls ready; exit 7"]);
     assert_eq!((exec.code, exec.stdout.as_str()), (7, "ready\n"), "{exec:?}");
     cluster[0].ok(&["service", "reload", "web"]);

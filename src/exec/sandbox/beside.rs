@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
@@ -10,6 +11,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{self, ForkResult};
 
 use super::chroot;
+use crate::namespace::keep_only;
 use crate::{checks, proc};
 
 /// The user namespace comes first, because it may grant the right to enter the others.
@@ -29,10 +31,9 @@ pub(crate) fn own_number(pid: u32) -> Option<String> {
     numbers.split_whitespace().last().map(str::to_owned)
 }
 
-/// Enters all namespaces of another process that differ from this one's, and returns whether that included a mount
-/// namespace. The caller must be single-threaded. This may return in a forked child, because only children can join a
-/// PID namespace.
-pub(crate) fn enter(pid: u32) -> io::Result<bool> {
+/// Enters all namespaces of another process that differ from this one's, and returns their kinds. The caller must be
+/// single-threaded. This may return in a forked child, because only children can join a PID namespace.
+pub(crate) fn enter(pid: u32, report: &OwnedFd) -> io::Result<CloneFlags> {
     let link = |process: &str, name: &str| fs::read_link(format!("/proc/{process}/ns/{name}"));
     let mut others = Vec::new();
     // Open all namespaces first, because `/proc` may show other processes in another mount namespace.
@@ -41,19 +42,20 @@ pub(crate) fn enter(pid: u32) -> io::Result<bool> {
             others.push((kind, File::open(format!("/proc/{pid}/ns/{name}"))?));
         }
     }
-    let has_mounts = others.iter().any(|(kind, _)| *kind == CloneFlags::CLONE_NEWNS);
-    let mut is_parent = false;
+    let mut entered = CloneFlags::empty();
     for (kind, namespace) in others {
         if kind == CloneFlags::CLONE_NEWNS { chroot::enter_mounts(namespace) } else { setns(namespace, kind) }?;
-        is_parent |= kind == CloneFlags::CLONE_NEWPID;
+        entered |= kind;
     }
-    if !is_parent {
-        return Ok(has_mounts);
+    if !entered.contains(CloneFlags::CLONE_NEWPID) {
+        return Ok(entered);
     }
     // SAFETY: this process is single-threaded, so the child may call any function.
     match unsafe { unistd::fork() }? {
-        ForkResult::Child => Ok(prctl::set_pdeathsig(Signal::SIGKILL).map(|()| has_mounts)?),
+        ForkResult::Child => Ok(prctl::set_pdeathsig(Signal::SIGKILL).map(|()| entered)?),
         ForkResult::Parent { child } => {
+            // This process never execs. Its copy of the pipe's write end would keep the command's input from ending.
+            keep_only(report);
             // Signals from keys such as Ctrl-C are meant for the command, which may handle them without exiting.
             let _ = SigSet::all().thread_set_mask();
             checks::end_like(child)

@@ -114,6 +114,8 @@ pub(crate) struct Asked<'a> {
     pub(crate) may_wait: bool,
     /// Whether to deny signals and abstract sockets outside the sandbox even without a rule.
     pub(crate) is_parted: bool,
+    /// See [`signal_scope`].
+    pub(crate) shares_pids: bool,
     /// Whether something else protects the modes and owners of outside files, which Landlock cannot do.
     pub(crate) keeps_modes: bool,
 }
@@ -121,13 +123,19 @@ pub(crate) struct Asked<'a> {
 /// Isolates this process and its descendants from the memory and environment of outside processes and, if
 /// `from_signals` is set, from their signals and abstract sockets. File access is unchanged. The user did not request
 /// this protection, so a failure is only reported.
-pub(crate) fn part(from_signals: bool, enforced: &mut Enforced) {
-    if let Err(error) = try_to_part(from_signals, enforced) {
+pub(crate) fn part(from_signals: bool, shares_pids: bool, enforced: &mut Enforced) {
+    if let Err(error) = try_to_part(from_signals, shares_pids, enforced) {
         enforced.missing.push(format!("the program can access other processes of its user: {error}"));
     }
 }
 
-fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), LandlockError> {
+/// A command and its instance are in different Landlock domains, so the scope would deny `kill -HUP $MAINPID`. If they
+/// share a PID namespace, that confines the command's signals instead.
+fn signal_scope(shares_pids: bool) -> BitFlags<Scope> {
+    if shares_pids { BitFlags::EMPTY } else { Scope::Signal.into() }
+}
+
+fn try_to_part(from_signals: bool, shares_pids: bool, enforced: &mut Enforced) -> Result<(), LandlockError> {
     let version = version()?.min(ABI_NEWEST);
     if version < REFER {
         return Err(LandlockError::Unavailable(WITHOUT_REFER));
@@ -135,7 +143,7 @@ fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), Landlo
     let abi = ABI::from(i32::try_from(version).unwrap_or(i32::MAX));
     let has_scopes = from_signals && version >= SCOPES;
     let ruleset = if has_scopes {
-        Ruleset::default().scope(Scope::Signal | Scope::AbstractUnixSocket)?
+        Ruleset::default().scope(signal_scope(shares_pids) | Scope::AbstractUnixSocket)?
     } else {
         // A ruleset must handle at least one right. This one is then allowed everywhere.
         Ruleset::default().handle_access(AccessFs::Refer)?
@@ -273,7 +281,7 @@ fn ruleset(asked: &Asked<'_>, abi: ABI) -> Result<RulesetCreated, LandlockError>
     }
     let mut scopes = BitFlags::<Scope>::EMPTY;
     if landlock.scope_signals || asked.is_parted {
-        scopes |= Scope::Signal;
+        scopes |= signal_scope(asked.shares_pids);
     }
     if landlock.scope_abstract_sockets || asked.is_parted {
         scopes |= Scope::AbstractUnixSocket;

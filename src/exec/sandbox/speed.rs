@@ -68,6 +68,7 @@ fn round(work: &Path, closed: BorrowedFd<'_>) -> ([Duration; STEPS.len()], Durat
                 interpreters: &[],
                 may_wait: true,
                 is_parted: true,
+                shares_pids: false,
                 keeps_modes: true,
                 release: None,
                 notify_socket: None,
