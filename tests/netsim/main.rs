@@ -7,12 +7,12 @@
 //!
 //! ```text
 //! scripts/test.sh --test netsim                                        the scenarios and 80 seeds
-//! NARUN_SIM_SEEDS=5000 scripts/test.sh --test netsim random_seeds      more seeds
-//! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds         a single seed
-//! NARUN_SIM_SLOTS=100000 scripts/test.sh --test netsim random_slots    more cron slots
-//! NARUN_SIM_SEEDS=500 scripts/test.sh --test netsim random_operators   more planned operations
-//! NARUN_SIM_HOURS=24 scripts/test.sh --test netsim long_lives          longer worlds with cron jobs
-//! NARUN_SIM_TRACE=1                                                 also print each event as it happens
+//! NARUN_SIM_SEEDS=5000 scripts/test.sh -O --test netsim random_seeds      more seeds
+//! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds            a single seed
+//! NARUN_SIM_SLOTS=100000 scripts/test.sh -O --test netsim random_slots    more cron slots
+//! NARUN_SIM_SEEDS=500 scripts/test.sh -O --test netsim random_operators   more planned operations
+//! NARUN_SIM_HOURS=24 scripts/test.sh -O --test netsim long_lives          longer worlds with cron jobs
+//! NARUN_SIM_TRACE=1                                                    also print each event as it happens
 //! ```
 
 mod world;

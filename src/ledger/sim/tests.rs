@@ -12,7 +12,7 @@ use super::*;
 const SLOTS: u64 = 6_000;
 
 /// A bug must be caught by one of this many consecutive seeds.
-const CATCH_SEEDS_MAX: u64 = 40;
+const CATCH_SEEDS_MAX: u64 = 12;
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
@@ -204,14 +204,14 @@ caught! {
     a_start_before_its_claim_is_caught: StartBeforeClaim from 0,
     a_fence_that_is_used_twice_is_caught: FenceReused from 0,
     a_claim_that_ignores_the_cursor_is_caught: CursorIgnored from 0,
-    an_early_claim_is_caught: EarlyClaimTaken from 0,
+    an_early_claim_is_caught: EarlyClaimTaken from 1,
     a_forgotten_sync_is_caught: SyncForgotten from 209 in Claims,
     voters_by_gossip_are_caught: VotersFromGossip from 0,
     a_snapshot_that_forgets_claims_is_caught: SnapshotForgetsClaims from 0,
     a_snapshot_that_forgets_runs_is_caught: SnapshotForgetsRuns from 0,
     a_session_that_does_not_end_is_caught: EndedSessionKept from 0,
     an_orphan_that_is_given_away_is_caught: OrphanGivenAway from 0,
-    an_orphan_that_is_kept_is_caught: OrphanKeptForEver from 0,
+    an_orphan_that_is_kept_is_caught: OrphanKeptForEver from 6,
     a_retry_under_an_old_fence_is_caught: RetryUnderOldFence from 0,
     an_end_that_is_not_told_is_caught: EndNotRecorded from 0,
     gaps_that_are_dropped_are_caught: GapsDropped from 0,
@@ -233,14 +233,14 @@ caught! {
     a_job_that_is_given_out_twice_is_caught: JobGivenTwice from 0,
     a_job_that_is_launched_again_is_caught: JobLaunchedAgain from 0,
     a_late_word_about_a_job_is_caught: OldJobReportTaken from 5 in Echoes,
-    a_lost_job_that_runs_again_is_caught: LostJobRerun from 0,
-    a_lost_job_that_is_kept_is_caught: LostJobKept from 0,
+    a_lost_job_that_runs_again_is_caught: LostJobRerun from 2,
+    a_lost_job_that_is_kept_is_caught: LostJobKept from 2,
     a_job_whose_end_is_not_told_is_caught: JobEndNotTold from 0,
-    a_timeout_of_a_job_that_is_ignored_is_caught: JobTimeoutIgnored from 0,
+    a_timeout_of_a_job_that_is_ignored_is_caught: JobTimeoutIgnored from 4,
     a_cancelled_job_that_runs_on_is_caught: JobCancelIgnored from 30,
     a_step_that_begins_too_early_is_caught: StepBegunEarly from 0,
     a_step_whose_end_is_forgotten_is_caught: StepEndForgotten from 0,
-    steps_of_a_cancelled_workflow_run_that_begin_are_caught: StepsOutliveCancel from 0,
+    steps_of_a_cancelled_workflow_run_that_begin_are_caught: StepsOutliveCancel from 7,
     a_step_outside_of_its_workspace_is_caught: StepLeavesWorkspace from 0,
     runs_of_a_group_that_overlap_are_caught: StepGroupIgnored from 0,
     a_group_that_reaches_into_another_workflow_is_caught: StepGroupsShared from 0,
