@@ -105,6 +105,11 @@ fn one_seed_is_one_simulation() {
     assert_ne!(lived(3), first, "another seed, and the same life");
 }
 
+#[test]
+fn a_late_slot_may_wait_for_the_retries_of_an_earlier_one() {
+    assert_eq!(live(Setup::brief(6, Bias::Nowhere), None).verdict.violations, Vec::<String>::new());
+}
+
 /// A setup that exercises what the bug affects.
 fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     let name = format!("{bug:?}");
@@ -144,6 +149,11 @@ fn catch(bug: Bug, bias: Bias, first: u64) {
     for seed in seeds.clone() {
         if let Some(wrong) = live(setup_for(bug, seed, bias), Some(bug)).verdict.violations.first() {
             println!("{bug:?}: caught by seed {seed}: {wrong}");
+            // `seeds_that_catch_bugs_are_clean_without_them` checks the first seed.
+            if seed != first {
+                let violations = live(setup_for(bug, seed, bias), None).verdict.violations;
+                assert!(violations.is_empty(), "seed {seed} also fails without {bug:?}: {violations:#?}");
+            }
             return;
         }
     }
@@ -207,11 +217,11 @@ caught! {
     an_early_claim_is_caught: EarlyClaimTaken from 1,
     a_forgotten_sync_is_caught: SyncForgotten from 209 in Claims,
     voters_by_gossip_are_caught: VotersFromGossip from 0,
-    a_snapshot_that_forgets_claims_is_caught: SnapshotForgetsClaims from 0,
+    a_snapshot_that_forgets_claims_is_caught: SnapshotForgetsClaims from 7,
     a_snapshot_that_forgets_runs_is_caught: SnapshotForgetsRuns from 0,
     a_session_that_does_not_end_is_caught: EndedSessionKept from 0,
     an_orphan_that_is_given_away_is_caught: OrphanGivenAway from 0,
-    an_orphan_that_is_kept_is_caught: OrphanKeptForEver from 6,
+    an_orphan_that_is_kept_is_caught: OrphanKeptForEver from 7,
     a_retry_under_an_old_fence_is_caught: RetryUnderOldFence from 0,
     an_end_that_is_not_told_is_caught: EndNotRecorded from 0,
     gaps_that_are_dropped_are_caught: GapsDropped from 0,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_ledger::run::{Gap, GapReason, RunStatus, Trigger};
+use narun_ledger::run::{Gap, GapReason, Run, RunStatus, Trigger};
 use narun_ledger::runner::CronPlan;
 use narun_ledger::time::Slot;
 use narun_spec::CatchUp;
@@ -87,7 +87,7 @@ fn check_chapters(
         for slot in slots {
             if slot > case.account.cursor {
                 let is_behind = next.is_none() && end.saturating_sub(due(slot)) > BEHIND;
-                if is_behind && !period.nodes.is_empty() {
+                if is_behind && !period.nodes.is_empty() && !waits_for_late_run(case, slot) {
                     violations.push(format!("{slot} is not decided at the end"));
                     break;
                 }
@@ -109,6 +109,13 @@ fn check_chapters(
         }
         check_counts(case, period.from + VIEW_LAG + 5_000, until, gaps, number, violations);
     }
+}
+
+/// Whether an open run started after this slot was due. Late slots run in turn, so this one waits for that run and its
+/// retries. `ends` checks that no run stays open without cause.
+fn waits_for_late_run(case: &Case<'_>, slot: Slot) -> bool {
+    let first_start = |run: &Run| case.starts.iter().find(|start| start.run.id == run.id);
+    case.runs.values().any(|run| run.end.is_none() && first_start(run).is_some_and(|start| start.at > due(slot)))
 }
 
 /// Whether a later schedule decides this slot: one was deployed, and the slot did not have to be decided before then.
