@@ -257,6 +257,10 @@ impl Unit<'_> {
                 draft.set(field, exec_line::argv(lines, false));
             }
         }
+        // By default, a command may not signal the processes of its instance.
+        if draft.fields.get("reload").is_some_and(|reload| reload.to_string().contains("MAINPID")) {
+            draft.set("reach", "signals");
+        }
         if let Some(Value::Object(env)) = draft.fields.get_mut("env") {
             env.retain(|name, _| !later.from_files.contains(name));
         }

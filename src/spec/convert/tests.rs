@@ -57,6 +57,7 @@ fn variables_and_sequences_of_commands_become_scripts() {
     assert_eq!(fields["args"], json!(["-c", r#"exec /srv/run $OPTIONS '--port='"${PORT}" '$HOME' ''"#]));
     assert_eq!(fields["preStart"][2], "{ /bin/rm old || true; } && /bin/mkdir 'a b' && /bin/true");
     assert_eq!(fields["reload"][2], "kill -HUP $MAINPID");
+    assert_eq!(fields["reach"], "signals");
     assert_eq!(fields["restart"], "never");
     let (fields, _) = unit("[Service]\nExecStart=@sleep name 5$$", None).unwrap();
     assert_eq!((&fields["command"], &fields["args"]), (&json!("/usr/bin/env"), &json!(["sleep", "5$"])));
