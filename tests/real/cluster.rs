@@ -28,22 +28,29 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Poll interval for conditions that have no notification.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Most conditions start a process, so a long wait checks them less often, up to this interval.
+const LOOK_INTERVAL_MAX: Duration = Duration::from_millis(400);
+
 /// Waits until `condition` returns `Some`.
 pub(crate) fn eventually<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    within(WAIT_MAX, condition).unwrap_or_else(|| panic!("timed out waiting for: {what}"))
+    poll(WAIT_MAX, LOOK_INTERVAL_MAX, condition).unwrap_or_else(|| panic!("timed out waiting for: {what}"))
 }
 
 /// Waits until `condition` returns `Some` or the timeout expires.
-pub(crate) fn within<T>(longest: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + longest;
+pub(crate) fn within<T>(longest: Duration, condition: impl FnMut() -> Option<T>) -> Option<T> {
+    poll(longest, LOOK_INTERVAL, condition)
+}
+
+fn poll<T>(longest: Duration, interval_max: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
+    let began = Instant::now();
     loop {
         if let Some(found) = condition() {
             return Some(found);
         }
-        if Instant::now() >= deadline {
+        if began.elapsed() >= longest {
             return None;
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep((began.elapsed() / 4).clamp(LOOK_INTERVAL, interval_max));
     }
 }
 
