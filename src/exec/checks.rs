@@ -85,10 +85,15 @@ pub(crate) fn wait_for(child: Pid) -> i32 {
 pub(crate) fn end_like(child: Pid) -> ! {
     let status = wait_for(child);
     if libc::WIFSIGNALED(status) {
-        // A blocked signal would not terminate this process.
+        // A core dump of this process would contain the keeper's secrets.
+        let _ = prctl::set_dumpable(false);
+        // The signal must not be blocked, handled or, like SIGPIPE in every Rust program, ignored.
         let _ = SigSet::empty().thread_set_mask();
-        // SAFETY: sends a signal to this process alone.
-        unsafe { libc::raise(libc::WTERMSIG(status)) };
+        // SAFETY: installs no handler, and sends a signal to this process alone.
+        unsafe {
+            libc::signal(libc::WTERMSIG(status), libc::SIG_DFL);
+            libc::raise(libc::WTERMSIG(status));
+        }
     }
     end(if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 1 })
 }

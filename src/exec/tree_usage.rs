@@ -16,6 +16,7 @@ pub(crate) struct Processes(BTreeMap<u32, Process>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Process {
     parent: u32,
+    group: u32,
     session: u32,
     /// CPU time in clock ticks, including that of the children that it has waited for.
     ticks: u64,
@@ -29,7 +30,7 @@ impl Process {
         let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
         let id = |field| u32::try_from(number(field)?).ok();
         let ticks = (14..=17).map(number).sum::<Option<u64>>()?;
-        Some(Self { parent: id(4)?, session: id(6)?, ticks, threads: number(20)? })
+        Some(Self { parent: id(4)?, group: id(5)?, session: id(6)?, ticks, threads: number(20)? })
     }
 }
 
@@ -55,6 +56,11 @@ impl Processes {
                 return tree;
             }
         }
+    }
+
+    /// The process groups of a session.
+    pub(crate) fn groups(&self, session: u32) -> BTreeSet<u32> {
+        self.0.values().filter(|process| process.session == session).map(|process| process.group).collect()
     }
 
     /// `None` if the process has exited.
@@ -92,13 +98,14 @@ mod tests {
     #[test]
     fn a_name_cannot_shift_the_fields() {
         let stat = "7 (a) b (c) S 1 7 6 0 -1 4194560 10 0 0 0 1 2 3 4 20 0 5 0 100 1000 20";
-        assert_eq!(Process::parse(stat), Some(Process { parent: 1, session: 6, ticks: 10, threads: 5 }));
+        assert_eq!(Process::parse(stat), Some(Process { parent: 1, group: 7, session: 6, ticks: 10, threads: 5 }));
     }
 
     #[test]
     fn a_tree_has_descendants_and_orphans_of_the_session() {
         let all = [(10, 1, 10), (3, 11, 3), (11, 10, 11), (12, 1, 10), (13, 1, 13)];
-        let all = all.map(|(id, parent, session)| (id, Process { parent, session, ticks: 0, threads: 1 }));
+        let all =
+            all.map(|(id, parent, session)| (id, Process { parent, group: session, session, ticks: 0, threads: 1 }));
         assert_eq!(Processes(all.into()).tree(10), BTreeSet::from([3, 10, 11, 12]));
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
 use crate::cluster::{Cluster, eventually};
 use crate::host::{again_unprivileged, has_groups, lives};
@@ -47,10 +48,21 @@ fn a_command_leaves_no_background_process() {
     let cluster = Cluster::start(1);
     deploy(&cluster, "");
     let background = cluster.script("background", "touch started; while :; do sleep 1; done");
-    let command = format!("{background} >/dev/null 2>&1 & until [ -e started ]; do sleep 0.05; done");
+    // `timeout` starts a new process group.
+    let command = format!("timeout 600 {background} >/dev/null 2>&1 & until [ -e started ]; do sleep 0.05; done");
     cluster[0].ok(&["exec", "web-0", "--", "sh", "-c", &command]);
     eventually("the background process to be killed", || (!is_running(&background)).then_some(()));
     assert_eq!(cluster[0].running("web", 1)[0].restarts, 0);
+}
+
+#[test]
+fn a_command_ends_when_its_output_has_no_reader() {
+    let cluster = Cluster::start(1);
+    deploy(&cluster, "");
+    let mut exec = cluster[0].command(&["exec", "web-0", "--", "timeout", "60", "yes"]);
+    let mut exec = exec.stdout(Stdio::piped()).spawn().unwrap();
+    drop(exec.stdout.take());
+    assert_eq!(exec.wait().unwrap().code(), Some(128 + libc::SIGPIPE));
 }
 
 #[test]
@@ -70,6 +82,21 @@ fn a_snapshot_runs_its_command_first() {
     deploy(&cluster, "volumes: [{name: data, path: data, backup: {consistency: none, before: [touch, data/dump]}}]");
     cluster[0].ok(&["volume", "snapshot", "web-0"]);
     cluster[0].ok(&["exec", "web-0", "--", "test", "-e", "data/dump"]);
+}
+
+#[test]
+fn a_deploy_warns_of_snapshots_that_cannot_freeze() {
+    let cluster = Cluster::start(1);
+    let spec = "name: db\ntag: v1\nvolumes: [{name: data, path: data, backup: {consistency: freeze}}]";
+    let deploy = cluster[0].run(&[
+        "deploy",
+        "--config",
+        &cluster.file("db.yaml", spec),
+        &cluster.script("db", SERVER),
+        "--wait",
+    ]);
+    let snapshot = cluster[0].run(&["volume", "snapshot", "db-0"]);
+    assert_eq!(deploy.stderr.contains("`consistency: stop`"), snapshot.code != 0, "{deploy:?} {snapshot:?}");
 }
 
 #[test]

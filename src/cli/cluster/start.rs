@@ -416,7 +416,7 @@ fn announce(ready: &Ready) {
     note(format!("node `{name}` is listening on {listen}; API at {}{and}", api_socket.display()));
     let ingress = [proxy.http.map(|at| format!("http://{at}")), proxy.https.map(|at| format!("https://{at}"))];
     if proxy.is_ingress() {
-        note(format!("ingress at {}", ingress.into_iter().flatten().collect::<Vec<_>>().join(" and ")));
+        note(format!("starting the ingress at {}", ingress.into_iter().flatten().collect::<Vec<_>>().join(" and ")));
     }
     match origin {
         Origin::Founded(ticket) => {

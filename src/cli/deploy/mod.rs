@@ -274,8 +274,8 @@ impl Deploy {
             && confinement.landlock.is_none()
         {
             note(format!(
-                "note: `{}` runs as the node's user, with network access and read and write access to that user's files; set `user` or \
-                 `mode: landlock` in the specification to restrict it",
+                "note: `{}` runs as the node's user, with network access and read and write access to that user's files; to \
+                 restrict it, set `mode: landlock` in the specification or, on a node with root, `user`",
                 revised.service
             ));
         }

@@ -33,6 +33,7 @@ use crate::namespace::SETTLES_WITHIN;
 use crate::network::{self, NetworkHandle};
 use crate::pidfd::PidFd;
 use crate::sandbox::namespaces;
+use crate::tree_usage::Processes;
 use crate::{checks, plain_step, systemd};
 
 /// The most bytes read from a pipe after the process tree is gone. This is the largest capacity that a program can give
@@ -786,9 +787,11 @@ impl Instance {
         if let Tree { group: None, init: None, .. } = self.tree
             && !(was_killed && self.is_reaped)
         {
-            // A command in its instance's PID namespace leads a process group. What leaves that ends with the instance.
-            // SAFETY: takes no pointers. A PID is not reused while its process group has members.
-            unsafe { libc::killpg(self.child.as_raw(), libc::SIGKILL) };
+            // A command in its instance's PID namespace leads a session. What leaves that ends with the instance.
+            for group in Processes::read().groups(self.child.as_raw().cast_unsigned()) {
+                // SAFETY: takes no pointers. A PID is not reused while its session or process group has members.
+                unsafe { libc::killpg(group.cast_signed(), libc::SIGKILL) };
+            }
         }
         // Also kill the child: it may not have entered its cgroup yet, and killing an init kills its whole namespace.
         if !self.is_reaped {

@@ -225,6 +225,7 @@ impl Engine {
         };
         notes.extend(self.why_stops_first(&spec));
         notes.extend(self.host_network_note(&spec, &images, false));
+        notes.extend(self.freeze_note(&spec, &images));
         notes.extend(crate::blobs::containers::volume_note(&spec, &images));
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,

@@ -155,6 +155,7 @@ impl Engine {
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(self.why_stops_first(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
+        notes.extend(self.freeze_note(&spec, &new.images));
         notes.extend(
             crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
         );

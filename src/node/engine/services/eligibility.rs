@@ -11,6 +11,7 @@ use narun_core::platform::Platform;
 use narun_core::traffic::Port;
 use narun_crdt::admission::{Admission, Role};
 use narun_crdt::roster::Facts;
+use narun_spec::backup::Consistency;
 use narun_spec::traffic::{Route, Target};
 use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec, queue_labels};
 
@@ -146,19 +147,38 @@ impl Engine {
         if !spec.wants_own_network() {
             return None;
         }
-        let worker = |(key, member): (&NodeKey, &Admission)| {
-            let (told, is_drained) = (self.known.facts(key).map(Told::from), self.drain_of(key) != Drain::No);
-            let worker = Worker { name: &member.name, role: member.role, is_drained, told };
-            let is_root = told?.capacity?.is_root;
-            ineligible(Work { spec, images }, worker).is_none().then(|| (member.name.clone(), is_root))
-        };
-        let nodes: BTreeMap<NodeName, bool> = self.cluster.members().iter().filter_map(worker).collect();
-        let is_avoided = prefers_root(spec, is_part) && nodes.values().any(|is_root| *is_root);
-        let (node, _) = nodes.iter().find(|(_, is_root)| !**is_root && !is_avoided)?;
+        let nodes = self.eligible_capacities(Work { spec, images });
+        let is_avoided = prefers_root(spec, is_part) && nodes.values().any(|capacity| capacity.is_root);
+        let (node, _) = nodes.iter().find(|(_, capacity)| !capacity.is_root && !is_avoided)?;
         Some(format!(
             "node `{node}` does not run as root, so an instance there uses the host's network: it cannot resolve the \
              names of services, and routes reach only its `ports`; an image that changes its user also needs `user`"
         ))
+    }
+
+    /// A note for a service whose snapshots freeze it, if it may run on a node that has no cgroups.
+    pub(crate) fn freeze_note(&self, spec: &ServiceSpec, images: &[Image]) -> Option<String> {
+        let consistency = spec.volumes.iter().filter_map(|volume| Some(volume.backup.as_ref()?.consistency)).max();
+        if consistency != Some(Consistency::Freeze) {
+            return None;
+        }
+        let nodes = self.eligible_capacities(Work { spec, images });
+        let (node, _) =
+            nodes.iter().find(|(_, capacity)| !capacity.is_root && capacity.cgroup_controllers.is_empty())?;
+        Some(format!(
+            "node `{node}` has neither root nor delegated cgroups, so snapshots cannot freeze `{}` there; set \
+             `consistency: stop` in `backup`",
+            spec.name
+        ))
+    }
+
+    fn eligible_capacities(&self, work: Work<'_>) -> BTreeMap<&NodeName, &Capacity> {
+        let eligible = self.cluster.members().iter().filter_map(|(key, member)| {
+            let (told, is_drained) = (self.known.facts(key).map(Told::from), self.drain_of(key) != Drain::No);
+            let worker = Worker { name: &member.name, role: member.role, is_drained, told };
+            ineligible(work, worker).is_none().then_some((&member.name, told?.capacity?))
+        });
+        eligible.collect()
     }
 
     fn fit_in_any_network(&self, service: &Service, node: &NodeKey) -> Fit {
