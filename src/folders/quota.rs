@@ -153,6 +153,7 @@ fn call(file: &File, command: u32, project: u32, quota: &mut libc::dqblk) -> io:
     match Errno::result(done) {
         Ok(_) => Ok(()),
         Err(Errno::ESRCH | Errno::ENOSYS | Errno::ENOTTY | Errno::EOPNOTSUPP | Errno::EINVAL) => Err(no_quotas()),
+        Err(Errno::EPERM) => Err(io::Error::new(io::ErrorKind::PermissionDenied, "project quotas require root")),
         Err(errno) => Err(errno.into()),
     }
 }
