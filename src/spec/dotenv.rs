@@ -34,13 +34,12 @@ pub(crate) fn each(
     text: &str,
     mut visit: impl FnMut(usize, Assignment<'_>) -> Result<(), String>,
 ) -> Result<(), Mistakes> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
-    // Files that were concatenated keep their byte order marks.
-    let text = text.replace("\n\u{feff}", "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut mistakes = Vec::new();
     let (mut rest, mut line) = (text.as_str(), 1);
     while !rest.is_empty() && mistakes.len() <= MISTAKES_MAX {
-        let (assignment, after) = statement(rest);
+        // Files that were concatenated keep their byte order marks.
+        let (assignment, after) = statement(rest.strip_prefix('\u{feff}').unwrap_or(rest));
         let assignment = assignment.map_err(|error| error.to_string());
         if let Err(error) = assignment.and_then(|found| found.map_or(Ok(()), |found| visit(line, found))) {
             mistakes.push(Mistake::new("", format!("line {line}: {error}")));
@@ -283,6 +282,7 @@ mod tests {
             ("A=b", "b"),
             ("\u{feff}A=b\r\nB=c\r\n", "b"),
             ("B=c\n\u{feff}A=b", "b"),
+            ("A='\n\u{feff}'", "\n\u{feff}"),
             ("# note\n\n  export\tA = b c  \n", "b c"),
             ("exported=1\nexport=2\nA=${exported}${export}", "12"),
             ("A=", ""),
