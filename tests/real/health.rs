@@ -36,10 +36,13 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
     let port = page(is_well.clone());
     // A port that nothing listens on.
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let program = cluster.sleeper();
+    // While this file exists, the program delays its exit, so the reason for stopping it stays visible.
+    let hold = cluster.dir().join("hold");
+    let on_stop = format!("while [ -e {} ]; do sleep 0.05; done; kill $!; exit", hold.display());
+    let program = cluster.script("web", &format!("trap '{on_stop}' TERM; sleep 600 & wait"));
     let spec = |tag: &str, port: u16| {
         let health = format!("health: {{http: {{port: {port}, path: /up}}, intervalSeconds: 1}}");
-        cluster.file("web.yaml", format!("name: web\ntag: {tag}\nreplicas: 2\n{health}\n"))
+        cluster.file("web.yaml", format!("name: web\ntag: {tag}\nreplicas: 2\nstopGraceSeconds: 60\n{health}\n"))
     };
     node.ok(&["deploy", "--config", &spec("v1", port), &program, "--wait"]);
     let before = node.running("web", 2);
@@ -72,11 +75,13 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
     assert_eq!(node.json(&["service", "history", "web"])[0]["tag"], "v1");
 
     // An instance that becomes unhealthy is restarted.
+    fs::write(&hold, "").unwrap();
     is_well.store(false, Ordering::Relaxed);
     eventually("the reason to be reported", || {
         node.ok(&["service", "info", "web"]).contains("its health check failed: `/up` on port").then_some(())
     });
     is_well.store(true, Ordering::Relaxed);
+    fs::remove_file(hold).unwrap();
     eventually("both to be ready", || node.running("web", 2).iter().all(|one| one.ready).then_some(()));
 }
 
