@@ -18,7 +18,7 @@ use crate::network::Mode;
 use crate::operations::{Deployment, Operation, anywhere, everywhere, on};
 use crate::program::Program;
 use crate::random::{self, Stream};
-use crate::random_seeds::{REST, SEED_VARIABLE, heal_all, seed_asked, seeds, variable};
+use crate::random_seeds::{REST, SEED_VARIABLE, heal_all, seeds, variable};
 use crate::world::{Plan, World, simulate};
 
 /// The default number of seeds.
@@ -213,10 +213,9 @@ fn run(seed: u64) -> Totals {
 
 #[test]
 fn random_rollouts() {
-    let first = variable("NARUN_SIM_FIRST").filter(|_| seed_asked().is_none()).unwrap_or(0);
     let seeds = seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS));
     let (mut sum, mut failed) = (Totals::default(), Vec::new());
-    for seed in seeds.iter().map(|seed| first + seed) {
+    for &seed in &seeds {
         match catch_unwind(|| run(seed)) {
             Ok(totals) => {
                 sum.deploys += totals.deploys;

@@ -47,11 +47,11 @@ pub(crate) fn seed_asked() -> Option<u64> {
     variable(SEED_VARIABLE)
 }
 
-/// The seeds to run: the selected seed, or the first `count`.
+/// The seeds to run: the selected seed, or `count` seeds from `NARUN_SIM_FIRST` on.
 pub(crate) fn seeds(count: u64) -> Vec<u64> {
     match seed_asked() {
         Some(seed) => vec![seed],
-        None => (0..count).collect(),
+        None => (0..count).map(|number| variable("NARUN_SIM_FIRST").unwrap_or(0) + number).collect(),
     }
 }
 

@@ -12,6 +12,7 @@ use narun_blobs::swarm::{Fault, Outcome, STALL_MAX};
 use self::links::{FAST, Tree};
 use self::transfer::{Host, Transfer, Trick};
 use crate::random::{millis, pick, stream};
+use crate::random_seeds::{seeds, variable};
 
 const SIZE: u64 = 64 << 20;
 
@@ -113,9 +114,8 @@ fn a_repair_keeps_to_its_rate() {
 
 #[test]
 fn random_swarms_end_and_spare_their_origin() {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let seeds = number("NARUN_SIM_SEED").map_or(0..number("NARUN_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1);
-    let mut copies: Vec<f64> = seeds.map(random_swarm).collect();
+    let seeds = seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS));
+    let mut copies: Vec<f64> = seeds.into_iter().map(random_swarm).collect();
     copies.sort_by(f64::total_cmp);
     eprintln!("copies from the origin: median {:.2}, worst {:.2}", copies[copies.len() / 2], copies[copies.len() - 1]);
 }
