@@ -83,8 +83,15 @@ where
     L: Agreement,
     C: Clock,
 {
-    let mut runtime =
-        Runtime { engine, world, waiting: VecDeque::new(), replies: BTreeMap::new(), next_request: 0, gone: None };
+    let mut runtime = Runtime {
+        engine,
+        world,
+        waiting: VecDeque::new(),
+        replies: BTreeMap::new(),
+        next_request: 0,
+        synced: None,
+        gone: None,
+    };
     runtime.run(channels).await
 }
 
@@ -95,6 +102,8 @@ struct Runtime<N, D, P, X, B, F, L, C> {
     waiting: VecDeque<Pending>,
     replies: BTreeMap<u64, oneshot::Sender<Result<Response, Refusal>>>,
     next_request: u64,
+    /// The last catalog write that has become durable since the previous turn.
+    synced: Option<u64>,
     /// Set once the node must exit.
     gone: Option<Gone>,
 }
@@ -122,6 +131,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
                     for effect in pending.release(&committed?) {
                         self.perform(effect);
                     }
+                    batch.extend(self.synced.take().map(Input::Synced));
                     if self.gone.is_some() {
                         return Ok(self.gone.take());
                     }
@@ -195,6 +205,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
                     let _ = reply.send(response);
                 }
             }
+            Effect::Synced(write) => self.synced = Some(write),
             Effect::Launch(plan) => processes.launch(*plan),
             Effect::Prepare { plan, until } => processes.prepare(*plan, until),
             Effect::Discard { instance } => processes.discard(instance),

@@ -51,6 +51,8 @@ pub enum Effect {
     Connections(Option<BTreeSet<NodeKey>>),
     /// Respond to a request.
     Reply { id: u64, response: Result<Response, Refusal> },
+    /// Pass this number back in an [`Input::Synced`](crate::input::Input::Synced).
+    Synced(u64),
     /// Start a process.
     Launch(Box<LaunchPlan>),
     /// Prepare the process of a run that is not claimed yet. Only a [`Launch`](Self::Launch) executes its program.

@@ -43,6 +43,8 @@ pub enum Input {
     Staged(crate::transfers::Staged),
     /// The engine's deadline has arrived, or the wall clock was stepped.
     Tick,
+    /// The catalog writes up to this one are durable.
+    Synced(u64),
     /// From the network.
     Network(NetworkEvent),
     /// From the keeper.

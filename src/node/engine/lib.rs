@@ -335,6 +335,7 @@ pub struct Engine {
     token_rules: BTreeMap<ServiceName, narun_crdt::access::TokenRule>,
     workflows: Workflows,
     acks: Acks,
+    unsynced: catalog::unsynced::Unsynced,
     housekeeping: Housekeeping,
     absence: Absence,
     /// Counts of rejected messages, by member and kind.
@@ -368,6 +369,7 @@ impl Engine {
     fn apply(&mut self, input: Input, out: &mut Out) {
         match input {
             Input::Tick => {}
+            Input::Synced(write) => self.apply_synced(write),
             Input::Network(event) => self.apply_network(event, out),
             Input::Process(event) => {
                 self.copies.occupied.apply(&event);
@@ -392,6 +394,9 @@ impl Engine {
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Proxy(run, status) => self.apply_proxy_status(run, status),
             Input::Host(state) => {
+                if state.unwritable != self.host.unwritable {
+                    self.mark_all_services();
+                }
                 self.host = state;
                 // Republish this node's facts.
                 self.dirty.cluster = true;

@@ -231,6 +231,7 @@ impl Engine {
             token_rules: Default::default(),
             workflows: Workflows::default(),
             acks: Acks::default(),
+            unsynced: Default::default(),
             housekeeping: Housekeeping::new(now.mono),
             absence: Absence::default(),
             refused: BTreeMap::new(),

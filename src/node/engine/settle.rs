@@ -96,9 +96,8 @@ impl Engine {
     /// it does, a dirty flag is missing somewhere: the miss is counted, reported and corrected.
     pub(crate) fn settle_everything(&mut self, out: &mut Out) {
         let mut found = Out::default();
-        let names = self.services.iter().map(|service| &service.name);
-        let names = names.chain(self.known.reported_services()).chain(self.instances.services()).cloned().collect();
-        self.dirty = Dirty { services: names, cluster: true, copies: true, view: true, ..Dirty::default() };
+        self.dirty = Dirty { cluster: true, copies: true, view: true, ..Dirty::default() };
+        self.mark_all_services();
         self.settle_cluster(&mut found);
         self.settle_services(&mut found);
         self.settle_proxy(&mut found);
@@ -175,6 +174,14 @@ impl Engine {
             is_disk_full: self.host.is_disk_full,
             proxy: Some(self.config.proxy.facts),
         }
+    }
+
+    /// Marks every service, including deleted ones that still have instances or reports.
+    pub(crate) fn mark_all_services(&mut self) {
+        let names = self.services.iter().map(|service| &service.name);
+        self.dirty
+            .services
+            .extend(names.chain(self.known.reported_services()).chain(self.instances.services()).cloned());
     }
 
     /// Marks the services whose deadline has passed.
@@ -279,6 +286,7 @@ impl Engine {
         let may_be_stale = self.hears_first.is_some() || (!self.caught_up && self.cluster.is_heard());
         let waits = (may_be_stale && wants)
             || (!self.caught_up && self.may_be_elsewhere(name))
+            || self.waits_for_sync(name)
             || self.leftovers.is_removing(name)
             || self.is_paused_for_snapshot(name)
             || self.volumes.is_removing(name);
@@ -385,10 +393,7 @@ impl Engine {
         let (known, me) = (&self.known, self.me);
         let before = |name: &ServiceName| known.report(name, &me).cloned();
         match self.instances.apply(self.now, event, before, &drain_times, out) {
-            Concerns::All => {
-                self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
-                self.dirty.services.extend(self.instances.services().cloned());
-            }
+            Concerns::All => self.mark_all_services(),
             Concerns::One(name) => {
                 if is_launched && self.services.get(&name).is_some_and(|service| service.current.spec.has_volumes()) {
                     self.volumes.look();

@@ -32,6 +32,8 @@ pub(crate) struct Node {
     pub(crate) now: Now,
     /// Whether logs are read at once. Each run has one line, which names it.
     pub(crate) reads_logs: bool,
+    /// If set, collects the confirmations of catalog writes, which the engine then does not get.
+    pub(crate) unsynced: Option<Vec<Input>>,
     pub(crate) effects: VecDeque<Effect>,
     requests: u64,
 }
@@ -79,7 +81,8 @@ impl Node {
         let now = Now { mono: Mono(mono), wall: Wall(1_000_000 + mono) };
         next_boot(&mut stored, now.wall).unwrap();
         let engine = Engine::restore(&stored, config(node, welcome), u64::from(node), now).unwrap();
-        let mut one = Self { engine, stored, now, reads_logs: true, effects: VecDeque::new(), requests: 0 };
+        let mut one =
+            Self { engine, stored, now, reads_logs: true, unsynced: None, effects: VecDeque::new(), requests: 0 };
         one.input(Input::Blob(BlobEvent::Holding(vec![])));
         one.input(Input::Process(ProcessEvent::Holding(kept)));
         one
@@ -117,7 +120,16 @@ impl Node {
                 None => self.stored.remove(&(change.table, change.key)),
             };
         }
-        self.effects.extend(pending.release(&Committed::after_sync()));
+        let mut synced = Vec::new();
+        for effect in pending.release(&Committed::after_sync()) {
+            match effect {
+                Effect::Synced(write) => self.unsynced.as_mut().unwrap_or(&mut synced).push(Input::Synced(write)),
+                effect => self.effects.push_back(effect),
+            }
+        }
+        if !synced.is_empty() {
+            self.inputs(synced);
+        }
         let reads = self.take(|effect| match effect {
             Effect::ReadLastLines { log, run } => Some((log.service.clone(), *run)),
             _ => None,
@@ -377,7 +389,8 @@ fn a_restarted_node_finds_its_instances_again() {
     let now = Now { mono: Mono(50), wall: Wall(2_000_000) };
     next_boot(&mut stored, now.wall).unwrap();
     let engine = Engine::restore(&stored, config(1, None), 2, now).unwrap();
-    let mut node = Node { engine, stored, now, reads_logs: true, effects: VecDeque::new(), requests: 0 };
+    let mut node =
+        Node { engine, stored, now, reads_logs: true, unsynced: None, effects: VecDeque::new(), requests: 0 };
     node.input(Input::Blob(BlobEvent::Holding(vec![(BINARY, 100)])));
     node.input(Input::Blob(BlobEvent::Executable(BINARY)));
     assert!(node.obey().is_empty(), "nothing is started before the keeper has said what it holds");

@@ -1,5 +1,7 @@
 //! Nodes that crash at the worst moment.
 
+use narun_engine::effect::Table;
+
 use super::*;
 use crate::disk::Speed;
 use crate::node_process::Fuse;
@@ -185,8 +187,8 @@ fn a_node_whose_disk_fails_stops_and_breaks_no_promise() {
 }
 
 #[test]
-fn a_slow_disk_delays_answers_and_nothing_else() {
-    scenario("a_slow_disk_delays_answers_and_nothing_else", 3, async |mut world| {
+fn a_slow_disk_disturbs_neither_probes_nor_other_services() {
+    scenario("a_slow_disk_disturbs_neither_probes_nor_other_services", 3, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "m1", on(&[0], 2))).await;
         at_rest(&mut world, &[]).await;
         let before = living(&world, "web");
@@ -200,6 +202,35 @@ fn a_slow_disk_delays_answers_and_nothing_else() {
         }
         assert_eq!(living(&world, "web"), before);
         world.heal(&[]).await;
+        at_rest(&mut world, &[]).await;
+    });
+}
+
+#[test]
+fn instances_follow_only_durable_revisions() {
+    scenario("instances_follow_only_durable_revisions", 2, async |mut world| {
+        let web = service_name("web");
+        let stored = |world: &World| world.hosts[0].platter().table(Table::Catalog);
+        // The change is made on the instance's own node, and then on another one.
+        for author in [0, 1] {
+            deployed(&mut world, author, Deployment::new("web", &format!("a{author}"), on(&[0], 1))).await;
+            for operation in [
+                Operation::Deploy(Deployment::new("web", &format!("b{author}"), on(&[0], 1))),
+                Operation::Restart(web.clone()),
+                Operation::Stop(web.clone()),
+                Operation::Start(web.clone()),
+                Operation::Delete(web.clone()),
+            ] {
+                at_rest(&mut world, &[]).await;
+                let (processes, rows) = (living(&world, "web"), stored(&world));
+                world.hosts[0].platter().set_speed(Speed::Slow);
+                workload::submit(&world, author, operation.clone(), 1);
+                let is_applied = |world: &World| living(world, "web") != processes;
+                world.until(REST, "applied", |world| is_applied(world).then_some(()).ok_or("unchanged".into())).await;
+                assert!(stored(&world) != rows, "a crash would undo {operation:?}, made on n{author}");
+                world.hosts[0].platter().repair();
+            }
+        }
         at_rest(&mut world, &[]).await;
     });
 }

@@ -5,4 +5,5 @@ pub(crate) mod audit;
 #[cfg(test)]
 mod history_tests;
 pub(crate) mod housekeeping;
+pub(crate) mod unsynced;
 pub(crate) mod workflows;

@@ -470,7 +470,11 @@ impl Engine {
         if key.as_admission().is_some() || key.as_removal().is_some() {
             self.statements_changed(key, out);
         } else {
+            let dirty = std::mem::take(&mut self.dirty.services);
             self.desired_changed(key);
+            let affected = std::mem::replace(&mut self.dirty.services, dirty);
+            self.note_unsynced(key, &affected, out);
+            self.dirty.services.extend(affected);
         }
     }
 

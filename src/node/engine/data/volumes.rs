@@ -110,7 +110,8 @@ impl Engine {
             };
             Some((held.id.clone(), change))
         });
-        deletions.chain(replaced).chain(self.installations()).chain(of_deleted).collect()
+        let changes = deletions.chain(replaced).chain(self.installations()).chain(of_deleted);
+        changes.filter(|(id, _)| !self.waits_for_sync(&id.instance.service)).collect()
     }
 
     /// Handles the result of a scan. Changes that have failed are due again afterwards.
@@ -346,6 +347,23 @@ mod tests {
         node.request(Request::Start { service: db() }).unwrap();
         obey(&mut node, &mut disk);
         assert_eq!((disk.len(), states(&node)), (1, vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn a_volume_stays_until_its_deletion_is_durable() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        node.unsynced = Some(Vec::new());
+        delete(&mut node).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(disk.len(), 1);
+        let writes = node.unsynced.take().unwrap();
+        node.inputs(writes);
+        obey(&mut node, &mut disk);
+        assert!(disk.is_empty());
     }
 
     #[test]
