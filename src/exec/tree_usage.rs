@@ -58,9 +58,10 @@ impl Processes {
         }
     }
 
-    /// The process groups of a session.
+    /// The process groups of a session. That of its leader is included even if `/proc` could not be read.
     pub(crate) fn groups(&self, session: u32) -> BTreeSet<u32> {
-        self.0.values().filter(|process| process.session == session).map(|process| process.group).collect()
+        let members = self.0.values().filter(|process| process.session == session);
+        members.map(|process| process.group).chain([session]).collect()
     }
 
     /// `None` if the process has exited.
