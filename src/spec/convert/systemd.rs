@@ -260,6 +260,9 @@ impl Unit<'_> {
         // By default, a command may not signal the processes of its instance.
         if draft.fields.get("reload").is_some_and(|reload| reload.to_string().contains("MAINPID")) {
             draft.set("reach", "signals");
+            notes.push(
+                "`ExecReload=` uses `$MAINPID`, so `reach: signals` allows signals to other processes".to_owned(),
+            );
         }
         if let Some(Value::Object(env)) = draft.fields.get_mut("env") {
             env.retain(|name, _| !later.from_files.contains(name));

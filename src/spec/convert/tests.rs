@@ -53,7 +53,8 @@ fn a_service_unit_becomes_a_service() {
 fn variables_and_sequences_of_commands_become_scripts() {
     let text = "[Service]\nExecStartPre=-/bin/rm old\nExecStartPre=/bin/mkdir 'a b' ; /bin/true\n\
                 ExecStart=/srv/run $OPTIONS --port=${PORT} $$HOME ''\nExecReload=kill -HUP $MAINPID\n";
-    let (fields, _) = unit(text, None).unwrap();
+    let (fields, notes) = unit(text, None).unwrap();
+    assert!(notes.contains("`reach: signals`"), "{notes}");
     assert_eq!(fields["args"], json!(["-c", r#"exec /srv/run $OPTIONS '--port='"${PORT}" '$HOME' ''"#]));
     assert_eq!(fields["preStart"][2], "{ /bin/rm old || true; } && /bin/mkdir 'a b' && /bin/true");
     assert_eq!(fields["reload"][2], "kill -HUP $MAINPID");
