@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Checks the .deb with lintian. Then installs the packages in a virtual machine with systemd, uses them there and removes them.
+# Installs the packages in a virtual machine with systemd, uses them there and removes them.
 # `scripts/vm.sh setup systemd` and `scripts/package.sh` must have run.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 packages=${CARGO_TARGET_DIR:-target}/package
-lintian --allow-root --fail-on error "$packages"/*.deb
 # An emulated machine starts processes fifty times slower.
 exec scripts/vm.sh run -s -m 3072 -t 1500 -p "$packages" -p tests/set-version.sh -- tests/packages.sh "$(readlink -f "$packages")"

@@ -4,7 +4,7 @@
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
 #   scripts/test.sh --all         all tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
-#   scripts/test.sh --long        all tests with larger simulations, then the sandbox tests on two other kernels
+#   scripts/test.sh --long        all tests with larger simulations, then the sandbox and the packages in virtual machines
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
 #   scripts/test.sh -O ARG...     the same in the optimized build of --all, for many seeds
 #
@@ -66,7 +66,9 @@ long() {
     NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SEEDS=200 NARUN_SIM_SLOTS=20000 NARUN_SIM_HOURS=8 \
         NARUN_TRIAL_SLOTS=14000 optimized 'quick|all'
     summarize ''
-    scripts/vm.sh setup
+    scripts/vm.sh setup systemd
+    NARUN_BIN=${CARGO_TARGET_DIR:-target}/debug/narun DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/package.sh
+    scripts/package-tests.sh
     scripts/vm-tests.sh
 }
 
@@ -74,7 +76,7 @@ case ${1-} in
 '') quick ;;
 --all | --rest)
     if [[ $1 == --all ]]; then optimized 'quick|all'; else optimized all; fi
-    summarize '; --long adds larger simulations and two other kernels'
+    summarize '; --long adds larger simulations and virtual machines'
     ;;
 --long) long ;;
 -h | --help) sed -n '2,/^$/s/^# \{0,1\}//p' scripts/test.sh ;;

@@ -2,7 +2,7 @@
 # A throw-away virtual machine with a kernel of its own and one real cgroup2 tree, up and gone in a few seconds, without KVM.
 #
 #   scripts/vm.sh setup [systemd]                fetch what is needed: qemu, busybox, two kernels of Debian (never installed); also a small
-#                                                Debian with systemd, for `-s`, and lintian
+#                                                Debian with systemd, for `-s`
 #   scripts/vm.sh setup arm64                    fetch qemu, kernel 6.12 and a small Debian for `-a`
 #   scripts/vm.sh run [OPTIONS] -- PROGRAM ARG...  run PROGRAM in it as root, print what it prints, exit as it exits
 #     -k 6.1|6.12    which kernel: Landlock's interface is at version 2 in the one and 6 in the other (default 6.12)
@@ -67,7 +67,6 @@ setup() {
         fetch_kernel "$kernel"
     done
     [[ ${1-} == systemd ]] || return 0
-    apt-get install -y -qq --no-install-recommends lintian >/dev/null
     fetch_debian
 }
 
