@@ -148,6 +148,9 @@ fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
             world.fabric.heal_all();
             at_rest(&mut world, &[]).await;
             for host in 0..4 {
+                // A node on the side of the change has the right revisions even before it hears of the deletion.
+                let has_heard = |world: &World| world.view(host).problems.iter().any(|it| it.subject == "web");
+                world.until(REST, "reported", |world| has_heard(world).then_some(()).ok_or(format!("n{host}"))).await;
                 let web = web(&world, host).unwrap_or_else(|| panic!("n{host} has lost what came of: {text}"));
                 assert_eq!(web.current.id, changed, "{text}");
                 assert!(web.history.iter().any(|revision| revision.spec.tag == mark), "the history stays");
