@@ -55,6 +55,8 @@ pub(crate) struct Handover {
     is_asking: bool,
     /// When the last answered query was sent, and the status it returned (`None` if no voter responded).
     heard: Option<(Mono, Option<LedgerStatus>)>,
+    /// Since when no query has found a leader.
+    leaderless_since: Option<Mono>,
     /// When the next query is due.
     due: Mono,
     /// Whether a response has arrived since the departures were last checked.
@@ -137,6 +139,8 @@ impl Handover {
             Answered::Status(standing) if !standing.voters.is_empty() => Some(standing),
             _ => None,
         };
+        let is_leaderless = standing.as_ref().is_none_or(|standing| standing.leader.is_none());
+        self.leaderless_since = self.leaderless_since.or(Some(asked)).filter(|_| is_leaderless);
         (self.heard, self.due) = (Some((asked, standing)), now + CHECK_EVERY);
         (self.is_asking, self.has_news) = (false, true);
     }
@@ -323,14 +327,17 @@ impl Engine {
         let Some((_, standing)) = self.handover.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
             return Verdict::Wait;
         };
+        // An election can occur at any time during a departure, and moving the leader's vote causes one.
+        let leaderless_for = self.handover.leaderless_since.map(|since| now.since(since).min(waited));
+        let is_electing = leaderless_for.is_some_and(|span| span < PATIENCE);
         let vote = match self.judge_vote(&node, standing.as_ref(), waited) {
+            Verdict::Refuse(_) if is_electing => Verdict::Wait,
             refused @ Verdict::Refuse(_) => return refused,
             vote => vote,
         };
         // Without a leader, concurrent departures are known only from their announcements.
-        let is_leaderless = standing.as_ref().is_none_or(|standing| standing.leader.is_none());
         let is_ordered = (self.runs.runner().is_upgraded() || self.all_support(Feature::UpgradedLedger))
-            && !(is_leaderless && waited >= PATIENCE);
+            && (leaderless_for.is_none() || is_electing);
         let mut pending = match self.pending_for(node, is_ordered) {
             Ok(pending) => pending,
             Err(refusal) => return Verdict::Refuse(refusal),

@@ -225,6 +225,25 @@ fn a_voter_hands_the_ledger_on_before_it_leaves() {
 }
 
 #[test]
+fn a_departure_outlasts_an_election_at_any_time() {
+    let (a, mut b) = two_nodes();
+    let mut solo = SoloCluster::new(a);
+    solo.node.input(Input::Request { id: 100, request: Request::Leave(crate::input::Departing::forced(false)) });
+    let led = solo.standing.clone();
+    let (leaderless, silent) = (LedgerStatus { leader: None, ..led.clone() }, LedgerStatus::default());
+    for (status, seconds) in [(led.clone(), 6), (leaderless, 3), (led, 1), (silent, 3)] {
+        solo.standing = status;
+        for _ in 0..seconds * 10 {
+            crate::tests::exchange(&mut solo.node, &mut b);
+            solo.wait(Duration::from_millis(100));
+        }
+        assert_eq!(solo.answers_to(100), [], "{:?}", solo.standing);
+    }
+    solo.wait(Duration::from_secs(3));
+    assert_eq!(solo.answers_to(100)[0].clone().unwrap_err().code, RefusalCode::Unavailable);
+}
+
+#[test]
 fn a_member_is_removed_once_the_ledger_can_do_without_it() {
     let (a, b) = two_nodes();
     let mut solo = SoloCluster::new(a);
@@ -246,6 +265,7 @@ fn a_member_is_removed_once_the_ledger_can_do_without_it() {
     // The voters are unknown.
     solo.standing = LedgerStatus::default();
     remove(&mut solo, 101, false);
+    solo.wait(Duration::from_secs(5));
     assert!(solo.answers_to(101)[0].clone().unwrap_err().message.contains("no ledger voter responds"));
     solo.standing = LedgerStatus { voters: vec![me], leader: Some(me), ..LedgerStatus::default() };
     remove(&mut solo, 102, false);
