@@ -118,7 +118,8 @@ fn a_vote_that_nobody_can_take_over_keeps_its_node_in_the_cluster() {
         deployed_cron(&mut world, 0, 1, each_second("tick")).await;
         world.kill(1).await;
         world.kill(2).await;
-        world.run_for(Duration::from_secs(8)).await;
+        let down = |world: &World| world.view(0).nodes.iter().filter(|node| node.status.word() == "down").count();
+        world.until(REST, "both down", |world| (down(world) == 2).then_some(()).ok_or("not yet".into())).await;
         let node = world.hosts[1].name.clone();
         let answer = world.ask(0, Request::RemoveNode { node, how: Departing::forced(false) }).await;
         let refusal = answer.expect("it answers").expect_err("the ledger would be lost");
