@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::revision::Revision;
 use narun_crdt::traffic::DEFAULT_PAGE;
 use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::traffic::Tls;
@@ -38,6 +40,17 @@ impl Engine {
             open.extend(users.map(|(user, _)| user).filter(|user| found.insert(user)));
         }
         found
+    }
+
+    /// The newest stored revision of a service that mounts a volume.
+    fn last_to_mount(&self, service: &ServiceName, origin: u32, volume: &VolumeName) -> Option<ServiceSpec> {
+        let content = self.catalog.get(&DocKey::service(service))?.content();
+        // Of concurrent revisions, the current one need not be the newest.
+        let current = content.current.and_then(|id| content.revisions.get(&id));
+        let bodies = current.into_iter().chain(content.revisions.values().rev());
+        let own = bodies.filter_map(|body| minicbor::decode::<Revision>(body).ok()).filter(|it| it.origin == origin);
+        let mut specs = own.filter_map(|revision| ServiceSpec::from_stored(&revision.spec).ok());
+        specs.find(|spec| spec.volumes.iter().any(|it| it.name == *volume))
     }
 
     /// The revisions of a service that run, or that may run again without a user's request.
@@ -88,7 +101,7 @@ impl List<'_> {
                 self.deleted_service(service, true);
                 if let Some((spec, revision)) = engine.revision_to_restore(service, *revision) {
                     self.earlier_revision(&spec, &revision.images);
-                    self.deleted_data(service, Some(revision.origin));
+                    self.deleted_data(&spec, Some(revision.origin));
                 }
             }
             Request::Delete { service, .. } => self.deletion(service),
@@ -307,7 +320,7 @@ impl List<'_> {
             }
         }
         for planned in plan.iter().flat_map(|plan| &plan.parts) {
-            self.deleted_data(&planned.spec.name, planned.draft.as_ref().and_then(|draft| draft.origin));
+            self.deleted_data(&planned.spec, planned.draft.as_ref().and_then(|draft| draft.origin));
         }
         plan.iter().for_each(|plan| self.removed_parts(&plan.removed));
     }
@@ -318,7 +331,7 @@ impl List<'_> {
         for planned in &plan.parts {
             let Some(draft) = &planned.draft else { continue };
             self.deleted_service(&planned.spec.name, true);
-            self.deleted_data(&planned.spec.name, draft.origin);
+            self.deleted_data(&planned.spec, draft.origin);
             self.earlier_revision(&planned.spec, &draft.images);
         }
         self.removed_parts(&plan.removed);
@@ -403,12 +416,18 @@ impl List<'_> {
         self.deleted_service(&spec.name, false);
         self.users_of_programs(spec, images);
         self.traffic(spec);
-        let Some(service) = self.engine.services.get(&spec.name) else { return };
-        let has = |spec: &ServiceSpec, name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);
-        for name in spec.volumes.iter().map(|volume| &volume.name).filter(|name| !has(&service.current.spec, name)) {
-            let is_owner = |rev: &&Rev| rev.revision.origin == service.current.revision.origin && has(&rev.spec, name);
-            if let Some(rev) = service.history.iter().find(is_owner) {
-                self.program(Object::new("service", &spec.name), Some(&Object::new("volume", name)), &rev.spec);
+        self.mounted_volumes(spec, self.engine.origin_of(&spec.name));
+    }
+
+    /// The last program of each volume that a new revision mounts, even if the service was deleted since.
+    fn mounted_volumes(&mut self, spec: &ServiceSpec, origin: u32) {
+        let engine = self.engine;
+        for name in spec.volumes.iter().map(|volume| &volume.name) {
+            let mut held = engine.known.volumes_of(&spec.name).map(|(_, held)| &held.id);
+            if let Some(last) = engine.last_to_mount(&spec.name, origin, name) {
+                self.program(Object::new("service", &spec.name), Some(&Object::new("volume", name)), &last);
+            } else if let Some(id) = held.find(|id| id.origin == origin && id.name == *name) {
+                self.volume(id);
             }
         }
     }
@@ -492,11 +511,13 @@ impl List<'_> {
         }
     }
 
-    /// The last program that had the data which a deleted service gets back.
-    fn deleted_data(&mut self, name: &ServiceName, origin: Option<u32>) {
-        if let Some(last) = self.engine.restorable(name).iter().rfind(|rev| Some(rev.revision.origin) == origin) {
-            self.program(Object::new("deleted service", name), None, &last.spec);
+    /// The last programs that had the data which a deleted service gets back.
+    fn deleted_data(&mut self, spec: &ServiceSpec, origin: Option<u32>) {
+        let Some(origin) = origin else { return };
+        if let Some(last) = self.engine.restorable(&spec.name).iter().rfind(|rev| rev.revision.origin == origin) {
+            self.program(Object::new("deleted service", &spec.name), None, &last.spec);
         }
+        self.mounted_volumes(spec, origin);
     }
 
     /// The programs of an existing workflow and of all workflows that include it. The steps of a run pass outputs and

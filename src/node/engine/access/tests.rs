@@ -421,6 +421,32 @@ fn a_service_stays_privileged_until_its_replacement_has_been_healthy() {
 }
 
 #[test]
+fn an_unmounted_volume_stays_as_privileged_as_its_last_program() {
+    const VOLUME: &str = "volumes: [{name: v, path: v}]";
+    let (mut world, with_volume) = (World::new(), format!("user: app, {VOLUME}"));
+    for fields in [&with_volume, VOLUME, "user: app"] {
+        world.deploy(None, "a1", fields).unwrap();
+        world.pass(60);
+    }
+    assert_refused(world.deploy(APP, "a1", &with_volume), "volume `v`");
+    world.ask(APP, Request::Delete { service: name("a1"), keep_data: false }).unwrap();
+    assert_refused(world.ask(APP, Request::Restore { service: name("a1"), revision: Some(1) }), "volume `v`");
+    world.ask(APP, Request::Restore { service: name("a1"), revision: None }).unwrap();
+    world.pass(60);
+    world.ask(APP, Request::Delete { service: name("a1"), keep_data: true }).unwrap();
+    assert_refused(world.deploy(APP, "a1", &with_volume), "volume `v`");
+
+    // A token can push the volume's last program out of the history.
+    let present = [world.solo.launched[0].volumes[0].id.clone()].into();
+    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    world.pass(60);
+    for count in 1..=narun_crdt::document::REVISIONS_MAX {
+        world.deploy(APP, "a1", &format!("user: app, stopGraceSeconds: {count}")).unwrap();
+    }
+    assert_refused(world.deploy(APP, "a1", &with_volume), "no longer known");
+}
+
+#[test]
 fn privileged_settings_need_an_administrator() {
     let mut world = World::new();
     world.set_secret(None, "a-key", None).unwrap();
