@@ -42,7 +42,10 @@ fn a_job_hands_on_its_output_and_its_exit_code() {
     let done = uploads.current_dir(folder).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&done.stdout), "--flag x y\n", "{}", String::from_utf8_lossy(&done.stderr));
     assert_eq!(first.feed(&["job", "run", "--script", "-", "a"], "echo got $1").done(), "got a\n");
-    let left = || cluster.nodes.iter().flat_map(|node| std::fs::read_dir(node.layout.instances()).unwrap()).count();
+    // Without root, only a node that has run a job has this directory.
+    assert!(cluster[2].layout.instances().exists());
+    let parents = || cluster.nodes.iter().map(|node| node.layout.instances()).filter(|parent| parent.exists());
+    let left = || parents().flat_map(|parent| std::fs::read_dir(parent).unwrap()).count();
     eventually("the working directories to be removed", || (left() == 0).then_some(()));
     assert!(first.run(&["job", "run", "--", "nosuchprogram"]).stderr.contains("program `nosuchprogram` was not found"));
 }
