@@ -111,6 +111,14 @@ mod tests {
     }
 
     #[test]
+    fn a_session_has_its_leaders_group_even_without_a_process_list() {
+        assert_eq!(Processes([].into()).groups(10), BTreeSet::from([10]));
+        let all = [(11, 10), (12, 12)];
+        let all = all.map(|(id, session)| (id, Process { parent: 1, group: id, session, ticks: 0, threads: 1 }));
+        assert_eq!(Processes(all.into()).groups(10), BTreeSet::from([10, 11]));
+    }
+
+    #[test]
     fn this_process_has_memory_and_threads() {
         let usage = Processes::read().usage(std::process::id()).unwrap();
         assert!(usage.memory > Some(1 << 20) && usage.memory_peak > Some(1 << 20) && usage.pids > Some(0), "{usage:?}");
