@@ -42,15 +42,27 @@ impl Engine {
         found
     }
 
-    /// The newest stored revision of a service that mounts a volume.
+    /// The newest revision of a service that mounts a volume. `None` also if a dropped or unreadable revision may have
+    /// mounted it since.
     fn last_to_mount(&self, service: &ServiceName, origin: u32, volume: &VolumeName) -> Option<ServiceSpec> {
         let content = self.catalog.get(&DocKey::service(service))?.content();
         // Of concurrent revisions, the current one need not be the newest.
-        let current = content.current.and_then(|id| content.revisions.get(&id));
-        let bodies = current.into_iter().chain(content.revisions.values().rev());
-        let own = bodies.filter_map(|body| minicbor::decode::<Revision>(body).ok()).filter(|it| it.origin == origin);
-        let mut specs = own.filter_map(|revision| ServiceSpec::from_stored(&revision.spec).ok());
-        specs.find(|spec| spec.volumes.iter().any(|it| it.name == *volume))
+        let current = content.current.and_then(|id| content.revisions.get_key_value(&id));
+        let mut previous = 0;
+        for (id, body) in current.into_iter().chain(content.revisions.iter().rev()) {
+            if id.number.saturating_add(1) < previous {
+                return None;
+            }
+            previous = id.number;
+            let revision = minicbor::decode::<Revision>(body).ok()?;
+            if revision.origin == origin {
+                let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
+                if spec.volumes.iter().any(|it| it.name == *volume) {
+                    return Some(spec);
+                }
+            }
+        }
+        None
     }
 
     /// The revisions of a service that run, or that may run again without a user's request.
@@ -477,14 +489,10 @@ impl List<'_> {
 
     /// The last program that mounted a volume. Volumes and snapshots outlive their service, whose name is reusable.
     fn volume(&mut self, id: &VolumeId) {
-        let (engine, name) = (self.engine, &id.instance.service);
+        let name = &id.instance.service;
         self.name("service", name);
-        let deleted = engine.restorable(name);
-        let history = engine.services.get(name).map_or(&deleted, |service| &service.history);
-        let mounts =
-            |rev: &&Rev| rev.revision.origin == id.origin && rev.spec.volumes.iter().any(|it| it.name == id.name);
-        match history.iter().filter(mounts).max_by_key(|rev| rev.id.number) {
-            Some(rev) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &rev.spec),
+        match self.engine.last_to_mount(name, id.origin, &id.name) {
+            Some(last) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &last),
             None => self.items.push(Affected::Reserved(format!("using `{id}`, whose program is no longer known,"))),
         }
     }

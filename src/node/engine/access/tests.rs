@@ -447,6 +447,25 @@ fn an_unmounted_volume_stays_as_privileged_as_its_last_program() {
 }
 
 #[test]
+fn a_retained_revision_does_not_hide_a_later_program_of_its_volume() {
+    const VOLUME: &str = "volumes: [{name: v, path: v}]";
+    let (mut world, with_volume) = (World::new(), format!("user: app, {VOLUME}"));
+    world.deploy(None, "a1", &with_volume).unwrap();
+    world.pass(60);
+    let present = [world.solo.launched[0].volumes[0].id.clone()].into();
+    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    world.pass(60);
+
+    // The first revision is the last healthy one, so it outlasts the second in the history.
+    world.deploy(None, "a1", VOLUME).unwrap();
+    for count in 1..=narun_crdt::document::REVISIONS_MAX {
+        world.deploy(None, "a1", &format!("user: app, stopGraceSeconds: {count}")).unwrap();
+    }
+    world.pass(60);
+    assert_refused(world.deploy(APP, "a1", &with_volume), "no longer known");
+}
+
+#[test]
 fn privileged_settings_need_an_administrator() {
     let mut world = World::new();
     world.set_secret(None, "a-key", None).unwrap();
