@@ -90,7 +90,9 @@ fn promises_are_kept_whatever_happens() {
         sum.promised,
         faults.values().sum::<u64>(),
     );
-    assert!(sum.promised > 0 && sum.lost > 0 && sum.runs > sum.slots / 4, "a trial that tries nothing: {sum:?}");
+    assert!(sum.promised > 0 && sum.runs > sum.slots / 4, "too few slots were run and checked: {sum:?}");
+    // A single seed may have only faults that lose no run, such as wrong clocks.
+    assert!(only.is_some() || sum.lost > 0, "no fault has interrupted a run: {sum:?}");
 }
 
 #[test]
