@@ -243,9 +243,31 @@ pub fn retained(backups: &[Backup], keep: u32) -> BTreeSet<SnapshotId> {
     newest.take(keep).chain(complete.take(keep)).map(|backup| backup.id).collect()
 }
 
+/// The backups that were `found` in a bucket, and those of the catalog that were not, oldest first. A backup leaves the
+/// catalog only by its deletion, because its snapshots would be deleted with it.
+pub fn merged(found: &[Backup], mut cataloged: Vec<Backup>) -> Vec<Backup> {
+    cataloged.retain(|known| found.iter().all(|backup| backup.id != known.id));
+    cataloged.extend_from_slice(found);
+    cataloged.sort_by_key(|backup| backup.at);
+    cataloged
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_that_is_not_found_stays_in_the_catalog() {
+        let [first, second, third] = [1, 2, 3].map(|number| Backup {
+            id: SnapshotId([number; 6]),
+            at: Wall(number.into()),
+            snapshots: Vec::new(),
+            incomplete: Vec::new(),
+            omitted: Vec::new(),
+        });
+        let all = merged(&[first.clone(), third.clone()], vec![second.clone(), third.clone()]);
+        assert_eq!(all, [first, second, third]);
+    }
 
     #[test]
     fn locations_are_normalized_and_never_contain_keys() {

@@ -47,6 +47,8 @@ pub enum Error {
     NoSnapshot { bucket: String, id: String },
     #[error("the description of snapshot `{id}` in `{bucket}` is damaged")]
     Label { bucket: String, id: String },
+    #[error("cannot prune `{bucket}`: snapshot `{id}` was not found there; if it is lost, delete it")]
+    NotPruned { bucket: String, id: String },
     #[error("`{0}` is being pruned; try again in a few minutes")]
     Locked(String),
     #[error("the lock in `{0}` expired during the upload")]
@@ -83,7 +85,10 @@ impl From<Error> for Refusal {
             Error::NotAFile(_) | Error::Passphrase { .. } => RefusalCode::Invalid,
             _ => RefusalCode::Unavailable,
         };
-        Self::new(code, error)
+        let hint = matches!(error, Error::NotPruned { .. }).then(|| {
+            "`narun volume snapshots delete` deletes a snapshot, and `narun backup-target forget` a backup".to_owned()
+        });
+        Self { hint, ..Self::new(code, error) }
     }
 }
 

@@ -80,8 +80,10 @@ impl Reader {
     }
 
     async fn forget_in(&self, id: SnapshotId, volume: &VolumeId, bucket: &ServiceName) -> Result<(), Refusal> {
+        let (node, target, name) = (self.node.clone(), bucket.clone(), series(volume));
+        let kept = move || node.view().snapshots.kept_in(&target).remove(&name).unwrap_or_default();
         let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);
-        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune())).await.map(drop)
+        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune(kept))).await.map(drop)
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::{Either, select};
 use object_store::aws::AmazonS3Builder;
+use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::Handle;
@@ -18,7 +19,7 @@ use zeroize::Zeroizing;
 use narun_crdt::certificate::one_line;
 use narun_crdt::target::Location;
 
-use super::lenient::LenientConnector;
+use super::responses::CorrectingConnector;
 use crate::Error;
 
 /// How long a connection may take.
@@ -69,16 +70,25 @@ impl Client {
     pub(super) fn new(location: &Location, credentials: &Credentials) -> Result<Self, Error> {
         // Fails if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
+        Self::through(ReqwestConnector::default(), location, credentials, RETRY_AFTER)
+    }
+
+    pub(super) fn through(
+        connector: impl HttpConnector,
+        location: &Location,
+        credentials: &Credentials,
+        retry_after: Range<Duration>,
+    ) -> Result<Self, Error> {
         let is_plain = location.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let options = ClientOptions::new().with_allow_http(is_plain).with_no_system_certificates(is_plain);
-        let backoff = BackoffConfig { init_backoff: RETRY_AFTER.start, max_backoff: RETRY_AFTER.end, base: 2.0 };
+        let backoff = BackoffConfig { init_backoff: retry_after.start, max_backoff: retry_after.end, base: 2.0 };
         // With explicit keys, the library never queries a cloud's metadata address.
         let mut builder = AmazonS3Builder::new()
             .with_access_key_id(credentials.access_key.as_str())
             .with_secret_access_key(credentials.secret_key.as_str())
             .with_bucket_name(&location.bucket)
             .with_region(&location.region)
-            .with_http_connector(LenientConnector)
+            .with_http_connector(CorrectingConnector(connector))
             .with_client_options(options.with_connect_timeout(CONNECT_WITHIN).with_timeout_disabled())
             .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: REQUEST_WITHIN })
             // Not every server has it.

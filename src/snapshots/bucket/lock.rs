@@ -70,6 +70,11 @@ impl Lock {
 
     /// Returns whether that side has a lock. Removes abandoned locks.
     pub(super) fn meets(&self, other: Side) -> Result<bool, Error> {
+        // One listing may omit a lock.
+        Ok(self.lists(other)? || self.lists(other)?)
+    }
+
+    fn lists(&self, other: Side) -> Result<bool, Error> {
         let locks = self.client.list(&self.directory)?;
         let own = locks.iter().find(|lock| lock.name == self.name).ok_or_else(|| self.expired())?;
         let oldest = own.modified - ABANDONED_AFTER.as_secs().cast_signed();

@@ -10,12 +10,17 @@
 //!
 //! A *series* is the snapshots of one volume. They share packs only with each other. `SERIES` is a keyed hash of the
 //! series' name.
+//!
+//! A server or a gateway may report that something is absent although it exists. Nothing is deleted because of one such
+//! response: labels and locks are looked for twice, and pruning compares the labels with the catalog.
 
 mod client;
-mod lenient;
 mod lock;
+mod responses;
 mod series;
 
+#[cfg(test)]
+mod fault_tests;
 #[cfg(test)]
 mod tests;
 
@@ -186,14 +191,23 @@ impl Bucket {
         Ok(results)
     }
 
-    /// Prunes every series.
-    pub fn prune(&self) -> Result<Pruned, Error> {
+    /// Prunes every series, even after one has failed. `kept` has the IDs for [`Series::prune`] by the name of a series.
+    pub fn prune(&self, kept: impl Fn() -> BTreeMap<String, BTreeSet<String>>) -> Result<Pruned, Error> {
         let packs = self.client.list("packs")?;
         let directories: BTreeSet<&str> = packs.iter().filter_map(|pack| Some(pack.name.split_once('/')?.0)).collect();
-        directories.into_iter().try_fold(Pruned::default(), |all, directory| {
-            let Pruned { bytes, deferred } = self.series_in(directory).prune()?;
-            Ok(Pruned { bytes: all.bytes + bytes, deferred: all.deferred + deferred })
-        })
+        let mut all = Ok(Pruned::default());
+        for directory in directories {
+            let of_series = || kept().into_iter().find(|(name, _)| self.key.hide(name) == directory);
+            let pruned = match self.series_in(directory).prune(|| of_series().unwrap_or_default().1) {
+                // The other series would wait for the same server.
+                Err(error @ (Error::Bucket { .. } | Error::Cancelled)) => return Err(error),
+                pruned => pruned,
+            };
+            all = all.and_then(|all| {
+                pruned.map(|one| Pruned { bytes: all.bytes + one.bytes, deferred: all.deferred + one.deferred })
+            });
+        }
+        all
     }
 }
 

@@ -93,10 +93,20 @@ impl Series {
 
     /// The snapshots with an intact label, oldest first.
     pub fn snapshots(&self) -> Result<Vec<Label>, Error> {
-        labels_of(&self.ids()?.into_iter().map(|id| (self.clone(), id)).collect::<Vec<_>>())
+        // One listing may omit a label.
+        let ids: BTreeSet<String> = self.ids()?.into_iter().chain(self.ids()?).collect();
+        labels_of(&ids.into_iter().map(|id| (self.clone(), id)).collect::<Vec<_>>())
     }
 
+    /// A label counts as absent or damaged only after a second read.
     pub(super) fn label(&self, id: &str) -> Result<Label, Error> {
+        match self.read_label(id) {
+            Err(Error::NoSnapshot { .. } | Error::Label { .. }) => self.read_label(id),
+            label => label,
+        }
+    }
+
+    fn read_label(&self, id: &str) -> Result<Label, Error> {
         let (bucket, id) = (self.client().name.clone(), id.to_owned());
         let Some(sealed) = self.client().get(&self.label_path(&id))? else {
             return Err(Error::NoSnapshot { bucket, id });
@@ -128,28 +138,41 @@ impl Series {
     pub fn forget_own(&self, id: &str, keys: &Keys) -> Result<(), Error> {
         match self.label(id) {
             Ok(label) if keys.iter().all(|key| key.expose() != label.key.expose()) => Ok(()),
-            Ok(_) | Err(Error::Label { .. } | Error::NoSnapshot { .. }) => self.forget(id),
+            Err(Error::NoSnapshot { .. }) => Ok(()),
+            Ok(_) | Err(Error::Label { .. }) => self.forget(id),
             Err(error) => Err(error),
         }
     }
 
-    /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing if it cannot read
-    /// the list of some snapshot's packs.
-    pub fn prune(&self) -> Result<Pruned, Error> {
+    /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing unless it has read the
+    /// list of packs of every snapshot that the bucket lists or that `kept` returns.
+    ///
+    /// `kept` returns the IDs that the catalog has in this series. It is called after the labels were read, so that a
+    /// concurrent deletion is no failure.
+    pub fn prune(&self, kept: impl FnOnce() -> BTreeSet<String>) -> Result<Pruned, Error> {
         let lock = self.lock(Side::Prune)?;
-        let pruned = if lock.meets(Side::Upload)? { Ok(Pruned { bytes: 0, deferred: 1 }) } else { self.sweep(&lock) };
+        let pruned = match lock.meets(Side::Upload) {
+            Ok(true) => Ok(Pruned { bytes: 0, deferred: 1 }),
+            Ok(false) => self.sweep(&lock, kept),
+            Err(error) => Err(error),
+        };
         lock.release();
         pruned
     }
 
-    fn sweep(&self, lock: &Lock) -> Result<Pruned, Error> {
-        let used = parallel::map(&self.ids()?, parallel::REQUESTS, |id| match self.objects(id) {
-            Err(Error::NoSnapshot { .. }) => Ok(Vec::new()),
-            objects => objects,
+    fn sweep(&self, lock: &Lock, kept: impl FnOnce() -> BTreeSet<String>) -> Result<Pruned, Error> {
+        let read = parallel::map(&self.ids()?, parallel::REQUESTS, |id| match self.objects(id) {
+            Err(Error::NoSnapshot { .. }) => Ok(None),
+            objects => Ok(Some((id.clone(), objects?))),
         })?;
-        let used: BTreeSet<BlobHash> = used.into_iter().flatten().map(|object| object.hash).collect();
+        let read: BTreeMap<String, Vec<Object>> = read.into_iter().flatten().collect();
+        let used: BTreeSet<BlobHash> = read.values().flatten().map(|object| object.hash).collect();
         let mut unused = self.client().list(&self.packs.path(""))?;
         unused.retain(|found| found.name.trim_end_matches(DAMAGED).parse().is_ok_and(|hash| !used.contains(&hash)));
+        // The lock keeps new labels out. The second listing covers the snapshots that are not in this node's catalog.
+        if let Some(id) = self.ids()?.into_iter().chain(kept()).find(|id| !read.contains_key(id)) {
+            return Err(Error::NotPruned { bucket: self.client().name.clone(), id });
+        }
         parallel::map(&unused, parallel::REQUESTS, |found| {
             lock.check()?;
             self.client().delete(&self.packs.path(&found.name))

@@ -23,7 +23,7 @@ fn bucket(runtime: &Runtime) -> Bucket {
     bucket
 }
 
-fn upload(series: &Series, id: &str, source: &dyn Store, written: &Written) {
+pub(super) fn upload(series: &Series, id: &str, source: &dyn Store, written: &Written) {
     let upload = series.begin(id).unwrap();
     upload.copy_from(source, &written.objects(), &Progress::default()).unwrap();
     upload.commit(&KEY, written, Wall(0), Vec::new()).unwrap();
@@ -46,15 +46,15 @@ fn pruning_waits_for_an_upload_and_then_frees_what_no_snapshot_uses() {
     running.copy_from(&*volume.store, &second.objects(), &Progress::default()).unwrap();
 
     series.forget("1").unwrap();
-    assert_eq!(bucket.prune().unwrap(), Pruned { bytes: 0, deferred: 1 });
+    assert_eq!(bucket.prune(BTreeMap::new).unwrap(), Pruned { bytes: 0, deferred: 1 });
     running.commit(&KEY, &second, Wall(0), Vec::new()).unwrap();
-    assert_eq!(bucket.prune().unwrap(), Pruned { bytes: first.root.size, deferred: 0 });
+    assert_eq!(bucket.prune(BTreeMap::new).unwrap(), Pruned { bytes: first.root.size, deferred: 0 });
     assert_eq!(described(restored(&series.open("2").unwrap()).unwrap().path()), described(volume.dir.path()));
 
     series.forget_own("2", &Key::generate().into()).unwrap();
     assert_eq!(series.ids().unwrap(), ["2"], "another cluster has written it");
     series.forget_own("2", &KEY.clone().into()).unwrap();
-    bucket.prune().unwrap();
+    bucket.prune(BTreeMap::new).unwrap();
     assert_eq!(bucket.client.list("").unwrap().len(), 1, "only the key is left");
 }
 
@@ -92,7 +92,7 @@ fn constant_pruning_harms_no_snapshot() {
         });
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                series.prune().unwrap();
+                series.prune(BTreeSet::new).unwrap();
                 std::thread::sleep(std::time::Duration::from_millis(5));
             }
         });
@@ -132,7 +132,7 @@ fn nothing_is_committed_without_its_packs_or_pruned_beside_a_damaged_label() {
     early.commit(&KEY, &written, Wall(0), Vec::new()).unwrap();
 
     bucket.client.put(&format!("snapshots/{}/1", bucket.key.hide("db-0/data")), "noise".into()).unwrap();
-    assert!(matches!(series.prune(), Err(Error::Label { .. })) && bucket.snapshots().unwrap().is_empty());
+    assert!(matches!(series.prune(BTreeSet::new), Err(Error::Label { .. })) && bucket.snapshots().unwrap().is_empty());
     assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
     bucket.client.delete(&bucket.key_path()).unwrap();
     assert!(matches!(series.begin("2"), Err(Error::KeyReplaced(_))));

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use narun_core::ids::{InstanceId, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::snapshot::{Cause, SnapshotId, State};
-use narun_crdt::target::{Backup, Run, RunState, retained};
+use narun_crdt::target::{Backup, Run, RunState, merged, retained};
 use narun_describe::backups::{EXPORT, IDENTITY, SERIES, backup_of};
 use narun_engine::effect::Response;
 use narun_engine::input::{self, WhichVolumes};
@@ -43,6 +43,11 @@ pub(super) fn series_of(view: &View) -> String {
 /// The backups in a series, oldest first.
 pub(super) fn backups_in(series: &Series) -> Result<Vec<Backup>, Error> {
     Ok(series.snapshots()?.iter().filter_map(backup_of).collect())
+}
+
+/// The backups of a target that the catalog knows, oldest first.
+pub(super) fn cataloged(view: &View, target: &ServiceName) -> Vec<Backup> {
+    view.backup_targets.get(target).map(|known| known.history.backups.clone()).unwrap_or_default()
 }
 
 /// Starts each run that names this node, until the node stops.
@@ -107,18 +112,23 @@ async fn back_up(state: &ApiState, name: &ServiceName, run: &Run, data_dir: Path
         Backup { id: run.id, at: run.started, snapshots, incomplete: errors.keys().cloned().collect(), omitted };
     let series = bucket.series(&series_of(&view));
     let keep = view.backup_targets.get(name).ok_or_else(|| failed("the target was deleted"))?.target.keep;
-    let (series, all) = blocking(move || {
+    let mut known = cataloged(&view, name);
+    let (series, found, new) = blocking(move || {
         store(&series, keys.current(), &backup, &data_dir)?;
-        backups_in(&series).map(|all| (series, all))
+        backups_in(&series).map(|found| (series, found, backup))
     })
     .await?;
+    known.push(new);
+    let all = merged(&found, known);
     // Pin the new snapshots first, because the keys may not permit deletions.
     ask(&state.node, Request::Report { name: name.clone(), run: None, backups: Some(all.clone()) }).await?;
-    let kept = retained(&all, keep);
+    // A backup that was not found displaces none that was.
+    let kept = &retained(&all, keep) | &retained(&found, keep);
+    let ids = kept.iter().map(ToString::to_string).collect();
     let (kept, expired): (Vec<_>, Vec<_>) = all.into_iter().partition(|backup| kept.contains(&backup.id));
     blocking(move || {
         expired.iter().try_for_each(|backup| series.forget(&backup.id.to_string()))?;
-        series.prune()
+        series.prune(|| ids)
     })
     .await?;
     ask(&state.node, Request::Report { name: name.clone(), run: None, backups: Some(kept) }).await?;

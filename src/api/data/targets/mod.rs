@@ -17,7 +17,7 @@ use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
-use narun_crdt::target::{Location, RunState, TargetKeys, secret_of};
+use narun_crdt::target::{Location, RunState, TargetKeys, merged, secret_of};
 use narun_describe::backups::{KEY_LEN_MAX, backup_of, cluster_backup, credentials, record_of, stored};
 use narun_engine::targets::{self, Request, TargetView};
 use narun_engine::view::View;
@@ -150,13 +150,19 @@ pub(crate) async fn forget(
         return Err(Refusal::new(RefusalCode::Conflict, format!("the cluster uses snapshot `{id}`")).hint(hint).into());
     }
     let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, cluster::series_of(&view));
-    let (bucket, backups) = blocking(move || {
-        bucket.forget(&id)?;
-        cluster::backups_in(&bucket.series(&own)).map(|backups| (bucket, backups))
+    let mut others = cluster::cataloged(&view, &target);
+    let is_cataloged = others.extract_if(.., |it| it.id.to_string().eq_ignore_ascii_case(id.trim())).count() > 0;
+    let (bucket, found) = blocking(move || {
+        match bucket.forget(&id) {
+            Err(Error::NoSnapshot { .. }) if is_cataloged => {}
+            forgotten => forgotten?,
+        }
+        cluster::backups_in(&bucket.series(&own)).map(|found| (bucket, found))
     })
     .await?;
-    ask(&state.node, Request::Report { name: target, run: None, backups: Some(backups) }).await?;
-    pruned(bucket).await
+    ask(&state.node, Request::Report { name: target.clone(), run: None, backups: Some(merged(&found, others)) })
+        .await?;
+    pruned(&state, target, bucket).await
 }
 
 /// `POST /v1/backup-targets/{name}/prune`
@@ -164,11 +170,19 @@ pub(crate) async fn prune(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<TargetPruned>, ApiError> {
-    pruned(bucket(&state.node, &state.vault, &name).await?).await
+    pruned(&state, service_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await
 }
 
-async fn pruned(bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
-    let Pruned { bytes, deferred } = blocking(move || bucket.prune()).await?;
+async fn pruned(state: &ApiState, target: ServiceName, bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
+    let node = state.node.clone();
+    let kept = move || {
+        let view = node.view();
+        let mut kept = view.snapshots.kept_in(&target);
+        let backups = cluster::cataloged(&view, &target);
+        kept.insert(cluster::series_of(&view), backups.iter().map(|backup| backup.id.to_string()).collect());
+        kept
+    };
+    let Pruned { bytes, deferred } = blocking(move || bucket.prune(kept)).await?;
     Ok(Json(TargetPruned { freed: bytes, deferred }))
 }
 

@@ -1,12 +1,13 @@
 //! The snapshots as users see them. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::NodeName;
+use narun_core::ids::{NodeName, ServiceName};
 use narun_crdt::access::Grant;
-use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State};
+use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
 
-use super::{Snapshots, Source};
+use super::{Snapshots, Source, Stage};
 use crate::Engine;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,6 +16,8 @@ pub struct SnapshotsView {
     pub all: Vec<SnapshotView>,
     /// The nodes' current and recent attempts, oldest first.
     pub attempts: Vec<(NodeName, Attempt)>,
+    /// The snapshots that are in a bucket and not deleted, including those that nodes are still copying.
+    in_buckets: Vec<Arc<Snapshot>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,11 +41,20 @@ impl SnapshotsView {
         self.attempts.iter().find(|(_, attempt)| attempt.id == id).map(|(_, attempt)| &attempt.state)
     }
 
+    /// The IDs of the snapshots that a backup target must have, by series.
+    pub fn kept_in(&self, target: &ServiceName) -> BTreeMap<String, BTreeSet<String>> {
+        let mut kept = BTreeMap::<_, BTreeSet<_>>::new();
+        for snapshot in self.in_buckets.iter().filter(|it| it.buckets.contains(target)) {
+            kept.entry(series(&snapshot.volume)).or_default().insert(snapshot.id.to_string());
+        }
+        kept
+    }
+
     /// The snapshots of the services in a grant's scope.
     pub(crate) fn within(&self, grant: &Grant) -> Self {
         let all = self.all.iter().filter(|it| grant.covers(it.source.snapshot.volume.instance.service.as_str()));
         let attempts = self.attempts.iter().filter(|(_, it)| grant.covers(it.instance.service.as_str()));
-        Self { all: all.cloned().collect(), attempts: attempts.cloned().collect() }
+        Self { all: all.cloned().collect(), attempts: attempts.cloned().collect(), in_buckets: self.in_buckets.clone() }
     }
 }
 
@@ -70,7 +82,9 @@ impl Engine {
             }
         }
         attempts.sort_by_key(|(_, attempt)| attempt.started);
-        let view = SnapshotsView { all, attempts };
+        let kept = self.snapshots.documents.values().filter(|it| it.stage != Stage::Released);
+        let in_buckets = kept.map(|it| it.snapshot.clone()).filter(|it| !it.buckets.is_empty()).collect();
+        let view = SnapshotsView { all, attempts, in_buckets };
         if view != *self.snapshots.view {
             self.snapshots.view = Arc::new(view);
             self.dirty.problems = true;
