@@ -31,7 +31,7 @@ pub fn user_of(session: &Session, is_open: bool) -> Result<String, &'static str>
         _ if session.id.is_none() => Err("it needs a token of its own"),
         _ if session.role != "operate" => Err("its token must have the role `operate`"),
         _ if is_open && session.scope.is_empty() => Err("its token must have a scope"),
-        [user] if user != "root" && user.parse::<u32>() != Ok(0) => Ok(user.clone()),
+        [user] if !narun_core::user::is_root(user) => Ok(user.clone()),
         _ => Err("its token must allow exactly one user, who is not root"),
     }
 }

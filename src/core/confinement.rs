@@ -61,6 +61,10 @@ pub struct Confinement {
     #[n(11)]
     #[cbor(default)]
     pub refuses_root: bool,
+    /// The users of a launch plan that tokens may use. The node fails the start if one of them is root, so the keeper
+    /// does not get them.
+    #[cbor(skip)]
+    pub token_users: Vec<String>,
 }
 
 /// A program's access to narun and to other instances, within the permissions of its user.

@@ -25,6 +25,7 @@ pub mod terminal;
 pub mod time;
 pub mod trace;
 pub mod traffic;
+pub mod user;
 pub mod version;
 
 #[cfg(any(test, feature = "testing"))]

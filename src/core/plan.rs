@@ -449,6 +449,21 @@ impl LaunchPlan {
         users
     }
 
+    /// Fails if a user that tokens may use was looked up as root. A `group` is an administrator's choice.
+    pub fn check_token_users(&self) -> Result<(), String> {
+        let Confinement { user, group, token_users, .. } = &self.confinement;
+        let own = self.identity.as_ref().map(|it| (it.uid, it.gid)).filter(|(uid, _)| *uid == 0 || group.is_none());
+        let owners = self.files.iter().map(|file| (&file.owner, file.owner_ids));
+        let mut found = owners.chain([(user, own)]).filter_map(|(written, ids)| written.as_ref().zip(ids));
+        match found.find(|(written, (uid, gid))| (*uid == 0 || *gid == 0) && token_users.contains(written)) {
+            None => Ok(()),
+            Some((written, _)) => Err(format!(
+                "cannot use the user `{written}`: a token allows it, but it has root's user ID or group ID on this host\n\
+                 hint: use another user; an administrator can write `root`"
+            )),
+        }
+    }
+
     /// Records the identity of the user named `written`. If `USER` has that value, it is replaced with the resolved
     /// name.
     pub fn take_identity(&mut self, written: &str, identity: Identity) {

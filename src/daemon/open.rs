@@ -109,6 +109,7 @@ pub(crate) fn engine_config(
         proxy: cx.kept.proxy.settings(proxy_key.0, place.listen_ip(), api),
         members_max: MEMBERS_MAX,
         refuses_root: false,
+        token_users: Default::default(),
     }
 }
 

@@ -75,4 +75,4 @@ pub(crate) mod shortcut;
 pub(crate) mod tree_usage;
 pub(crate) mod verified;
 
-pub use sandbox::identity::check_user;
+pub use sandbox::identity::{check_user, is_privileged_user};

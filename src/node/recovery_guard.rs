@@ -115,6 +115,7 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
         proxy: Default::default(),
         members_max: usize::MAX,
         refuses_root: false,
+        token_users: Default::default(),
     };
     Some(Engine::restore(stored, config, 0, SystemClock.now()).ok()?.others())
 }

@@ -114,6 +114,7 @@ pub(crate) fn confinement(top: &Fields) -> Confinement {
         best_effort: text(top, "enforce") == Some("best-effort"),
         require_strict: text(top, "require") == Some("strict"),
         refuses_root: false,
+        token_users: Vec::new(),
         reach: Reach::ALL.into_iter().find(|reach| Some(reach.word()) == text(top, "reach")),
     }
 }
@@ -269,8 +270,9 @@ pub(crate) fn written_confinement(confinement: &Confinement) -> Map<String, Valu
         best_effort,
         require_strict,
         reach,
-        // A setting of the cluster, not a field.
+        // These come from the cluster, and are no fields.
         refuses_root: _,
+        token_users: _,
     } = confinement;
     let mut fields = Map::new();
     let mut put = |name: &str, value: Value| drop(fields.insert(name.to_owned(), value));

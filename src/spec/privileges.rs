@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::confinement::{Network, Reach};
+use narun_core::user::id_in_image;
 
 use crate::ServiceSpec;
 use crate::fields::{Class, FIELDS};
@@ -31,7 +32,7 @@ impl ServiceSpec {
             Class::Ordinary | Class::NamesUsers | Class::Unclassed => None,
         });
         // An image has its own accounts, in which any name can mean root.
-        let is_of_host = |user: &String| self.container.image.is_none() || user.bytes().all(|it| it.is_ascii_digit());
+        let is_of_host = |user: &String| self.container.image.is_none() || id_in_image(user).is_some();
         let owner = |owner: String| if is_of_host(&owner) { owner } else { "root".to_owned() };
         Privileges {
             user: self.confinement.user.clone().filter(is_of_host),

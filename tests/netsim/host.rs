@@ -202,6 +202,7 @@ impl Host {
             proxy: self.proxy_settings(),
             members_max: usize::MAX,
             refuses_root: false,
+            token_users: Default::default(),
         };
         let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
         let mut engine =

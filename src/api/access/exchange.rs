@@ -56,6 +56,7 @@ pub(crate) async fn put(
     let wire::TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, ttl_seconds } = asked;
     let audience = audience.unwrap_or_else(|| wire::audience_of(&state.node.view().me.cluster));
     let (grant, created) = (grant_of(&role, run_as, scope, allow)?, Wall(0));
+    super::tokens::check_users(&grant).await?;
     let rule = Box::new(TokenRule { issuer, audience: audience.clone(), claims, grant, ttl_seconds, created });
     match state.node.request(Request::PutTokenRule { name: service_name(&name)?, rule }).await? {
         Response::RuleStored { changed } => {

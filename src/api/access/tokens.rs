@@ -47,8 +47,23 @@ pub(crate) async fn create(
     let detail = Detail(serde_json::to_string(&asked).unwrap_or_default());
     let NewToken { holder, role, run_as, scope, allow, ttl_seconds } = asked;
     let (grant, ttl) = (grant_of(&role, run_as, scope, allow)?, Duration::from_secs(ttl_seconds));
+    check_users(&grant).await?;
     let made = issue(&state, holder.clone(), grant, None, ttl).await?;
     Ok((Extension(Subject(Some(format!("{} for {holder}", made.id)))), Extension(detail), Json(made)))
+}
+
+/// Refuses the aliases of privileged users that this host knows. Each host checks for root again when it starts a
+/// program.
+pub(super) async fn check_users(grant: &Grant) -> Result<(), Refusal> {
+    grant.check().map_err(|(message, hint)| Refusal { hint, ..invalid(message) })?;
+    let users = grant.run_as.clone();
+    let found =
+        tokio::task::spawn_blocking(move || users.into_iter().find(|user| narun_exec::is_privileged_user(user)));
+    let Ok(Some(user)) = found.await else { return Ok(()) };
+    let text = format!(
+        "`{user}` has the privileges of root or of narun, so an `operate` token cannot run programs as that user"
+    );
+    Err(invalid(text).hint("a token with the role `admin` can do everything"))
 }
 
 pub(crate) fn grant_of(

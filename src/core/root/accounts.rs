@@ -1,6 +1,7 @@
 //! Looks up users and groups in an image's passwd(5) and group(5) files. Pure.
 
 use crate::plan::{Identity, LaunchPlan};
+use crate::user::id_in_image as id;
 
 /// The limit on a user's groups. Real users have a few, and the plan that lists them has a size limit.
 const GROUPS_MAX: usize = 1_024;
@@ -28,11 +29,6 @@ struct User<'a> {
     uid: u32,
     gid: u32,
     home: &'a str,
-}
-
-/// Parses a user or group ID. System calls read the largest number as "unchanged".
-fn id(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|id| *id != u32::MAX && text.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 fn lines(file: &str) -> impl Iterator<Item = Vec<&str>> {

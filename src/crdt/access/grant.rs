@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::user::is_root;
+
 use super::{Action, Right};
 
 /// The maximum length of a user name or a pattern, in bytes.
@@ -35,6 +37,11 @@ impl Grant {
 
     pub fn is_scoped(&self) -> bool {
         !self.scope.is_empty()
+    }
+
+    /// Whether the holder may run programs as a user. Earlier versions stored tokens with spellings of root.
+    pub fn may_run_as(&self, user: &str) -> bool {
+        self.run_as.contains(user) && !is_root(user)
     }
 
     /// Whether a name is in the scope. A pattern that matches `NAME` also covers its parts, which are named

@@ -55,6 +55,11 @@ pub fn check_user(user: &str) -> Result<(), String> {
     look_up(user, None).map(drop).map_err(|error| error.to_string().lines().take(1).collect())
 }
 
+/// Whether a user of this host has narun's user ID, or root's user ID or group ID. May block.
+pub fn is_privileged_user(user: &str) -> bool {
+    look_up(user, None).is_ok_and(|it| it.uid == 0 || it.gid == 0 || it.uid == unistd::geteuid().as_raw())
+}
+
 fn look_up_group(group: &str) -> Result<Gid, LookUpError> {
     let found = match group.parse() {
         Ok(number) => Group::from_gid(Gid::from_raw(number)),

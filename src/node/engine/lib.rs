@@ -182,6 +182,8 @@ pub struct EngineConfig {
     /// Whether programs must not run as root. The engine sets this, and overrides `slots` and `store_max`, from the
     /// run-time settings.
     pub refuses_root: bool,
+    /// The engine fills this in.
+    pub token_users: access::TokenUsers,
 }
 
 /// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.

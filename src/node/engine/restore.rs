@@ -250,6 +250,7 @@ impl Engine {
                 Table::Meta => {
                     self.worked.restore(key, row);
                     self.leftovers.restore(key, row);
+                    self.config.token_users.restore(key);
                 }
                 Table::Catalog => self.catalog.restore(key, row)?,
                 Table::Forgotten => self.catalog.restore_forgotten(key, row),

@@ -34,6 +34,7 @@ pub(crate) const HEARS_FIRST: Duration = Duration::from_secs(2);
 
 impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
+        self.settle_token_users(out);
         self.settle_network(out);
         self.look_at_store();
         self.look_at_proxy();

@@ -62,6 +62,7 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
         proxy: Default::default(),
         members_max: MEMBERS_MAX,
         refuses_root: false,
+        token_users: Default::default(),
     }
 }
 

@@ -281,6 +281,7 @@ fn confinement() -> impl Strategy<Value = Confinement> {
             // `require: strict` requires Landlock.
             require_strict: strict && landlock.is_some(),
             refuses_root: false,
+            token_users: Vec::new(),
             landlock,
             best_effort,
             reach,

@@ -165,7 +165,7 @@ impl Router {
     fn looked_up(&mut self, plan: Box<LaunchPlan>, outcome: Result<(), String>) {
         let is_ahead = self.ahead.get(&plan.instance).is_some_and(|(run, _)| *run == plan.run);
         let ahead = if is_ahead { self.ahead.remove(&plan.instance) } else { None };
-        match (ahead, outcome) {
+        match (ahead, outcome.and_then(|()| plan.check_token_users())) {
             (Some((_, until)), Ok(())) => self.current.send(Request::Prepare { plan, until }),
             // The launch repeats the look-up, and reports the error.
             (Some(_), Err(_)) => {}

@@ -11,6 +11,7 @@ pub mod oidc;
 mod rules;
 mod scoped;
 mod snapshots;
+mod token_users;
 pub(crate) mod tokens;
 
 #[cfg(test)]
@@ -32,6 +33,7 @@ use narun_crdt::access::{Action, Grant, Right};
 use narun_spec::{Privileges, ServiceSpec};
 
 pub use scoped::{is_problem_visible, service_of_instance};
+pub use token_users::TokenUsers;
 
 /// An operation that the engine does not execute itself, but has to authorize.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,7 +115,7 @@ pub fn authorize(grant: &Grant, affected: impl IntoIterator<Item = Affected>) ->
             Err(not_allowed(format!("{subject} deploys with more rights than this token has"))
                 .hint("use a token with all users and names of that workflow's deployer"))
         }
-        Affected::Data(object) if grant.run_as.is_empty() => {
+        Affected::Data(object) if !grant.run_as.iter().any(|user| grant.may_run_as(user)) => {
             let text = format!("this token may not run programs, so it may not replace or delete {object} either");
             Err(not_allowed(text).hint(RUN_AS_HINT))
         }
@@ -151,10 +153,10 @@ enum Lack<'a> {
 
 fn lack<'a>(grant: &Grant, privileges: &'a Privileges) -> Option<Lack<'a>> {
     let Privileges { user, owners, settings } = privileges;
-    if !user.as_ref().is_some_and(|user| grant.run_as.contains(user)) {
+    if !user.as_ref().is_some_and(|user| grant.may_run_as(user)) {
         return Some(Lack::User(user.as_deref()));
     }
-    let owner = owners.iter().find(|owner| !grant.run_as.contains(*owner)).map(String::as_str);
+    let owner = owners.iter().find(|owner| !grant.may_run_as(owner)).map(String::as_str);
     owner.map(Lack::Owner).or(settings.first().map(|setting| Lack::Setting(setting)))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::user::is_root;
 use narun_crdt::access::{Grant, Right, Token};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::ticket::ticket_id;
@@ -113,7 +114,7 @@ impl Engine {
     pub(super) fn check_grant(&self, grant: &Grant) -> Result<(), Refusal> {
         let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
         grant.check().map_err(|(message, hint)| Refusal { hint, ..invalid(message) })?;
-        let is_own = |user: &&String| ["root", "0", &self.config.user].contains(&user.as_str());
+        let is_own = |user: &&String| user.split(':').any(is_root) || **user == self.config.user;
         if let Some(own) = grant.run_as.iter().find(is_own) {
             let text = format!(
                 "`{own}` has all of narun's privileges, so an `operate` token cannot run programs as that user"
@@ -199,12 +200,34 @@ mod tests {
     }
 
     #[test]
+    fn a_stored_token_cannot_use_a_spelling_of_root() {
+        let grant = new(1, Right::Operate, &["00", "+0", "4294967296", "app"]).grant;
+        let is_allowed = |fields: &str| {
+            let privileges =
+                narun_spec::ServiceSpec::parse(&format!("{{name: a, tag: v1, {fields}}}")).unwrap().privileges();
+            authorize(&grant, [crate::access::Affected::NewProgram { step: None, privileges }]).is_ok()
+        };
+        assert!(is_allowed("user: app"));
+        for fields in [
+            "user: '00'",
+            "user: '+0'",
+            "user: app, mounts: [{source: {file: f}, path: f, owner: '00'}]",
+            // This is no ID, so the image can define it as a name.
+            "user: '4294967296', image: alpine",
+        ] {
+            assert!(!is_allowed(fields), "{fields}");
+        }
+    }
+
+    #[test]
     fn nobody_gets_more_than_the_right_says() {
         let (mut a, _) = two_nodes();
         let mut refused = |right, run_as: &[&str]| {
             a.request(Request::CreateToken(Box::new(new(1, right, run_as)))).unwrap_err().message
         };
-        assert!(refused(Right::Operate, &["root"]).contains("`root`"));
+        for root in ["root", "0", "00", "+0", "+000", "0:0", "app:root"] {
+            assert!(refused(Right::Operate, &["app", root]).contains(&format!("`{root}`")));
+        }
         assert!(refused(Right::Read, &["app"]).contains("`operate`"));
         assert!(refused(Right::Operate, &["a\nb"]).contains("invalid user name"));
     }

@@ -151,6 +151,7 @@ impl Start<'_> {
         let work_dir = layout.work_dir(self.id, origin);
         let mut confinement = confinement.clone();
         confinement.refuses_root = config.refuses_root;
+        confinement.token_users = config.token_users.in_spec(spec);
         if !config.founding.parts_instances() {
             confinement.reach.get_or_insert(Reach::Signals);
         }
@@ -316,6 +317,7 @@ impl Start<'_> {
             confinement: Confinement {
                 user: plan.confinement.user,
                 group: plan.confinement.group,
+                token_users: plan.confinement.token_users,
                 ..Confinement::default()
             },
             volumes: Vec::new(),

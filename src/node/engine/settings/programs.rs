@@ -7,6 +7,7 @@
 use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::user::is_root;
 use narun_spec::ServiceSpec;
 
 use super::{Setting, Value};
@@ -26,10 +27,6 @@ const DEFAULT_PATHS: [&str; 2] = ["/usr", "/bin"];
 fn default_sandbox() -> Landlock {
     let paths = DEFAULT_PATHS.map(|path| PathRule { path: path.to_owned(), modes: Modes::of_letters("rx") });
     Landlock { groups: DEFAULT_GROUPS.into(), paths: paths.into(), ..Landlock::default() }
-}
-
-fn is_root(user: &str) -> bool {
-    user == "root" || user.parse() == Ok(0_u32)
 }
 
 /// Whether a program would run as root on a node that does.
