@@ -37,7 +37,7 @@ if [ -n "$uninstall" ]; then
     fi
     # The instances that run on without their node. Exit code 3: there are none.
     if [ -x "$prefix/bin/narun" ]; then
-        "$prefix/bin/narun" stop || [ $? = 3 ]
+        NARUN_API='' "$prefix/bin/narun" stop || [ $? = 3 ]
     fi
     find bin share -type f | while read -r file; do
         rm -f "$prefix/$file"

@@ -1,9 +1,14 @@
-//! The options that select a node and how to connect to it. This module opens no connections.
+//! The options that select a node and how to connect to it. Shell.
+//!
+//! The node is the first of: a step's socket, `--api`, `--data-dir`, `NARUN_API`, `NARUN_DATA_DIR`, this host's node.
 
-use std::path::PathBuf;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, ValueEnum};
+use nix::sys::socket::{getsockopt, sockopt};
 
 use narun_client::{Client, Remote};
 use narun_core::ids::ClusterId;
@@ -49,6 +54,9 @@ pub(crate) struct Connection {
     #[arg(long, global = true, alias = "dataDir", value_name = "DIR", env = "NARUN_DATA_DIR", hide_env_values = true)]
     #[arg(help_heading = "Common options")]
     data_dir: Option<PathBuf>,
+    /// Whether `data_dir` is from the command line, and not from the environment.
+    #[arg(skip)]
+    is_data_dir_option: bool,
     /// Output format
     #[arg(short, long, global = true, value_name = "FORM", default_value = "table", help_heading = "Common options")]
     output: Form,
@@ -61,6 +69,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// Records where the values came from, which parsing discards.
+    pub(crate) fn note_sources(&mut self, matches: &ArgMatches) {
+        self.is_data_dir_option =
+            self.names_data_dir() && matches.value_source("data_dir") == Some(ValueSource::CommandLine);
+    }
+
     /// Warns that `--nats` is ignored. It is accepted so that old command lines keep working.
     pub(crate) fn ignore_broker(&self) {
         if !self.nats.is_empty() {
@@ -89,17 +103,36 @@ impl Connection {
     }
 
     fn client_with(&self, remote: impl FnOnce(&str) -> Result<Remote, Failure>) -> Result<Client, Failure> {
-        let (api, timeout) =
-            (self.api.clone().or_else(|| from_env("NARUN_API")), self.timeout.unwrap_or(TIMEOUT_DEFAULT));
-        if let Some((socket, token)) = from_env(STEP_SOCKET_VARIABLE).zip(from_env(STEP_TOKEN_VARIABLE)) {
+        let timeout = self.timeout.unwrap_or(TIMEOUT_DEFAULT);
+        if let Some((socket, token)) = step() {
             return Ok(Client::of_step(socket, token, timeout).telling(|text| note(text)));
         }
+        let exported = from_env("NARUN_API").filter(|api| !self.is_data_dir_option || self.is_own_socket(api));
+        let api = self.api.clone().or(exported);
         let client = match api {
             Some(text) if text.contains("://") && !text.starts_with("unix:") => Client::remote(remote(&text)?, timeout),
             Some(text) => Client::new(socket_of(&text)?, timeout),
             None => Client::new(Layout::new(self.data_dir()?).api_socket(), timeout),
         };
         Ok(client.telling(|text| note(text)))
+    }
+
+    /// `NARUN_API`, if it selects the node and may be another node than that of the data directory.
+    pub(crate) fn api_variable(&self) -> Option<String> {
+        let is_overridden = step().is_some() || self.api.is_some() || self.is_data_dir_option;
+        from_env("NARUN_API").filter(|api| !is_overridden && !self.is_own_socket(api))
+    }
+
+    /// Whether the data directory selects the node, so that a command may also use the directory itself.
+    pub(crate) fn selects_data_dir(&self) -> bool {
+        self.api.is_none() && self.api_variable().is_none()
+    }
+
+    /// Whether `api` is a socket of the data directory's node, which `narun start --api` may have put anywhere.
+    fn is_own_socket(&self, api: &str) -> bool {
+        let (Ok(socket), Ok(dir)) = (socket_of(api), self.data_dir()) else { return false };
+        let server = || Some(getsockopt(&UnixStream::connect(&socket).ok()?, sockopt::PeerCredentials).ok()?.pid());
+        socket == Layout::new(&dir).api_socket() || node_pid(&dir).is_some_and(|pid| server() == Some(pid))
     }
 
     fn remote(&self, url: &str) -> Result<Remote, Failure> {
@@ -136,6 +169,16 @@ impl Connection {
                 .hint("specify one with `--data-dir`")
         })
     }
+}
+
+/// The socket and the token of a `deploy` step.
+fn step() -> Option<(String, String)> {
+    from_env(STEP_SOCKET_VARIABLE).zip(from_env(STEP_TOKEN_VARIABLE))
+}
+
+/// The process ID of the node that has used a data directory last.
+pub(crate) fn node_pid(dir: &Path) -> Option<i32> {
+    std::fs::read_to_string(Layout::new(dir).lock()).ok()?.trim().parse().ok()
 }
 
 pub(crate) fn from_env(name: &str) -> Option<String> {

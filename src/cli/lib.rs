@@ -231,9 +231,10 @@ fn parse(words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>)
             words = doubled;
         }
     }
-    let cli = matches
-        .and_then(|matches| Cli::from_arg_matches(&matches))
+    let (mut cli, matches) = matches
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)))
         .map_err(|error| mistyped::explained(&Cli::command(), error, &words))?;
+    cli.connection.note_sources(&matches);
     cli.connection.ignore_broker();
     Ok(cli)
 }

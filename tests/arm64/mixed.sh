@@ -14,6 +14,7 @@ fi
 
 amd64=$1 arm64=$2
 work=$(mktemp -d)
+unset NARUN_API
 export NARUN_DATA_DIR=$work/data NARUN_LOG=warn
 machine=
 

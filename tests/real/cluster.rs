@@ -69,7 +69,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    fn of(command: &mut Command) -> Self {
+    pub(crate) fn of(command: &mut Command) -> Self {
         Self::from(&command.stdin(Stdio::null()).output().expect("the binary starts"))
     }
 

@@ -60,6 +60,7 @@ mod restores;
 mod rights;
 mod sandbox;
 mod secrets;
+mod selection;
 mod self_upgrade;
 mod settings;
 mod shutdown;

@@ -7,6 +7,7 @@ pub(crate) mod ledger;
 pub(crate) mod node;
 pub(crate) mod node_text;
 mod node_top;
+mod own_node;
 mod power;
 pub(crate) mod remove;
 pub(crate) mod settings;

@@ -10,6 +10,7 @@ use narun_client::wire::states::Operation;
 use narun_client::{Client, ClientError};
 
 use super::drain::{Deadline, emptied, handed_over};
+use super::own_node::check_target;
 use super::stop::{END_WITHIN, gone};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -104,6 +105,8 @@ impl Leave {
         if self.dry_run {
             return impact::dry_run(&client, &wanted, output).await;
         }
+        // The confirmation below names the node.
+        check_target(connection, &client, "leave", false).await?;
         let moves = Evacuation::offer(&client, &name, self.move_volumes, !self.yes).await?;
         let impact = impact::announce_with(&client, &wanted, |all| moves.adjust(all)).await?;
         if !confirmed(&format!("This permanently removes `{name}` from its cluster."), self.yes)? {

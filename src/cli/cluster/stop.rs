@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use narun_client::Client;
 use narun_client::wire::Status;
 use narun_client::wire::states::ServiceMode;
-use narun_core::layout::Layout;
 use narun_exec::keeper;
 
-use crate::connection::Connection;
+use super::own_node::check_target;
+use crate::connection::{Connection, node_pid};
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
@@ -41,6 +41,7 @@ pub(crate) struct Stop {}
 impl Stop {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
+        check_target(connection, &client, "stop", true).await?;
         let within = connection.timeout().unwrap_or(END_WITHIN);
         // Warn if stopping interrupts cron scheduling, but stop anyway.
         if let Some(text) = client.status().await.ok().and_then(|status| silenced(&status)) {
@@ -68,11 +69,9 @@ impl Stop {
     }
 }
 
-/// The `/proc` directory of the local node's process. `None` if the node was selected with `--api`.
+/// The `/proc` directory of the local node's process. `None` if another node is selected.
 fn own_process(connection: &Connection) -> Option<PathBuf> {
-    let is_own = matches!(connection.own_socket(), Ok(None));
-    let lock = Layout::new(connection.data_dir().ok().filter(|_| is_own)?).lock();
-    let number: u32 = std::fs::read_to_string(lock).ok()?.trim().parse().ok()?;
+    let number = node_pid(&connection.data_dir().ok().filter(|_| connection.selects_data_dir())?)?;
     Some(PathBuf::from(format!("/proc/{number}")))
 }
 
@@ -87,7 +86,7 @@ fn lives(process: &Path) -> bool {
 /// are none.
 async fn left_running(connection: &Connection, within: Duration) -> Result<bool, Failure> {
     let dir = connection.data_dir()?;
-    if connection.own_socket()?.is_some() || !keeper::lives(&dir) {
+    if !connection.selects_data_dir() || !keeper::lives(&dir) {
         return Ok(false);
     }
     keeper::end(&dir).map_err(Failure::failed)?;

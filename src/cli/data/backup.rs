@@ -87,7 +87,7 @@ impl Backup {
         }
         let to = std::path::absolute(self.to.unwrap_or_default()).map_err(Failure::failed)?;
         let answer = match connection.client()?.backup(&wire::Backup { to: to.clone() }).await {
-            Err(error) if error.is_absent() => {
+            Err(error) if error.is_absent() && connection.api_variable().is_none() => {
                 let dir = connection.data_dir()?;
                 let binaries = copy_stopped(&dir, &to).await.map_err(Failure::failed)?;
                 if let Some(gone) = ended_membership(&dir) {

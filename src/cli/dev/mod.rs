@@ -74,7 +74,7 @@ impl Dev {
     async fn develop(&self, nodes: &mut Nodes, folder: &Path, ingress: SocketAddr) -> Result<(), Failure> {
         nodes.start(self.nodes, ingress).await?;
         note(format!("the cluster is up; routes are served at http://{ingress}"));
-        note(format!("in another terminal: export NARUN_DATA_DIR={}", nodes.data_dir(1).display()));
+        note(format!("in another terminal: unset NARUN_API; export NARUN_DATA_DIR={}", nodes.data_dir(1).display()));
         let mut ui = nodes.command(1, &["ui"]);
         // Both commands report their own failures, and the cluster is still useful then.
         ui.args(self.no_open.then_some("--no-open")).status().await.map_err(Failure::failed)?;
