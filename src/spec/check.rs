@@ -45,8 +45,7 @@ fn field(row: &Field, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
     if *node == Node::Null {
         // YAML has discarded whatever followed a `#` or `&`, and a password is rarely empty on purpose.
         if without_positions(path) == "env[].value" {
-            let message = "found nothing: put the value in quotes (use `\"\"` for an empty value)";
-            mistakes.push(Mistake::new(path, message.to_owned()));
+            mistakes.push(Mistake::new(path, crate::variables::NOTHING));
         }
         return;
     }

@@ -1,10 +1,12 @@
 //! A written specification as a JSON object, for callers that change some fields before validating it. Pure.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Number, Value};
 
 use crate::mistake::Mistakes;
-use crate::tree::{Fields, Node};
-use crate::{EnvFiles, FileKind};
+use crate::tree::{Fields, Node, shortened};
+use crate::{EnvFiles, FileKind, variables};
 
 /// Under these fields, numbers and booleans stay strings as written: `3.10` is a version, not 3.1.
 const TEXTS: [&str; 6] = ["args", "description", "env", "environment", "metadata", "umask"];
@@ -14,14 +16,36 @@ pub fn object(text: &str) -> Result<Map<String, Value>, String> {
     object_of(fields_of(text)?)
 }
 
-/// Like [`object`], for a user's file: it rejects files of other kinds, and merges `envFile` into `env`.
+/// Like [`object`], for a job's file: it rejects files of other kinds, and converts `env`, `envFile` and airunner's
+/// `environment` to one `env` in the long form.
 pub fn object_with(text: &str, files: &mut EnvFiles<'_>) -> Result<Map<String, Value>, String> {
     if let Some(kind) = FileKind::of(text) {
         return Err(kind.advice().to_owned());
     }
     let mut fields = fields_of(text)?;
-    Mistakes::check(files.resolve(&mut fields)).map_err(|mistakes| mistakes.to_string())?;
-    object_of(fields)
+    files.fill_empty(&mut fields, text);
+    let mut mistakes = files.resolve(&mut fields);
+    for (name, env) in fields.iter_mut().filter(|(name, _)| name == "env" || name == "environment") {
+        drop_repeated(env, files);
+        *env = Node::List(variables::read(env, name, &mut mistakes));
+    }
+    Mistakes::check(mistakes).map_err(|mistakes| mistakes.to_string())?;
+    let mut object = object_of(fields)?;
+    let lists = ["env", "environment"].map(|name| object.remove(name));
+    let env: Vec<Value> = lists.iter().flatten().filter_map(Value::as_array).flatten().cloned().collect();
+    object.extend((!env.is_empty()).then(|| ("env".to_owned(), env.into())));
+    Ok(object)
+}
+
+/// Keeps the last value of a key that is repeated. Job files of 0.13 could do that, so it is only a warning.
+fn drop_repeated(env: &mut Node, files: &mut EnvFiles<'_>) {
+    let Node::Map(given) = env else { return };
+    let mut seen = BTreeSet::new();
+    given.reverse();
+    for (name, _) in given.extract_if(.., |(name, _)| !seen.insert(name.clone())) {
+        files.notes.insert(format!("`{}` is listed more than once in `env`; the last value is used", shortened(&name)));
+    }
+    given.reverse();
 }
 
 fn fields_of(text: &str) -> Result<Fields, String> {

@@ -66,7 +66,7 @@ fn forms_of_env(mut list: Map<String, Value>) -> Value {
         "type": "object", "properties": { "secret": { "type": "string" } }, "required": ["secret"],
         "additionalProperties": false,
     });
-    let value = json!({ "anyOf": [{ "type": ["string", "number", "boolean"] }, secret] });
+    let value = json!({ "anyOf": [{ "type": ["string", "number", "boolean", "null"] }, secret] });
     json!([list, { "type": "object", "additionalProperties": value }])
 }
 

@@ -1,4 +1,4 @@
-//! The short forms of `env`, and `envFile`. Pure.
+//! Reads `env` for every kind of file, and `envFile`. Pure.
 //!
 //! Users write `env` as a map, or as a list of `NAME=value` or of `{name, value}`. Only the last form is validated and
 //! stored, so the others are converted first. `envFile` is never stored: a client merges its values into `env`.
@@ -18,18 +18,77 @@ const FILES_MAX: usize = 16;
 pub(crate) const UNRESOLVED: &str =
     "names a file on the client, which a node cannot read; use the `narun` command, or put the variables in `env`";
 
-/// Converts the short forms of `env` to a list of `{name, value}` and `{name, valueFromSecret}`. Anything else is left
-/// for validation to report.
-fn long_form(env: &Node) -> Node {
+/// The error for a variable whose value YAML has discarded.
+pub(crate) const NOTHING: &str = "found nothing: put the value in quotes (use `\"\"` for an empty value)";
+
+/// Gives each `NAME:` in the maps of variables an empty value, and returns those names. `text` is the source of `top`.
+///
+/// YAML also finds no value in `NAME: #ff0000` and `NAME: &secret`. Those stay as they are, for [`read`] to refuse.
+pub(crate) fn fill_empty(top: &mut Fields, text: &str) -> Vec<String> {
+    let (discarded, mut filled) = (with_discarded_value(text), Vec::new());
+    let mut fill = |env: &mut Node| {
+        let Node::Map(given) = env else { return };
+        for (name, value) in given.iter_mut().filter(|(name, it)| *it == Node::Null && !discarded.contains(&**name)) {
+            *value = Node::Text(String::new());
+            filled.push(name.clone());
+        }
+    };
+    for (name, node) in top {
+        let members: Vec<&mut Node> = match (name.as_str(), node) {
+            ("env" | "environment", env) => {
+                fill(env);
+                continue;
+            }
+            ("services", Node::Map(parts)) => parts.iter_mut().map(|(_, part)| part).collect(),
+            ("steps", Node::List(steps)) => steps.iter_mut().collect(),
+            _ => continue,
+        };
+        for member in members {
+            let Node::Map(fields) = member else { continue };
+            fields.iter_mut().filter(|(name, _)| name == "env").for_each(|(_, env)| fill(env));
+        }
+    }
+    filled
+}
+
+/// The keys in `text` whose value starts with `#` or `&`. A `#` before a space starts an intended comment.
+fn with_discarded_value(text: &str) -> BTreeSet<&str> {
+    let signs = text.match_indices(['#', '&']).map(|(at, _)| (&text[..at], &text[at + 1..]));
+    let values = signs.filter(|(before, after)| before.ends_with([' ', '\t']) && after.starts_with(|c| c > ' '));
+    let keys = values.filter_map(|(before, _)| before.trim_end_matches([' ', '\t']).strip_suffix(':'));
+    let words = keys.filter_map(|key| key.trim_end().rsplit(|c: char| c.is_whitespace() || "{,".contains(c)).next());
+    words.map(|word| word.trim_matches(['"', '\''])).collect()
+}
+
+/// The warning for a name that [`fill_empty`] has returned. A template with an unset variable leaves such a line.
+pub(crate) fn empty_warning(name: &str) -> String {
+    format!("`{}` in `env` has no value, so the variable is empty; write `\"\"` if that is intended", shortened(name))
+}
+
+/// Converts any form of the `env` at `path` to entries of `{name, value}` and `{name, valueFromSecret}`, which the
+/// field table validates.
+pub(crate) fn read(env: &Node, path: &str, mistakes: &mut Vec<Mistake>) -> Vec<Node> {
     match env {
-        Node::Map(given) => Node::List(given.iter().map(|(name, value)| entry(name, value)).collect()),
-        Node::List(list) => Node::List(list.iter().map(of_list).collect()),
-        other => other.clone(),
+        Node::Null => Vec::new(),
+        Node::Map(given) => {
+            let (nothing, given): (Vec<_>, Vec<_>) = given.iter().partition(|(_, value)| *value == Node::Null);
+            mistakes.extend(nothing.iter().map(|(name, _)| Mistake::new(joined(path, &shortened(name)), NOTHING)));
+            given.iter().map(|(name, value)| entry(name, value)).collect()
+        }
+        Node::List(list) => list.iter().map(of_list).collect(),
+        other => {
+            let forms = "`env: {A: b}`, `env: [A=b]` or `env: [{name: A, value: b}]`";
+            mistakes.push(Mistake::new(
+                path,
+                format!("found {}, expected a map or a list, as in {forms}", other.described()),
+            ));
+            Vec::new()
+        }
     }
 }
 
 /// The long form of one entry of the list form.
-pub(crate) fn of_list(node: &Node) -> Node {
+fn of_list(node: &Node) -> Node {
     match node.text().and_then(|text| text.split_once('=')) {
         Some((name, value)) => entry(name, &Node::Text(value.to_owned())),
         None => node.clone(),
@@ -37,7 +96,7 @@ pub(crate) fn of_list(node: &Node) -> Node {
 }
 
 /// The long form of one entry of the map form.
-pub(crate) fn entry(name: &str, value: &Node) -> Node {
+fn entry(name: &str, value: &Node) -> Node {
     let (key, value) = match value {
         Node::Map(given)
             if let [(key, secret)] = &given[..]
@@ -57,13 +116,12 @@ pub(crate) fn name_of(entry: &Node) -> Option<&str> {
 }
 
 /// Converts `env` in place. If it was a map, returns its names for [`by_name`].
-pub(crate) fn convert(top: &mut Fields) -> Vec<String> {
+pub(crate) fn convert(top: &mut Fields, mistakes: &mut Vec<Mistake>) -> Vec<String> {
     let Some((_, env)) = top.iter_mut().find(|(name, _)| name == "env") else { return Vec::new() };
-    let long = long_form(env);
-    match std::mem::replace(env, long) {
-        Node::Map(given) => given.into_iter().map(|(name, _)| name).collect(),
-        _ => Vec::new(),
-    }
+    let entries = read(env, "env", mistakes);
+    let names = entries.iter().filter_map(name_of).filter(|_| env.fields().is_some()).map(str::to_owned).collect();
+    *env = Node::List(entries);
+    names
 }
 
 /// Rewrites the path of an error in the map form: `env[2].value` becomes `env.PORT`.
@@ -83,17 +141,19 @@ pub struct EnvFiles<'a> {
     read: Read<'a>,
     /// The merged variables that look like secrets, by file.
     exposed: BTreeMap<String, BTreeSet<String>>,
+    /// The warnings about `env` itself.
+    pub(crate) notes: BTreeSet<String>,
 }
 
 impl<'a> EnvFiles<'a> {
     /// `read` returns the text of a file by its path as written, or why it cannot be read.
     pub fn new(read: Read<'a>) -> Self {
-        Self { read, exposed: BTreeMap::new() }
+        Self { read, exposed: BTreeMap::new(), notes: BTreeSet::new() }
     }
 
-    /// One warning for each file that has put passwords into a specification.
+    /// The warnings about `env`, and one for each file that has put passwords into a specification.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.exposed.iter().map(|(path, names)| {
+        let exposed = self.exposed.iter().map(|(path, names)| {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
             format!(
                 "the values of `{}` from `{path}` look like secrets, but become part of the specification, which is not \
@@ -103,7 +163,13 @@ impl<'a> EnvFiles<'a> {
                 names.join(" "),
                 first = names[0],
             )
-        })
+        });
+        self.notes.iter().cloned().chain(exposed)
+    }
+
+    /// Like [`fill_empty`], with a warning for each name.
+    pub(crate) fn fill_empty(&mut self, top: &mut Fields, text: &str) {
+        self.notes.extend(fill_empty(top, text).iter().map(|name| empty_warning(name)));
     }
 
     /// Removes `envFile` from `top`, and appends its variables to `env`. A later file overrides an earlier one, and
@@ -126,7 +192,8 @@ impl<'a> EnvFiles<'a> {
                 Err(found) => errors.extend(found.into_iter().map(|error| format!("`{path}`: {error}"))),
             }
         }
-        if let Some(Node::List(own)) = tree::field(top, "env").map(long_form) {
+        // Validation reports the mistakes in `env`.
+        if let Some(own) = tree::field(top, "env").map(|env| read(env, "env", &mut Vec::new())) {
             own.iter().filter_map(name_of).for_each(|name| drop(variables.remove(name)));
         } else {
             top.retain(|(name, node)| name != "env" || *node != Node::Null);

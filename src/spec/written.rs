@@ -44,6 +44,7 @@ impl ServiceSpec {
                 top.retain(|(name, _)| name != "tag");
                 top.push(("tag".to_owned(), Node::Text(tag.to_owned())));
             }
+            files.fill_empty(top, text);
             files.resolve(top)
         };
         Self::parse_after(text, prepare).map_err(|mistakes| FileKind::explain(text, None, mistakes))
@@ -57,6 +58,7 @@ impl ServiceSpec {
         let mut mistakes: Vec<Mistake> = binary.then(message).into_iter().collect();
         if let Node::Map(top) = &mut tree {
             mistakes.extend(prepare(top));
+            variables::fill_empty(top, text);
         }
         match Self::from_written(tree) {
             Ok(spec) => Mistakes::check(mistakes).map(|()| spec),
@@ -75,7 +77,7 @@ impl ServiceSpec {
         let mut mistakes = Vec::new();
         let mut variables = Vec::new();
         if let Node::Map(top) = &mut tree {
-            variables = variables::convert(top);
+            variables = variables::convert(top, &mut mistakes);
             platforms_in_our_words(top);
             let misread = text(top, "cronSchedule").and_then(schedule::misread);
             mistakes.extend(misread.map(|message| Mistake::new("cronSchedule", message)));

@@ -456,30 +456,10 @@ fn pairs_of(field: &str, value: Value) -> Result<Vec<(String, String)>, Failure>
     }
 }
 
-/// Converts `env` in any of its forms to a list, which options can then override by name.
-fn variables(field: &str, value: Value) -> Result<Vec<Value>, Failure> {
-    let plain = |value: Value| {
-        let variable = |(name, value)| json!({ "name": name, "value": value });
-        Ok(pairs_of(field, value)?.into_iter().map(variable).collect())
-    };
-    let of_list = |entry: Value| if entry.is_object() { Ok(vec![entry]) } else { plain(json!([entry])) };
-    let of_map = |(name, value): (String, Value)| match value.as_object().filter(|keys| keys.len() == 1) {
-        Some(keys) if let Some(secret) = keys.get("secret") => {
-            Ok(vec![json!({ "name": name, "valueFromSecret": secret })])
-        }
-        _ => plain(json!({ name: value })),
-    };
-    let lists: Result<Vec<Vec<Value>>, Failure> = match value {
-        Value::Array(list) => list.into_iter().map(of_list).collect(),
-        Value::Object(map) => map.into_iter().map(of_map).collect(),
-        other => return plain(other),
-    };
-    Ok(lists?.concat())
-}
-
 /// Parses the specification of a submitted job.
 fn described(text: &str) -> Result<(Map<String, Value>, NewJob), Failure> {
-    of_fields(narun_spec::object(text))
+    let no_files = |_: &str| Err("a submitted job has no files; put the variables in `env`".to_owned());
+    of_fields(narun_spec::object_with(text, &mut narun_spec::EnvFiles::new(&no_files)))
 }
 
 /// Interprets a parsed job file: a specification, or a file with airunner's keys.
@@ -493,13 +473,6 @@ fn of_fields(parsed: Result<Map<String, Value>, String>) -> Result<(Map<String, 
     }
     if let Some(metadata) = fields.remove("metadata") {
         new.metadata = pairs_of("metadata", metadata)?.into_iter().collect();
-    }
-    let mut env = Vec::new();
-    for name in ["env", "environment"] {
-        env.extend(fields.remove(name).map(|value| variables(name, value)).transpose()?.unwrap_or_default());
-    }
-    if !env.is_empty() {
-        fields.insert("env".to_owned(), json!(env));
     }
     if let Some(seconds) = fields.remove("timeout") {
         fields.insert("jobTimeoutSeconds".to_owned(), seconds);
@@ -545,7 +518,7 @@ mod tests {
         let (fields, _) = described("env: {A: {secret: a}}\nenvironment: [B=b, {name: C}]").unwrap();
         let env = json!([{ "name": "A", "valueFromSecret": "a" }, { "name": "B", "value": "b" }, { "name": "C" }]);
         assert_eq!(fields["env"], env);
-        for wrong in ["env: 5", "env: [A]", "metadata: yes", "environment: {A: [1]}"] {
+        for wrong in ["env: 5", "env:\n  A: #b", "metadata: yes", "environment:\n  A: &b"] {
             assert!(described(wrong).unwrap_err().message().contains("env") || wrong.starts_with("meta"), "{wrong}");
         }
     }

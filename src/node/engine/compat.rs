@@ -59,6 +59,8 @@ pub enum Feature {
     ApprovalRules,
     /// Earlier versions cannot parse a workflow with `NAME=value` or `{secret: NAME}` in `env`.
     ShortVariables,
+    /// Earlier versions cannot parse a workflow with `NAME:` in `env`.
+    EmptyVariables,
     /// A node fetches the audit entries that it lacks, and serves its own.
     AuditHistory,
     /// Earlier versions cannot unpack a shared directory that contains symbolic links.
@@ -149,6 +151,7 @@ impl Feature {
             | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
+            Self::EmptyVariables => (0, 14),
             Self::SpecField(since) => since,
         }
     }

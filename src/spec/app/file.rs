@@ -47,7 +47,10 @@ impl App {
     }
 
     fn read(text: &str, files: &mut EnvFiles<'_>) -> Result<Self, Mistakes> {
-        let tree = Node::read(text).map_err(|error| Mistake::new("", error.to_string()))?;
+        let mut tree = Node::read(text).map_err(|error| Mistake::new("", error.to_string()))?;
+        if let Node::Map(top) = &mut tree {
+            files.fill_empty(top, text);
+        }
         let Node::Map(top) = &tree else {
             let message = format!("found {}, expected a map with `name` and `services`", tree.described());
             return Err(Mistake::new("", message).into());

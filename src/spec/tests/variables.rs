@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use super::{parsed, refused};
+use crate::app::App;
 use crate::workflow::{Work, Workflow};
-use crate::{EnvFiles, ServiceSpec, json_schema, object_with};
+use crate::{EnvFiles, EnvVar, ServiceSpec, json_schema, object_with};
 
 const HEAD: &str = "name: web\ntag: v1\n";
 
@@ -41,10 +42,77 @@ fn all_forms_of_env_have_one_stored_form() {
     ServiceSpec::from_stored(br#"{"version":1,"name":"web","tag":"v1","env":{"A":"b"}}"#).unwrap_err();
 }
 
+/// Reads `env` in each place of each kind of file. Returns the variables, or `None` if the file is refused, and the
+/// number of warnings.
+fn read_everywhere(env: &str) -> Vec<(Option<Vec<EnvVar>>, usize)> {
+    let indented = |depth: usize| format!("env: {env}").replace('\n', &format!("\n{}", " ".repeat(depth)));
+    let (top, nested) = (indented(0), indented(4));
+    let with_files = |parse: &dyn Fn(&mut EnvFiles<'_>) -> Option<ServiceSpec>| {
+        let mut files = EnvFiles::new(&read);
+        (parse(&mut files).map(|spec| spec.env), files.warnings().count())
+    };
+    let spec = |text: String| with_files(&|files| ServiceSpec::parse_with(&text, files).ok());
+    let job = |text: String| {
+        with_files(&|files| ServiceSpec::parse(&json!(object_with(&text, files).ok()?).to_string()).ok())
+    };
+    let app = |text: String| with_files(&|files| Some(App::parse(&text, files).ok()?.parts.remove(0).spec));
+    let workflow = |text: String| {
+        let Ok(workflow) = Workflow::parse_new(&text) else { return (None, 0) };
+        let Work::Job { spec, .. } = &workflow.steps[0].work else { panic!("not a job") };
+        (Some(spec.env.clone()), workflow.warnings().len())
+    };
+    let found = vec![
+        spec(format!("{HEAD}{top}")),
+        spec(format!("{HEAD}cronSchedule: '@daily'\n{top}")),
+        job(format!("{HEAD}runMode: job\n{top}")),
+        job(format!("{HEAD}runMode: job\n{}", top.replacen("env", "environment", 1))),
+        app(format!("name: a\nservices: {{web: {{command: x}}}}\n{top}")),
+        app(format!("name: a\nservices:\n  web:\n    command: x\n    {nested}")),
+        workflow(format!("name: w\nsteps: [{{run: x}}]\n{top}")),
+        workflow(format!("name: w\nsteps:\n  - run: x\n    {nested}")),
+    ];
+    assert_eq!(ServiceSpec::parse(&format!("{HEAD}{top}")).ok().map(|spec| spec.env), found[0].0, "a node: {env}");
+    found
+}
+
+#[test]
+fn every_kind_of_file_reads_env_in_the_same_way() {
+    let refused = ["\n  A: #ff0000", "\n  'A' :\t#f", "\n  A: &secret", "\n  - name: A\n    value: #f", "5", "[A]"];
+    for env in
+        refused.into_iter().chain(["{A: [b]}", "{A: {secret: }}", "{A=B: c}", "[A=b, A=c]", "{NARUN_NODE_ID: a}"])
+    {
+        assert_eq!(read_everywhere(env), vec![(None, 0); 8], "{env}");
+    }
+    for (env, value, warnings) in [
+        ("\n  A:", "", 1),
+        ("\n  A: # deliberately empty", "", 1),
+        ("{A: null}", "", 1),
+        ("{A: ''}", "", 0),
+        ("[A=]", "", 0),
+        ("\n  A: '#ff0000' #red", "#ff0000", 0),
+        ("\n  A: &anchor b#c", "b#c", 0),
+        ("{A: 3.10}", "3.10", 0),
+        ("{A: 0x1F}", "0x1F", 0),
+        ("{A: True}", "True", 0),
+        ("[A=b=c]", "b=c", 0),
+        ("[{name: A, value: 1e3}]", "1e3", 0),
+    ] {
+        let variable = EnvVar { name: "A".into(), value: value.into(), secret: None };
+        assert_eq!(read_everywhere(env), vec![(Some(vec![variable]), warnings); 8], "{env}");
+    }
+}
+
+#[test]
+fn a_job_file_may_still_repeat_a_key() {
+    let mut files = EnvFiles::new(&read);
+    let job = object_with("env: {A: b, A: c}", &mut files).unwrap();
+    assert_eq!((&job["env"], files.warnings().count()), (&json!([{ "name": "A", "value": "c" }]), 1));
+}
+
 #[test]
 fn errors_in_a_map_name_the_variable() {
     for (form, wanted) in [
-        ("env: {A: b, B: }", "`env.B`: found nothing: put the value in quotes"),
+        ("env:\n  A: b\n  B: #c", "`env.B`: found nothing: put the value in quotes"),
         ("env: {A: b, A: c}", "`env.A`: `A` is listed more than once"),
         ("env: {A: [b]}", "`env.A`: found a list, expected text"),
         ("env: {A: {secrte: b}}", "`env.A`: found a map, expected text or `{secret: NAME}`"),
@@ -66,7 +134,10 @@ fn env_overrides_later_files_which_override_earlier_ones() {
         assert_eq!(resolved(lines).unwrap(), (vec!["A=base".into(), "B=base".into(), "C=base".into()], vec![]));
     }
     let job = object_with("envFile: live.env\nenv: {B: 1.10}", &mut EnvFiles::new(&read)).unwrap();
-    assert_eq!(json!(job), json!({ "env": { "B": "1.10", "DB_PASSWORD": "hunter2" } }));
+    assert_eq!(
+        json!(job),
+        json!({ "env": [{ "name": "B", "value": "1.10" }, { "name": "DB_PASSWORD", "value": "hunter2" }] })
+    );
 }
 
 #[test]

@@ -74,6 +74,7 @@ impl Workflow {
         };
         let mut reader = Reader { is_new, ..Reader::default() };
         in_our_spelling(TOP, &mut top);
+        let empty_variables = variables::fill_empty(&mut top, text);
         if tree::field(&top, "jobs").is_some() && tree::field(&top, "steps").is_none() {
             reader.wrong("jobs", "a workflow has `steps`, each of which is a job; use `needs` to order them");
             Mistakes::check(reader.mistakes)?;
@@ -103,6 +104,7 @@ impl Workflow {
             concurrency,
             steps,
             has_short_variables: reader.has_short_variables,
+            empty_variables: empty_variables.into_iter().collect(),
             ci_feature: reader.ci_feature,
             piping_steps: reader.piping_steps,
         })
@@ -177,28 +179,13 @@ impl Reader {
 
     /// Reads variables from a map or a list, and converts them to the form of a specification.
     fn variables(&mut self, given: Option<&Node>, path: &str) -> Vec<(String, Node)> {
-        match given {
-            None => Vec::new(),
-            Some(Node::Map(given)) => {
-                self.has_short_variables |= given.iter().any(|(_, node)| matches!(node, Node::Map(_)));
-                let variable = |(name, node): &(String, Node)| (name.clone(), variables::entry(name, node));
-                let nothing = given.iter().filter(|(_, node)| *node == Node::Null);
-                let nothing: Vec<String> = nothing.map(|(name, _)| joined(path, &shortened(name))).collect();
-                for path in nothing {
-                    self.wrong(path, "found nothing: put the value in quotes (use `\"\"` for an empty value)");
-                }
-                given.iter().filter(|(_, node)| *node != Node::Null).map(variable).collect()
-            }
-            Some(Node::List(list)) => {
-                self.has_short_variables |= list.iter().any(|node| node.text().is_some());
-                let named = |node: Node| (variables::name_of(&node).unwrap_or_default().to_owned(), node);
-                list.iter().map(variables::of_list).map(named).collect()
-            }
-            Some(other) => {
-                self.wrong(path, format!("found {}, expected a map, as in `env: {{A: b}}`", other.described()));
-                Vec::new()
-            }
-        }
+        self.has_short_variables |= match given {
+            Some(Node::Map(given)) => given.iter().any(|(_, node)| matches!(node, Node::Map(_))),
+            Some(Node::List(list)) => list.iter().any(|node| node.text().is_some()),
+            _ => false,
+        };
+        let entries = variables::read(given.unwrap_or(&Node::Null), path, &mut self.mistakes);
+        entries.into_iter().map(|node| (variables::name_of(&node).unwrap_or_default().to_owned(), node)).collect()
     }
 
     fn steps(&mut self, workflow: Option<&ServiceName>, given: Option<&Node>) -> Vec<Step> {

@@ -63,6 +63,8 @@ pub struct Workflow {
     pub steps: Vec<Step>,
     /// Whether an `env` has `NAME=value` or `{secret: NAME}`, which versions before 0.13 reject.
     pub has_short_variables: bool,
+    /// The variables that are written as `NAME:`, which versions before 0.14 cannot parse.
+    pub empty_variables: std::collections::BTreeSet<String>,
     /// The first of the features for CI that the file uses. Versions before 0.13 reject them.
     pub ci_feature: Option<&'static str>,
     /// The steps whose scripts have a pipeline and run in the default shell.

@@ -51,6 +51,7 @@ impl Outline {
             // These matter only for a deploy and for the start of a run, which parse the file.
             concurrency: _,
             has_short_variables: _,
+            empty_variables: _,
             ci_feature: _,
             piping_steps: _,
         } = workflow;

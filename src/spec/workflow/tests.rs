@@ -132,7 +132,7 @@ fn mistakes_are_told_with_their_places() {
             "does not wait for `a`: add it to `needs`",
         ),
         ("name: w\nsteps:\n  - {run: a, if: 'a = b'}", "`==`"),
-        ("name: w\nsteps:\n  - {run: a, env: {A: }}", "found nothing"),
+        ("name: w\nsteps:\n  - run: a\n    env:\n      A: #b", "found nothing"),
         ("name: w\nsteps:\n  - {run: a, env: {NARUN_A: b}}", "reserved"),
         ("name: w\nsteps:\n  - {run: a, matrix: {x: []}}", "would never run"),
         ("name: w\nsteps:\n  - {run: a, timeout: soon}", "invalid duration"),

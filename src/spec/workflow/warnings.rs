@@ -3,12 +3,13 @@
 use super::expression::{Expression, in_text};
 use super::graph::{Link, steps_before};
 use super::{Kind, Step, Work, Workflow};
+use crate::variables::empty_warning;
 
 impl Workflow {
     /// The warnings for `narun workflow deploy`, each once.
     pub fn warnings(&self) -> Vec<String> {
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
-        let mut warnings: Vec<String> = Vec::new();
+        let mut warnings: Vec<String> = self.empty_variables.iter().map(|name| empty_warning(name)).collect();
         for (number, step) in self.steps.iter().enumerate() {
             for warning in self.uncompared_in(step) {
                 if !warnings.contains(&warning) {

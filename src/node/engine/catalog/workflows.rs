@@ -77,6 +77,9 @@ impl Engine {
         if parsed.as_ref().is_some_and(|parsed| parsed.has_short_variables) {
             self.all_know("`NAME=value` and `{secret: NAME}` in a workflow's `env`", Feature::ShortVariables)?;
         }
+        if parsed.as_ref().is_some_and(|parsed| !parsed.empty_variables.is_empty()) {
+            self.all_know("variables without a value in a workflow's `env`", Feature::EmptyVariables)?;
+        }
         if let Some(feature) = parsed.as_ref().and_then(|parsed| parsed.ci_feature) {
             self.all_know(feature, Feature::CiWorkflows)?;
         }
