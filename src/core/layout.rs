@@ -63,6 +63,11 @@ impl Layout {
         self.root.join("gone.txt")
     }
 
+    /// The next key of a node that was started alone, while it joins another cluster.
+    pub fn next_identity(&self) -> PathBuf {
+        self.root.join("next-identity.key")
+    }
+
     /// Where the key and database of a former membership are moved. `at` is the time of the move in seconds.
     pub fn former(&self, at: u64) -> PathBuf {
         self.root.join(format!("former-{at}"))

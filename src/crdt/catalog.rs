@@ -207,6 +207,12 @@ impl DocKey {
         *self == Self::upgrade() || self.0.starts_with("node-order/")
     }
 
+    /// Whether the document only describes the members and their versions, and holds nothing that runs or is stored.
+    pub fn is_about_members(&self) -> bool {
+        let kinds = ["admission/", "removal/", "node/", "snapshot-order/"];
+        self.is_upgrade_or_node_order() || kinds.iter().any(|kind| self.0.starts_with(kind))
+    }
+
     /// The key without its kind.
     pub fn name(&self) -> &str {
         self.0.split_once('/').map_or("", |(_, name)| name)

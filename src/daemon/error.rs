@@ -78,6 +78,12 @@ pub enum RunError {
          if another member has moved, use `narun node address`"
     )]
     AlreadyMember(std::path::PathBuf),
+    /// A node that was started alone would lose something by joining another cluster.
+    #[error(
+        "the data directory {dir} holds a cluster of its own, and joining another would discard {held}\nrun it with `narun start` and delete \
+         these first, or join with another directory by `--data-dir`"
+    )]
+    NotEmpty { dir: std::path::PathBuf, held: String },
     /// The node has left or was removed, as detected at startup or while running.
     #[error("{gone}\n{hint}", hint = former::HINT)]
     Gone { gone: Gone },

@@ -22,6 +22,7 @@ mod former;
 mod http;
 mod interfaces;
 mod ledger;
+mod lone;
 mod marker_file;
 mod modes;
 mod notifier;
@@ -85,16 +86,29 @@ pub async fn start(options: StartOptions, process: &Process) -> Result<Option<Su
 
 /// Joins a cluster with a ticket, then runs the node.
 pub async fn join(options: JoinOptions, process: &Process) -> Result<Option<Successor>, RunError> {
-    let JoinOptions { start: options, ticket } = options;
+    let JoinOptions { start: mut options, ticket, progress } = options;
     let mut prepared = Prepared::prepare(&options).await?;
     if prepared.gone()?.is_some() {
         prepared = prepared.with_new_key(&options).await?;
     }
-    if prepared.cluster()?.is_some() {
-        return Err(RunError::AlreadyMember(prepared.layout.root().to_owned()));
+    let own = prepared.cluster()?.map(|(founding, _)| founding);
+    let (identity, name) = match &own {
+        Some(own) if own.cluster() == ticket.cluster => {
+            return Err(RunError::AlreadyMember(prepared.layout.root().to_owned()));
+        }
+        Some(own) => (lone::next_identity(&prepared, own)?, &own.name),
+        None => (prepared.identity.clone(), &options.name_default),
+    };
+    let name = options.name.as_ref().unwrap_or(name).clone();
+    if own.is_some() {
+        // The issuer dials its new member at once, and must not find the old key there.
+        prepared.transport.stop().await;
     }
-    let name = options.name.clone().unwrap_or_else(|| options.name_default.clone());
-    let (welcome, worked) = join::request_join(&prepared.identity, &ticket, &name, &prepared.place.told()).await?;
+    let (welcome, worked) = join::join_patiently(&identity, &ticket, (&name, &prepared.place.told()), progress).await?;
+    if own.is_some() {
+        prepared = prepared.with_next_identity(&mut options).await?;
+        progress("this node has left its own, empty cluster");
+    }
     let founding = welcome.founding.clone();
     prepared.store.write(&first_rows(&founding, Some(&welcome)))?;
     // The issuing node may not know this address of its own, so record it like that of any dialled member.

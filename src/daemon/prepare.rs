@@ -77,6 +77,22 @@ impl Prepared {
         drop(lock);
         Self::prepare(options).await
     }
+
+    /// Like [`Prepared::with_new_key`], but with the key from `lone`, and with the start options kept.
+    pub(crate) async fn with_next_identity(self, options: &mut StartOptions) -> Result<Self, RunError> {
+        let Self { layout, lock, store, transport, kept, .. } = self;
+        let failed = |cause| RunError::Former { dir: layout.root().to_owned(), cause };
+        transport.stop().await;
+        drop(store);
+        former::put_aside(&layout, now_wall()).map_err(failed)?;
+        Store::open(&layout.database())?.write(&[kept.row()])?;
+        std::fs::rename(layout.next_identity(), layout.identity()).map_err(failed)?;
+        std::fs::File::open(layout.root()).and_then(|dir| dir.sync_all()).map_err(failed)?;
+        drop(lock);
+        // The cluster knows the port that the system has chosen.
+        options.listen = Some(kept.listen);
+        Self::prepare(options).await
+    }
 }
 
 /// Creates the directory with mode 0700 if it is missing, and returns its absolute path.

@@ -7,6 +7,7 @@
 //! Wire format: a four-byte big-endian length, then CBOR with integer keys.
 
 mod client;
+mod retry;
 mod server;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ use narun_crdt::admission::{ADDRESSES_MAX, Signed, Welcome};
 use crate::event::Admit;
 
 pub use client::{JoinError, request_join, request_membership_proof};
+pub use retry::join_patiently;
 pub use server::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
 
 /// Maximum request length in bytes: several times the maximum number of addresses at their maximum length.
@@ -28,7 +30,7 @@ pub const REQUEST_LEN_MAX: usize = 16 << 10;
 /// Maximum response length in bytes: enough for the admissions and addresses of more members than a full mesh supports.
 pub const ANSWER_LEN_MAX: usize = 4 << 20;
 
-/// Timeout for a whole join, on either side. The issuer persists the use of the ticket before it responds.
+/// Timeout for one attempt to join, on either side. The issuer persists the use of the ticket before it responds.
 pub const JOIN_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum address length in bytes: a DNS name (255, RFC 1035) and a port.

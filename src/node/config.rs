@@ -93,6 +93,8 @@ pub enum Dns {
 pub struct JoinOptions {
     pub start: StartOptions,
     pub ticket: Ticket,
+    /// Shows the user a line about the progress of the join.
+    pub progress: fn(&str),
 }
 
 /// Notifies the user that the node is ready.
@@ -139,6 +141,6 @@ impl fmt::Debug for StartOptions {
 
 impl fmt::Debug for JoinOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinOptions").field("start", &self.start).field("ticket", &self.ticket).finish()
+        f.debug_struct("JoinOptions").field("start", &self.start).field("ticket", &self.ticket).finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Node, eventually, stays, text};
+use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, stays, text, within};
 use crate::host::lives;
 
 /// Creates a ticket on a node.
@@ -125,6 +125,55 @@ fn a_host_joins_and_leaves_the_start_to_its_service() {
     checked(&cluster, 0);
     cluster[1].crash();
     assert!(checked(&cluster, 1).stderr.contains("1 problem"));
+}
+
+#[test]
+fn a_host_joins_by_name_while_the_member_is_slow() {
+    let mut cluster = Cluster::start(1);
+    let once = ticket(&cluster[0], &["--uses", "1"]);
+    let mut joiner = cluster.host("n2");
+    cluster[0].signal(libc::SIGSTOP);
+    joiner.spawn(&["join", "localhost", "--token", &once, "--name", "n2", "--listen", "127.0.0.1:0", "--http", "off"]);
+    let is_reported = within(WAIT_MAX, || joiner.log().contains("firewall").then_some(())).is_some();
+    cluster[0].signal(libc::SIGCONT);
+    assert!(is_reported, "{}", joiner.log());
+    joiner.serves();
+    cluster.nodes.push(joiner);
+    cluster.settled();
+}
+
+#[test]
+fn a_node_that_was_started_alone_joins_if_it_holds_nothing() {
+    let mut cluster = Cluster::start(1);
+    let good = ticket(&cluster[0], &["--uses", "1"]);
+    let revoked = cluster[0].json(&["ticket", "create"]);
+    cluster[0].ok(&["ticket", "revoke", &text(&revoked["id"])]);
+    let mut lone = cluster.host("n2");
+    lone.launch(&["start", "--name", "n2", "--listen", "127.0.0.1:0", "--http", "off", "--label", "zone=a"]);
+    let own = lone.json(&["status"])["cluster"].clone();
+    lone.ok(&["deploy", "--name", "web", "--tag", "v1", &cluster.sleeper(), "--wait"]);
+    let stop = |node: &mut Node| {
+        node.ok(&["stop"]);
+        node.ends();
+    };
+    stop(&mut lone);
+    lone.fails(&["join", &good]).refused(1, &["`service/web`"]);
+
+    lone.start();
+    lone.ok(&["service", "delete", "web", "--yes"]);
+    stop(&mut lone);
+    lone.fails(&["join", &text(&revoked["ticket"])]).refused(1, &["revoked"]);
+    lone.start();
+    assert_eq!(lone.json(&["status"])["cluster"], own, "a join that fails changes nothing");
+
+    stop(&mut lone);
+    lone.launch(&["join", &good]);
+    cluster.nodes.push(lone);
+    cluster.settled();
+    cluster[1].crash();
+    cluster[1].start();
+    cluster.settled();
+    eventually("its label", || (cluster[0].json(&["node", "info", "n2"])["labels"]["zone"] == "a").then_some(()));
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! `narun start` and `narun join`: run this host's node. Wiring.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
+use std::net::Ipv6Addr;
 use std::os::unix::process::CommandExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
@@ -18,10 +19,10 @@ use narun_blobs::limits::{Limit, Limits};
 use narun_core::cidr::Cidr;
 use narun_core::ids::{NAME_LEN_MAX, NodeName};
 use narun_crdt::node_settings::is_address;
-use narun_crdt::ticket::Ticket;
+use narun_crdt::ticket::{PREFIX as TICKET_PREFIX, Ticket};
 use narun_daemon::binary::{self, Arrival, Process, Successor};
 use narun_daemon::{RunError, service_manager};
-use narun_node::config::{Dns, Http, JoinOptions, Origin, Ready, StartOptions};
+use narun_node::config::{Dns, Http, JoinOptions, LISTEN_DEFAULT, Origin, Ready, StartOptions};
 use narun_node::host;
 use narun_node::own_log::OwnLog;
 use narun_spec::{NodeFile, SLOTS_MAX, check_label};
@@ -37,6 +38,9 @@ use crate::local::input_file::{self, shown};
 
 /// The size limit of a configuration file, which holds only a few labels and addresses.
 const CONFIG_LEN_MAX: u64 = 64 * 1024;
+
+/// The longest part of a host name (RFC 1035). A ticket is longer.
+const LABEL_LEN_MAX: usize = 63;
 
 /// The log filter when `NARUN_LOG` is not set. openraft logs every vote and warns ten times per second about an
 /// unreachable voter; the ledger logs the important events itself.
@@ -81,13 +85,16 @@ pub(crate) struct Start {
 /// Join a cluster and run this host's node
 ///
 /// Pass the ticket that `narun start` or `narun ticket create` printed on a member. Alternatively, pass that member's
-/// address, and provide the ticket with --token, in NARUN_TOKEN, or at the prompt. After joining, use plain `narun
-/// start` to run the node.
+/// address, and provide the ticket with --token, in NARUN_TOKEN, or at the prompt. The port defaults to the one in the
+/// ticket. While the member is slow, the request is repeated for a minute. After joining, use plain `narun start` to
+/// run the node.
+///
+/// A node that was started alone can join once it is stopped, if nothing is deployed or stored on it.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun join narun1abc...
-  narun join 10.0.0.1:7470 --token narun1abc...
+  narun join 10.0.0.1 --token narun1abc...
   narun join narun1abc... --no-start && systemctl enable --now narun
   NARUN_TOKEN=narun1abc... narun join 10.0.0.1:7470 --name n2")]
 pub(crate) struct Join {
@@ -192,32 +199,52 @@ impl Join {
                 stop_everything();
             });
         }
-        run_node(Node::Join(JoinOptions { start, ticket }), Arrival::Ordinary)
+        run_node(Node::Join(JoinOptions { start, ticket, progress: |text| note(text) }), Arrival::Ordinary)
     }
 
     fn ticket(&self) -> Result<Ticket, Failure> {
-        if !self.target.contains(':') {
-            return self.target.parse().map_err(|error| {
-                Failure::usage(error).hint("pass a ticket, or a member's address as HOST:PORT with `--token TICKET`")
-            });
+        let target = &self.target;
+        let invalid = match target.parse::<Ticket>() {
+            Ok(ticket) => return Ok(ticket),
+            Err(error) => Failure::usage(error).hint("pass a ticket, or a member's address with `--token TICKET`"),
+        };
+        let can_ask = io::stdin().is_terminal() && !target.starts_with(TICKET_PREFIX);
+        // A single word may be a damaged ticket, which must not be looked up or shown.
+        if !target.contains(['.', ':']) && (target.len() > LABEL_LEN_MAX || (self.token.is_none() && !can_ask)) {
+            return Err(invalid);
         }
-        let peer = address("join", &self.target)?;
+        peer_addresses(target, &[])?;
         let token = match &self.token {
             Some(token) => token.clone(),
             None if io::stdin().is_terminal() => {
-                ask(&mut io::stdin().lock(), &mut io::stderr(), &format!("Ticket from {peer}: "))?
+                ask(&mut io::stdin().lock(), &mut io::stderr(), &format!("Ticket from {target}: "))?
             }
             None => {
-                return Err(Failure::usage(format!("`narun join {peer}` requires a ticket from that member"))
+                return Err(Failure::usage(format!("`narun join {target}` requires a ticket from that member"))
                     .hint("run `narun ticket create` there, and pass the ticket with --token or NARUN_TOKEN"));
             }
         };
         let mut ticket: Ticket = token.parse().map_err(Failure::usage)?;
         // Try the given address first: the ticket's addresses may be unreachable from this host.
-        ticket.addresses.retain(|known| *known != peer);
-        ticket.addresses.insert(0, peer);
+        let given = peer_addresses(target, &ticket.addresses)?;
+        ticket.addresses.retain(|known| !given.contains(known));
+        ticket.addresses.splice(..0, given);
         Ok(ticket)
     }
+}
+
+/// The addresses that the argument of `join` stands for. Without a port, it has those of the member's `known` addresses.
+fn peer_addresses(peer: &str, known: &[String]) -> Result<Vec<String>, Failure> {
+    let host = if peer.parse::<Ipv6Addr>().is_ok() { format!("[{peer}]") } else { peer.to_owned() };
+    if !is_address(&format!("{host}:0")) {
+        return Ok(vec![address("join", peer)?]);
+    }
+    let port_of = |address: &str| Some(address.rsplit_once(':')?.1.to_owned());
+    let mut ports: BTreeSet<String> = known.iter().filter_map(|address| port_of(address)).collect();
+    if ports.is_empty() {
+        ports.extend(port_of(LISTEN_DEFAULT));
+    }
+    Ok(ports.iter().map(|port| format!("{host}:{port}")).collect())
 }
 
 /// Stops the node that runs in this process, and its keeper.
@@ -545,6 +572,26 @@ mod tests {
         assert_eq!(label("zone=eu/a-1").unwrap(), ("zone".into(), "eu/a-1".into()));
         for wrong in ["zone", "=a", "a b=c", "zone=a=b", "zone=a b"] {
             assert!(label(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_peer_without_a_port_has_that_of_its_ticket() {
+        let known = ["10.0.0.1:7480".to_owned(), "[fd00::1]:7480".to_owned()];
+        for (peer, expected) in [
+            ("n1", "n1:7480"),
+            ("n1.example", "n1.example:7480"),
+            ("10.0.0.9", "10.0.0.9:7480"),
+            ("fd00::1:80", "[fd00::1:80]:7480"),
+            ("[::1]", "[::1]:7480"),
+            ("[::1]:80", "[::1]:80"),
+            ("n1:80", "n1:80"),
+        ] {
+            assert_eq!(peer_addresses(peer, &known).unwrap(), [expected]);
+        }
+        assert_eq!(peer_addresses("n1", &[]).unwrap(), ["n1:7470"]);
+        for wrong in ["", "n1:", "n1:70000", "[n1]", "a b", "http://n1"] {
+            assert_eq!(peer_addresses(wrong, &known).unwrap_err().code(), 2, "{wrong}");
         }
     }
 

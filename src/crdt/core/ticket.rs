@@ -12,7 +12,7 @@ use narun_core::ids::{ClusterId, NodeKey};
 use narun_core::time::Wall;
 
 /// The prefix of the text form, which identifies the type and the version.
-const PREFIX: &str = "narun1";
+pub const PREFIX: &str = "narun1";
 
 /// The length limit of the text form: twice the base 32 size of the fixed fields and 8 addresses of 64 bytes.
 const TEXT_LEN_MAX: usize = 2048;

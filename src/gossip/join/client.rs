@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use narun_core::ids::{ClusterId, NodeKey, NodeName};
 use narun_crdt::admission::{Peer, Signed, Welcome};
@@ -13,7 +13,11 @@ use narun_crdt::trust::Trust;
 use narun_identity::Identity;
 
 use super::{ANSWER_LEN_MAX, Answer, JOIN_MAX, REQUEST_LEN_MAX, Request};
-use crate::transport::{AddressFailure, OpenError, Protocol, Stream, Transport, TransportError};
+use crate::transport::{AddressFailure, HANDSHAKE_MAX, OpenError, Protocol, Stream, Transport, TransportError};
+
+/// The hint for a timeout.
+const FIREWALL: &str = "a firewall is the likely cause: allow TCP connections from this host to that node's port; \
+    otherwise the node is overloaded, and the same command can be repeated";
 
 /// Why this node did not become a member.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +28,9 @@ pub enum JoinError {
     /// None of the ticket's addresses responds.
     #[error("cannot reach the node that issued this ticket: {}{}", Failures(.0), hint(.0))]
     Unreachable(Vec<AddressFailure>),
+    /// No address refuses the connection in time, and none completes a handshake.
+    #[error("cannot reach the node that issued this ticket: {}\nhint: {FIREWALL}", Failures(.0))]
+    Silent(Vec<AddressFailure>),
     /// A different node responds at one of the ticket's addresses. Nothing was sent to it.
     #[error("the node at `{address}` is not the one that issued this ticket{}", others(failures))]
     WrongNode {
@@ -40,7 +47,7 @@ pub enum JoinError {
     #[error("the node that issued this ticket closed the connection: {0}\nhint: try again in a few seconds")]
     Closed(String),
     /// The join took longer than [`JOIN_MAX`].
-    #[error("the node that issued this ticket did not respond within {} s", JOIN_MAX.as_secs())]
+    #[error("the node that issued this ticket did not respond within {} s\nhint: {FIREWALL}", JOIN_MAX.as_secs())]
     TimedOut,
     /// The issuer refused the request.
     #[error("refused: {message}{}", hint.as_deref().map(|hint| format!("\nhint: {hint}")).unwrap_or_default())]
@@ -120,7 +127,11 @@ pub async fn request_join(
         shown: Vec::new(),
     };
     let asking = async {
-        let stream = transport.open(ticket.maker, Protocol::Join).await.map_err(explain)?;
+        let began = Instant::now();
+        let stream = transport.open(ticket.maker, Protocol::Join).await.map_err(|error| match explain(error) {
+            JoinError::Unreachable(failures) if began.elapsed() >= HANDSHAKE_MAX => JoinError::Silent(failures),
+            other => other,
+        })?;
         ask(stream, &request).await
     };
     let answer = timeout(JOIN_MAX, asking).await.unwrap_or(Err(JoinError::TimedOut));
@@ -184,7 +195,7 @@ async fn ask(mut stream: Stream, request: &Request) -> Result<Answer, JoinError>
     let mut bytes = Vec::new();
     (&mut stream).take(length as u64).read_to_end(&mut bytes).await.map_err(closed)?;
     if bytes.len() < length {
-        return Err(JoinError::Garbled(format!("truncated after {} of {length} bytes", bytes.len())));
+        return Err(JoinError::Closed(format!("the response ends after {} of {length} bytes", bytes.len())));
     }
     minicbor::decode(&bytes).map_err(|error| JoinError::Garbled(error.to_string()))
 }

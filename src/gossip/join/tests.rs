@@ -294,3 +294,31 @@ async fn a_node_without_a_join_server_says_so() {
     }
     assert!(matches!(join_as("second", &ticket).await.unwrap_err(), JoinError::NoJoinServer));
 }
+
+#[tokio::test]
+async fn a_request_whose_response_is_lost_is_repeated_with_the_same_key() {
+    let maker = Maker::start(|welcome| welcome).await;
+    let (ticket, identity, name) = (maker.ticket(), Identity::generate(), NodeName::new("second").unwrap());
+    let mut incoming = maker.transport.server();
+    let issuer = async {
+        let (first, mut lost) = incoming.next().await.unwrap();
+        lost.read_u32().await.unwrap();
+        drop(lost);
+        let (key, founding) = (maker.identity.clone(), maker.founding.clone());
+        let decide = move |asked| {
+            let Asked::Admit(admit) = asked else { panic!("{asked:?}") };
+            assert_eq!(admit.key, first);
+            std::future::ready(Ok(Answer::Welcome(Box::new(welcome(&key, &founding, &admit)))))
+        };
+        serve(&maker.transport, maker.founding.cluster(), decide).await;
+    };
+    let reports = AtomicUsize::new(0);
+    let joining = join_patiently(&identity, &ticket, (&name, &[]), |_| {
+        reports.fetch_add(1, Ordering::SeqCst);
+    });
+    tokio::select! {
+        () = issuer => panic!("the join server has stopped"),
+        joined = joining => assert_eq!(joined.unwrap().0.name, name),
+    }
+    assert!(reports.into_inner() > 0);
+}

@@ -45,7 +45,7 @@ pub const NON_MEMBER_STAY_MAX: Duration = Duration::from_secs(10);
 pub const HANDSHAKES_MAX: usize = 256;
 
 /// Timeout of a handshake: three round trips, with a generous margin for a loaded host.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
 /// Only the mesh closes connections, never an idle timeout, but libp2p requires a value.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -161,6 +161,10 @@ impl Gate {
     /// connections.
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
         self.bans.strike(key, now)
+    }
+
+    pub(super) fn is_banned(&self, key: &NodeKey, now: Instant) -> bool {
+        self.bans.is_barred(key, now)
     }
 
     /// Opens a stream on one connection. If the connection breaks first, the request is dropped, which its sender

@@ -134,6 +134,16 @@ impl EngineConfig {
         Ok(Some((founding, welcome)))
     }
 
+    /// The documents of a database that are not deleted.
+    pub fn read_documents(stored: &Stored) -> Result<Vec<DocKey>, RestoreError> {
+        let mut catalog = Catalog::default();
+        for ((_, key), row) in stored.iter().filter(|((table, _), _)| *table == Table::Catalog) {
+            catalog.restore(key, row)?;
+        }
+        let live = catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_none());
+        Ok(live.map(|(key, _)| key.clone()).collect())
+    }
+
     /// The addresses that the node `me` last reported, or none if it never did.
     pub fn read_addresses(stored: &Stored, me: &NodeKey) -> Vec<String> {
         let row = stored.get(&(Table::Roster, record_key(me, &Subject::facts())));

@@ -116,6 +116,13 @@ struct Whole {
     last: u64,
 }
 
+impl super::Store {
+    /// The state after every entry of the log. `None` if the node was never in a group.
+    pub fn into_machine(self) -> Option<Machine> {
+        Whole::of(self.contents).map(|whole| whole.machine)
+    }
+}
+
 impl Whole {
     /// None if the node was never in a group.
     fn of(contents: Contents) -> Option<Self> {
