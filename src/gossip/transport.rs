@@ -3,7 +3,7 @@
 //! One libp2p swarm over TCP, noise and yamux, on one port. Both ends of every connection are authenticated by their
 //! ed25519 keys before any narun data is sent. A non-member may open one stream, `/narun/join/1`, for ten seconds, and
 //! is not given this node's name, version or cluster. Large blobs use TLS on the same port, with the same keys
-//! (`direct`).
+//! (`direct`). A member that cannot be dialled is reached through another (`relay`).
 //!
 //! One task ([`mesh`]) owns the swarm, the members and their connections; everything else sends it requests through
 //! channels. It maintains a connection to each member that the engine keeps, redialling with backoff, and dials other
@@ -35,6 +35,7 @@ mod mesh;
 mod origin;
 mod pace;
 mod rate;
+mod relay;
 mod rest;
 mod slots;
 mod stream;
@@ -54,6 +55,7 @@ use tokio::time::timeout;
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Peer;
 use narun_identity::Identity;
+use narun_identity::tls::Tls;
 use narun_sys::cause::why_not_bound;
 use narun_sys::events::EventSender;
 
@@ -65,6 +67,7 @@ pub use counters::Counters;
 pub(crate) use counters::JoinFault;
 pub use dial::{PAUSE_MAX, PAUSE_MIN};
 pub use frames::FRAME_LEN_MAX;
+pub(crate) use gate::HANDSHAKE_MAX;
 pub use gate::{HANDSHAKES_MAX, NON_MEMBER_STAY_MAX, NON_MEMBERS_MAX};
 pub use greeting::PROCESS_PROOF_MAX;
 #[cfg(any(test, feature = "testing"))]
@@ -125,6 +128,8 @@ pub enum Protocol {
     Sessions,
     /// Requests to the ledger, and messages between its voters.
     Ledger,
+    /// Carries another stream through a third member. Served by the transport itself.
+    Relay,
 }
 
 impl Protocol {
@@ -143,6 +148,7 @@ impl Protocol {
             Self::Volumes => "/narun/volumes/1",
             Self::Sessions => "/narun/sessions/1",
             Self::Ledger => "/narun/ledger/1",
+            Self::Relay => "/narun/relay/1",
         }
     }
 
@@ -268,6 +274,7 @@ pub struct Transport {
 #[derive(Debug)]
 struct Shared {
     listen: SocketAddr,
+    tls: Tls,
     commands: mpsc::Sender<Command>,
     members: watch::Sender<Vec<Peer>>,
     kept: watch::Sender<Option<BTreeSet<NodeKey>>>,
@@ -336,6 +343,7 @@ impl Transport {
             swarm,
             direct,
             commands: commands_taken,
+            own_commands: commands.downgrade(),
             members: members_seen,
             kept: kept_seen,
             inputs,
@@ -350,6 +358,7 @@ impl Transport {
         Ok(Self {
             shared: Arc::new(Shared {
                 listen,
+                tls: Tls::new(identity),
                 commands,
                 members,
                 kept,
@@ -398,9 +407,10 @@ impl Transport {
         self.shared.members.send_replace(members);
     }
 
-    /// Opens a stream to a member, dialling it if it is not connected. Fails within [`OPEN_MAX`].
+    /// Opens a stream to a member, dialling it if it is not connected, or else through a relay. Fails within
+    /// [`OPEN_MAX`].
     pub async fn open(&self, to: NodeKey, protocol: Protocol) -> Result<Stream, OpenError> {
-        self.open_as(to, protocol, protocol.is_large()).await
+        timeout(OPEN_MAX, Box::pin(self.open_or_relay(to, protocol))).await.unwrap_or(Err(OpenError::TimedOut))
     }
 
     /// Opens a stream for a large transfer on a protocol whose streams are normally small.
@@ -435,9 +445,9 @@ impl Transport {
     /// acceptor is not offered.
     ///
     /// # Panics
-    /// For [`Protocol::Gossip`] and [`Protocol::ProcessId`], which the transport serves itself.
+    /// For [`Protocol::Gossip`], [`Protocol::ProcessId`] and [`Protocol::Relay`], which the transport serves itself.
     pub fn accept(&self, protocol: Protocol) -> Incoming {
-        let own = matches!(protocol, Protocol::Gossip | Protocol::ProcessId);
+        let own = matches!(protocol, Protocol::Gossip | Protocol::ProcessId | Protocol::Relay);
         assert!(!own, "streams of {protocol:?} are the transport's own");
         self.shared.acceptors.register(protocol)
     }

@@ -329,6 +329,20 @@ fn two_that_cannot_reach_one_another_hear_of_everything_through_others() {
 }
 
 #[test]
+fn logs_and_exec_work_between_two_hosts_that_accept_no_connections() {
+    let Some(mut hosts) = Hosts::start(3) else { return };
+    let program = hosts.cluster.script("talks", "echo hello\nexec sleep 600");
+    (1..3).for_each(|host| hosts.network.drop_inbound(host));
+    hosts.cluster[2].crash();
+    hosts.cluster[2].start();
+    hosts.cluster.settled();
+    hosts.cluster[1].ok(&["deploy", "--name", "talks", "--tag", "v1", "--node", "n3", &program, "--wait"]);
+    assert_eq!(hosts.cluster[1].ok(&["exec", "talks-0", "--", "echo", "inside"]), "inside\n");
+    let logs = hosts.cluster[1].run(&["logs", "talks", "--stream", "stdout"]);
+    assert!(logs.stdout.ends_with("hello\n") && !logs.stderr.contains("`n3`"), "{logs:?}");
+}
+
+#[test]
 fn a_host_whose_cable_is_pulled_is_missed_and_comes_back() {
     let Some(hosts) = Hosts::start(3) else { return };
     let program = hosts.cluster.sleeper();

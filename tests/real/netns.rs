@@ -155,6 +155,11 @@ impl Network {
         self.fault(format!("ip saddr {} numgen random mod 100 < {percent} counter drop", self.address(from)));
     }
 
+    /// Lets a host open connections but not accept them.
+    pub(crate) fn drop_inbound(&mut self, host: usize) {
+        self.fault(format!("ip daddr {} tcp flags & (syn | ack) == syn counter drop", self.address(host)));
+    }
+
     /// Lets a host accept connections but not open them.
     pub(crate) fn keep_from_dialling(&mut self, host: usize) {
         self.fault(format!("ip saddr {} tcp flags & (syn | ack) == syn counter drop", self.address(host)));

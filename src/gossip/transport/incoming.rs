@@ -43,7 +43,7 @@ impl Acceptors {
 
     /// The protocols that this node offers: those that have an acceptor, and those that the transport serves itself.
     pub(super) fn offered(&self) -> Vec<Protocol> {
-        let mut offered = vec![Protocol::Gossip, Protocol::ProcessId];
+        let mut offered = vec![Protocol::Gossip, Protocol::ProcessId, Protocol::Relay];
         offered.extend(self.lock().iter().filter(|(_, taker)| !taker.is_closed()).map(|(protocol, _)| *protocol));
         offered
     }

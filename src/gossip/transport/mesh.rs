@@ -5,7 +5,8 @@
 //! stop with this task.
 //!
 //! This module handles members and dialling; [`links`] handles connections and links, and [`bulk`] the second
-//! connection for large streams; [`on_demand`] handles the members that are not kept.
+//! connection for large streams; [`on_demand`] handles the members that are not kept, and [`relays`] those that
+//! cannot be dialled.
 //! A *link* is the gossip stream that this node opened to a member, once the member has
 //! sent its greeting. On any failure of a link, its connection is closed and everything starts from scratch, so there
 //! is only one recovery path and it is exercised daily.
@@ -14,6 +15,7 @@ mod bulk;
 mod direct_streams;
 mod links;
 mod on_demand;
+mod relays;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -48,6 +50,7 @@ use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, Tran
 use crate::event::NetworkEvent;
 
 pub use on_demand::IDLE_CHECK_EVERY;
+pub(super) use relays::RelayCommand;
 
 /// Maximum number of streams waiting for a connection to one member. They wait for at most one dial, so more than this
 /// means that a caller is opening streams in a loop.
@@ -65,6 +68,7 @@ const REST: Duration = Duration::from_secs(60);
 pub(super) enum Command {
     Open { to: NodeKey, protocol: Protocol, is_large: bool, reply: oneshot::Sender<Result<Stream, OpenError>> },
     OpenDirect { to: NodeKey, reply: oneshot::Sender<Stream> },
+    Relay(RelayCommand),
     Listen { address: SocketAddr, reply: oneshot::Sender<Result<(), TransportError>> },
     Stop { done: oneshot::Sender<()> },
 }
@@ -77,6 +81,8 @@ pub(super) struct Ends {
     pub(super) swarm: Swarm<Gate>,
     pub(super) direct: direct::Accepted,
     pub(super) commands: mpsc::Receiver<Command>,
+    /// For the task's own subtasks.
+    pub(super) own_commands: mpsc::WeakSender<Command>,
     pub(super) members: watch::Receiver<Vec<Peer>>,
     /// The members to stay connected to. `None` means all.
     pub(super) kept: watch::Receiver<Option<BTreeSet<NodeKey>>>,
@@ -129,6 +135,8 @@ struct Member {
     waiting: Vec<OpenRequest>,
     /// Whether the member is dialled even if no stream waits.
     is_kept: bool,
+    /// Whether the member has opened a stream through a relay, and is to be dialled once.
+    is_calling: bool,
     /// Whether the member has connected, or was still kept, since the last search for idle connections.
     was_used: bool,
 }
@@ -239,6 +247,7 @@ impl Mesh {
                     self.open(to, protocol, is_large, reply);
                 }
                 Happened::Command(Some(Command::OpenDirect { to, reply })) => self.open_direct(to, reply),
+                Happened::Command(Some(Command::Relay(command))) => self.on_relay_command(command),
                 Happened::Command(Some(Command::Listen { address, reply })) => {
                     // The requester may have gone.
                     let _ = reply.send(listen::begin(&mut self.ends.swarm, address));
@@ -393,6 +402,8 @@ impl Mesh {
             let _ = reply.send(Err(OpenError::NotMember(to)));
             return;
         };
+        // Requests that a relay has served in the meantime still hold slots.
+        member.waiting.retain(|request| !request.reply.is_closed());
         let Some(slot) = member.slots_out.take(protocol) else {
             let _ = reply.send(Err(OpenError::Crowded));
             return;
@@ -418,7 +429,7 @@ impl Mesh {
             if !member.connections.is_empty() {
                 continue;
             }
-            if !member.is_kept && member.waiting.is_empty() {
+            if !member.is_kept && !member.is_calling && member.waiting.is_empty() {
                 member.dial.rest();
             }
             if member.dial.begin(now) {
@@ -444,6 +455,7 @@ impl Mesh {
             }
             let is_needed = !member.waiting.is_empty();
             let Some(failures) = member.give_up_if_exhausted(*key, now) else { continue };
+            member.is_calling = false;
             if member.is_kept {
                 self.ends.notices.send_if_modified(|notices| notices.cannot_reach(*key, failures));
                 continue;
@@ -493,6 +505,7 @@ impl Member {
             connected: false,
             waiting: Vec::new(),
             is_kept: true,
+            is_calling: false,
             was_used: false,
         }
     }

@@ -13,7 +13,7 @@ use super::Protocol;
 
 /// Maximum number of streams on one connection: all the slots below in both directions, plus a few that are closing. An
 /// unread stream uses up to 256 KiB (yamux).
-pub const STREAMS_PER_CONNECTION_MAX: usize = 456;
+pub const STREAMS_PER_CONNECTION_MAX: usize = 520;
 
 /// Maximum number of streams of `protocol` that a member may have open on this node.
 pub(super) const fn slots_of(protocol: Protocol) -> usize {
@@ -38,6 +38,8 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         Protocol::Sessions => 64,
         // Kept open for reuse: entries, snapshots and requests (`ledger::raft::streams`).
         Protocol::Ledger => 32,
+        // The streams of all members that reach this one through the same relay.
+        Protocol::Relay => 32,
     }
 }
 
@@ -128,11 +130,12 @@ mod tests {
 
     #[test]
     fn a_connection_carries_all_slots_both_ways() {
-        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Sessions, Stores, Usage, Volumes};
-        let all: usize = [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger, Volumes]
-            .into_iter()
-            .map(slots_of)
-            .sum();
+        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Relay, Sessions, Stores, Usage, Volumes};
+        let all: usize =
+            [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger, Volumes, Relay]
+                .into_iter()
+                .map(slots_of)
+                .sum();
         assert!(2 * all <= STREAMS_PER_CONNECTION_MAX, "{all}");
     }
 }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use futures::future::Either;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, FuturesAsyncWriteCompatExt, TokioAsyncReadCompatExt};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -14,8 +15,13 @@ use super::direct;
 use super::origin::Origin;
 use super::slots::Slot;
 
-/// A stream of yamux, or a whole connection.
-type Carrier = Either<libp2p::Stream, Compat<direct::Connection>>;
+/// A stream of yamux, a whole connection, or a stream inside one to a relay.
+type Carrier = Either<libp2p::Stream, Either<Compat<direct::Connection>, Box<dyn Relayed>>>;
+
+/// Hides that the carrier contains another [`Stream`].
+trait Relayed: futures::AsyncRead + futures::AsyncWrite + Send + Unpin {}
+
+impl Relayed for Compat<TlsStream<Stream>> {}
 
 /// A bidirectional stream. Shutting it down closes only the write half. Dropping it closes both halves, and may discard
 /// data that the peer has not read. It fails when either side closes its connection.
@@ -83,11 +89,17 @@ impl Stream {
     /// A stream on a dedicated connection, which fails once `closed` is cancelled.
     pub(super) fn direct(connection: direct::Connection, closed: CancellationToken) -> Self {
         Self {
-            bytes: Either::Right(connection.compat()).compat(),
+            bytes: Either::Right(Either::Left(connection.compat())).compat(),
             origin: None,
             end: End::new(closed, true),
             slot: None,
         }
+    }
+
+    /// A stream through a relay. It fails with the stream that carries it.
+    pub(super) fn relayed(inner: TlsStream<Stream>) -> Self {
+        let bytes: Carrier = Either::Right(Either::Right(Box::new(inner.compat())));
+        Self { bytes: bytes.compat(), origin: None, end: End::new(CancellationToken::new(), false), slot: None }
     }
 
     /// Sets the stream's origin.

@@ -4,6 +4,7 @@ mod copies;
 mod limits;
 mod on_demand;
 mod paths;
+mod relays;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};

@@ -69,6 +69,11 @@ impl Bulk {
         self.not_before.is_none_or(|at| at <= now)
     }
 
+    /// Lets large streams share the existing connection for a while.
+    pub(super) fn share(&mut self, now: Instant) {
+        self.not_before = Some(now + RETRY_AFTER);
+    }
+
     /// Takes the waiting streams and abandons the dial.
     fn take_waiting(&mut self) -> Vec<OpenRequest> {
         (self.patience, self.dialled) = (None, None);
@@ -164,7 +169,7 @@ impl Mesh {
     fn do_without(&mut self, key: NodeKey) {
         let Some(member) = self.members.get_mut(&key) else { return };
         tracing::debug!(peer = %key.short(), "cannot open a separate connection for large streams");
-        member.bulk.not_before = Some(Instant::now() + RETRY_AFTER);
+        member.bulk.share(Instant::now());
         for request in member.bulk.take_waiting() {
             self.open_on_best(key, request);
         }

@@ -74,7 +74,7 @@ impl Mesh {
         }
         member.connections.insert(connection, None);
         member.latest = Some((connection, Instant::now()));
-        member.was_used = true;
+        (member.was_used, member.is_calling) = (true, false);
         let reached_at = member.dial.reached(connection);
         let waiting = std::mem::take(&mut member.waiting);
         // Open no link beside a join request: if the peer regards this node as a non-member, it would close the
@@ -182,6 +182,7 @@ impl Mesh {
         match protocol {
             Protocol::Gossip if self.ends.inputs.is_some() => self.hear(from, connection, stream),
             Protocol::ProcessId => self.send_process_proof(stream),
+            Protocol::Relay => self.serve_relay(from, stream),
             _ => {
                 if !self.ends.acceptors.hand_over(protocol, from, stream) {
                     count(&self.ends.tally.streams_dropped);

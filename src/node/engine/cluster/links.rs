@@ -164,8 +164,8 @@ impl Engine {
         }
         let missing = missing.into_iter().map(|(name, others)| {
             let text = format!("no connection to {}, though both are up", list(&others));
-            let hint = "check for a firewall or a missing route between the hosts; until it is fixed, their updates go through other \
-                        nodes, and neither can show the other's logs";
+            let hint = "check for a firewall or a missing route between the hosts; until it is fixed, their updates, logs and \
+                        sessions go through other nodes";
             (name.clone(), ProblemCode::NotConnected, text, hint)
         });
         let failing = failing.into_iter().map(|(name, others)| {
