@@ -97,6 +97,16 @@ pub enum Reason {
         due: String,
         outcome: String,
     },
+    /// A log query got no response from a node that is down.
+    LogsOfDownNode {
+        node: String,
+        detail: String,
+    },
+    /// A log query got no complete response from a node that is up.
+    LogsUnreachable {
+        node: String,
+        detail: String,
+    },
     /// Any other text, including the wording of other versions. The methods of `Reason` still classify it.
     Other(String),
 }
@@ -126,6 +136,8 @@ const SECRET_UNDECRYPTABLE: &str =
 const REFRESH_FAILED: &str = "cannot give it new files: {}";
 const CLOCK_SKEW: &str = "its clock is {}";
 const OUT_OF_REACH: &str = "out of reach since {}";
+const LOGS_OF_DOWN_NODE: &str = "node `{}` is down{}";
+const LOGS_UNREACHABLE: &str = "node `{}` cannot be queried{}";
 const LAST_RUN_FAILED: &str = "the last run, due at {}, ended with {}";
 
 /// How the reasons about a started program begin, in every version. A backtick and a slash begin the failure of an HTTP
@@ -195,6 +207,10 @@ impl Reason {
             Self::ClockSkew { skew }
         } else if let Some([since]) = fields(OUT_OF_REACH, text) {
             Self::OutOfReach { since }
+        } else if let Some([node, detail]) = fields(LOGS_UNREACHABLE, text) {
+            Self::LogsUnreachable { node, detail }
+        } else if let Some([node, detail]) = fields(LOGS_OF_DOWN_NODE, text) {
+            Self::LogsOfDownNode { node, detail }
         } else {
             let [due, outcome] = fields(LAST_RUN_FAILED, text)?;
             Self::LastRunFailed { due, outcome }
@@ -276,6 +292,8 @@ impl Display for Reason {
             Self::ClockSkew { skew } => fill(f, CLOCK_SKEW, &[skew]),
             Self::OutOfReach { since } => fill(f, OUT_OF_REACH, &[since]),
             Self::LastRunFailed { due, outcome } => fill(f, LAST_RUN_FAILED, &[due, outcome]),
+            Self::LogsOfDownNode { node, detail } => fill(f, LOGS_OF_DOWN_NODE, &[node, detail]),
+            Self::LogsUnreachable { node, detail } => fill(f, LOGS_UNREACHABLE, &[node, detail]),
             Self::Other(text) => f.write_str(text),
         }
     }
@@ -382,6 +400,12 @@ mod tests {
             (Reason::ClockSkew { skew: s("10m ahead of the voters' clocks") }, "its clock", Binary),
             (Reason::OutOfReach { since: s("2026-11-21T10:00:00Z") }, "out of reach", Binary),
             (Reason::LastRunFailed { due: s("noon on n1"), outcome: s("failure") }, "the last run, ", Binary),
+            (
+                Reason::LogsOfDownNode { node: s("n2"), detail: s(": its lines are missing") },
+                "node `n2` is down",
+                Binary,
+            ),
+            (Reason::LogsUnreachable { node: s("n2"), detail: s(": timed out") }, "node `n2` cannot be", Binary),
             (Reason::Other(s("no reachable node holds the binary")), "", Binary),
         ];
         for (reason, start, awaited) in starts {

@@ -72,7 +72,10 @@ fn output_outlives_its_node_and_the_nodes_that_copied_it() {
     let shown = cluster[0].run(&["logs", "talks", "--tail", "1"]);
     assert!(shown.stderr.contains("node `n3` is down: showing the copies of its logs; any lines after"), "{shown:?}");
     let private = cluster[0].run(&["logs", "private"]);
-    assert!(private.stdout.is_empty() && private.stderr.contains("its lines are missing"), "{private:?}");
+    assert!(
+        private.code == 1 && private.stdout.is_empty() && private.stderr.contains("its lines are missing"),
+        "{private:?}"
+    );
     let job = eventually("a ledger", || Some(cluster[0].run(&["job", "logs", &finished])).filter(|job| job.code == 0));
     assert_eq!((job.stdout.as_str(), job.stderr.as_str()), ("out\nfinished\n", "err\n"));
     assert!(cluster[1].ok(&["workflow", "logs", &run]).contains("stepped"));

@@ -12,6 +12,7 @@ use narun_client::Client;
 use narun_client::wire::{self, LogEvent, LogLine};
 use narun_core::ids::{ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
+use narun_core::reason::Reason;
 use narun_node::logs::{TAIL_MAX, parse_instance};
 
 use crate::connection::Connection;
@@ -31,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// message_base64 (the bytes, if they are not UTF-8) and cut (the line was too long and continues in the next one).
 ///
 /// The output of a deleted service remains readable while it is stored. Without -f, the command exits with 1 if the
-/// service does not exist and has no stored output.
+/// service does not exist and has no stored output, or if it finds no line and a node did not respond.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -93,6 +94,7 @@ impl Logs {
         let client = connection.client()?;
         let mut events = client.logs(&query).await?;
         let (mut open, mut has_lines) = (OpenLines::default(), false);
+        let mut unreached = BTreeSet::new();
         // Lines are sorted by time, so the first line requires a response from every node.
         let mut owes_history = true;
         loop {
@@ -122,9 +124,21 @@ impl Logs {
                     let lost = words::count(usize::try_from(lines).unwrap_or(usize::MAX), "line");
                     note(format!("narun: {lost} of `{instance_id}` on node `{node_id}` lost to log rotation"));
                 }
-                Some(Ok(LogEvent::Notice { message })) => note(format!("narun: {message}")),
+                Some(Ok(LogEvent::Notice { message })) => {
+                    if let Reason::LogsOfDownNode { node, .. } | Reason::LogsUnreachable { node, .. } =
+                        Reason::parse(&message)
+                    {
+                        unreached.insert(format!("`{node}`"));
+                    }
+                    note(format!("narun: {message}"));
+                }
                 Some(Ok(LogEvent::Live)) => owes_history = false,
                 Some(Ok(LogEvent::End)) | None if has_lines || query.follow => return Ok(()),
+                Some(Ok(LogEvent::End)) | None if !unreached.is_empty() => {
+                    let nodes = unreached.into_iter().collect::<Vec<_>>().join(", ");
+                    return Err(Failure::failed(format!("found no lines, but could not query {nodes}"))
+                        .hint("`narun status` shows why; `--node` limits the query to one node"));
+                }
                 Some(Ok(LogEvent::End)) | None => return check_service(&client, &query).await,
                 Some(Err(error)) => return Err(error.into()),
             }

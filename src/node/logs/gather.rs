@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use narun_core::ids::{NodeKey, NodeName};
+use narun_core::reason::Reason;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_engine::view::{NodeStatus, View};
@@ -204,8 +205,8 @@ struct MemberLines {
 enum AnswerEnd {
     /// The response is complete.
     Whole,
-    /// The response failed for this reason.
-    Broken(String),
+    /// The response failed for this reason. `None` if the member is down.
+    Broken(Option<String>),
     /// No more lines will be written. Query once more for the remaining ones.
     Over,
 }
@@ -219,7 +220,7 @@ impl MemberLines {
         let mut live_said = false;
         loop {
             let ending = match self.is_down() {
-                true => AnswerEnd::Broken("is down".to_owned()),
+                true => AnswerEnd::Broken(None),
                 false => self.one_answer(items, &mut told, &mut live_said).await?,
             };
             let failure = match ending {
@@ -228,7 +229,7 @@ impl MemberLines {
                 AnswerEnd::Broken(failure) => failure,
             };
             if !told {
-                self.show_copies(&failure, items).await?;
+                self.show_copies(failure, items).await?;
                 told = true;
             }
             if !self.follows() {
@@ -246,12 +247,17 @@ impl MemberLines {
     }
 
     /// Reports why the member cannot be queried, and sends those lines of its copies that were not shown yet.
-    async fn show_copies(&mut self, failure: &str, items: &mpsc::Sender<LogItem>) -> Result<(), Gone> {
+    async fn show_copies(&mut self, failure: Option<String>, items: &mpsc::Sender<LogItem>) -> Result<(), Gone> {
         let (copies, Member { key, name, .. }) = (self.asking.copies.clone(), self.member.clone());
         let found = copies.find(Some(vec![key]), &self.asking.query).await.remove(&key);
         let missing = found.as_ref().map_or_else(|| "its lines are missing".to_owned(), |it| copies_end(it.until()));
         let follow = if self.follows() { "; they follow once it is back" } else { "" };
-        items.send(LogItem::Notice(format!("node `{name}` {failure}: {missing}{follow}"))).await?;
+        let node = name.to_string();
+        let reason = match failure {
+            Some(cause) => Reason::LogsUnreachable { node, detail: format!(": {cause}: {missing}{follow}") },
+            None => Reason::LogsOfDownNode { node, detail: format!(": {missing}{follow}") },
+        };
+        items.send(LogItem::Notice(reason.to_string())).await?;
         let Some(found) = found else { return Ok(()) };
         let mut streams = copies.lines(key, found, self.question(false));
         let (copied, mut merged) = mpsc::channel(ITEMS_MAX);
@@ -308,7 +314,7 @@ impl MemberLines {
         let question = self.question(follows);
         let mut frames = match self.ask(question).await {
             Ok(frames) => frames,
-            Err(reason) => return Ok(AnswerEnd::Broken(format!("cannot be queried: {reason}"))),
+            Err(reason) => return Ok(AnswerEnd::Broken(Some(reason))),
         };
         let mut owes_history = true;
         loop {
@@ -321,7 +327,7 @@ impl MemberLines {
             let item = match frame {
                 Ok(Frame::Item(item)) => item,
                 Ok(Frame::End) => return Ok(AnswerEnd::Whole),
-                Err(error) => return Ok(AnswerEnd::Broken(format!("cannot be queried: {error}"))),
+                Err(error) => return Ok(AnswerEnd::Broken(Some(error.to_string()))),
             };
             // The member is reachable again, so the next break gets its own notice.
             *told = false;
