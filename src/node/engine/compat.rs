@@ -101,6 +101,8 @@ pub enum Feature {
     JobCheckouts,
     /// Earlier versions need a connection to every member.
     Neighbors,
+    /// Earlier versions take over all instances even if they see only a minority of the members.
+    MinorityPlacement,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -151,7 +153,7 @@ impl Feature {
             | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
-            Self::EmptyVariables => (0, 14),
+            Self::EmptyVariables | Self::MinorityPlacement => (0, 14),
             Self::SpecField(since) => since,
         }
     }

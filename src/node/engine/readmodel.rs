@@ -482,12 +482,13 @@ impl Engine {
                 let why = service.wanted.iter().find_map(|wanted| wanted.why.as_deref()).unwrap_or_default();
                 let instances = if unplaced == 1 { "instance" } else { "instances" };
                 let text = format!("no node can run {unplaced} {instances}: {why}");
-                tell(
-                    &service.name,
-                    ProblemCode::NoNodeFits,
-                    text,
-                    "add a node or a binary, label or uncordon a node, or deploy with other constraints",
-                );
+                let hint = if self.is_left_to_majority(&service.name) {
+                    "they may still run on the other nodes; restore the connection, or remove the nodes that are gone for \
+                     good with `narun node remove`"
+                } else {
+                    "add a node or a binary, label or uncordon a node, or deploy with other constraints"
+                };
+                tell(&service.name, ProblemCode::NoNodeFits, text, hint);
             }
             if let Some(text) = self.missing_program(&service.name) {
                 tell(

@@ -158,6 +158,39 @@ fn concurrent_deploys_and_a_failover_use_unreserved_memory() {
 }
 
 #[test]
+fn a_minority_takes_over_only_what_fits() {
+    scenario("a_minority_takes_over_only_what_fits", 4, async |mut world| {
+        let web = ["web".to_owned()];
+        deployed(&mut world, 0, reserving("web", 2_000, |name| Deployment::new(name, name, anywhere(8)))).await;
+        at_rest(&mut world, &[]).await;
+        assert_eq!(counts(&world, &web), [2, 2, 2, 2]);
+        let has_problem = |world: &World, code| world.view(3).problems.iter().any(|problem| problem.code == code);
+
+        split(&world, &[3]);
+        watch(&mut world, Duration::from_secs(40), |world| assert!(counts(world, &web)[3] <= 4)).await;
+        let during = counts(&world, &web);
+        assert_eq!((during[..3].iter().sum::<usize>(), during[3]), (8, 4));
+        assert!(has_problem(&world, ProblemCode::NoNodeFits) && !has_problem(&world, ProblemCode::NotEnoughMemory));
+
+        world.fabric.heal_all();
+        at_rest(&mut world, &[]).await;
+        assert_eq!(counts(&world, &web).iter().sum::<usize>(), 8);
+        assert!(!has_problem(&world, ProblemCode::NoNodeFits));
+    });
+}
+
+#[test]
+fn half_of_the_members_take_over_more_than_fits() {
+    scenario("half_of_the_members_take_over_more_than_fits", 2, async |mut world| {
+        deployed(&mut world, 0, reserving("web", 4_000, |name| Deployment::new(name, name, anywhere(4)))).await;
+        at_rest(&mut world, &[]).await;
+        world.kill(1).await;
+        at_rest(&mut world, &[1]).await;
+        assert_eq!(counts(&world, &["web".to_owned()]), [4, 0]);
+    });
+}
+
+#[test]
 fn a_rebalance_leaves_no_gap_and_happens_once() {
     scenario("a_rebalance_leaves_no_gap_and_happens_once", 3, async |mut world| {
         let db = Deployment::new("db", "m2", anywhere(2)).volume("data");

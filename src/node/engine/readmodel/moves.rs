@@ -9,6 +9,7 @@ use crate::Engine;
 use crate::services::Service;
 use crate::services::eligibility::{Fit, Obstacle};
 use crate::services::placement::Drain;
+use crate::services::reservations::{Mebibytes, memory_of};
 use crate::view::{DrainView, InstanceState, InstanceView, LeftView, NodeStatus};
 
 const BEING_STOPPED: &str = "it is being stopped";
@@ -20,6 +21,8 @@ enum Why {
     NotHeardOf,
     Drained,
     TellsTooLittle,
+    /// The node is in a minority, and an instance needs this much memory.
+    Full(Mebibytes),
     Obstacle(Obstacle),
 }
 
@@ -32,6 +35,9 @@ impl Why {
             Self::NotHeardOf => format!("{nodes} {has} not been seen yet"),
             Self::Drained => format!("{nodes} {is} drained"),
             Self::TellsTooLittle => format!("{nodes} {has} not reported enough yet"),
+            Self::Full(memory) => format!(
+                "{nodes} {has} less than {memory} MiB unreserved, and a minority of the nodes takes over only what fits"
+            ),
             Self::Obstacle(Obstacle::Role) => format!("{nodes} {is} operator-only"),
             Self::Obstacle(Obstacle::NoBinary(platform)) => {
                 format!("{nodes} {is} {platform}, for which there is no binary")
@@ -180,6 +186,7 @@ impl Engine {
             return vec![Why::Drained];
         }
         match self.fit(service, node) {
+            Fit::Fits if self.is_left_to_majority(&service.name) => vec![Why::Full(memory_of(&service.current.spec))],
             Fit::Fits => Vec::new(),
             Fit::Unknown => vec![Why::TellsTooLittle],
             Fit::Unfit(obstacles) => obstacles.into_iter().map(Why::Obstacle).collect(),

@@ -9,6 +9,8 @@
 //! instance with volumes stays with them. A drained node gets nothing, and keeps an index only while no other node can
 //! take it. An instance that has finished and must not run again stays assigned to its node whatever happens to that
 //! node, because elsewhere it would run again.
+//!
+//! A minority of the members is probably the side that is cut off, so it takes over only the instances that fit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +131,8 @@ pub struct Preferences {
     pub ready: BTreeSet<(u32, NodeKey)>,
     /// The nodes that are about to report whether they can run the service.
     pub awaited: BTreeSet<NodeKey>,
+    /// Whether an index that has lost its node gets a new one only where its memory fits.
+    pub is_minority: bool,
 }
 
 /// The number of a service's instances on each node, and for each value of a label.
@@ -184,7 +188,14 @@ pub struct Layout {
     pub open: Vec<Candidate>,
     pub spread: Spread,
     /// The positions of the assignments that [`Layout::complete`] fills in.
-    floating: Vec<usize>,
+    floating: Vec<(usize, Overcommit)>,
+}
+
+/// Whether an index may go to a node that lacks the memory for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Overcommit {
+    Allowed,
+    Refused,
 }
 
 impl Layout {
@@ -203,12 +214,13 @@ impl Layout {
         memory: Mebibytes,
         rank: fn(&Room, &NodeKey, Mebibytes) -> Rank,
     ) -> Self {
-        for at in std::mem::take(&mut self.floating) {
+        for (at, overcommit) in std::mem::take(&mut self.floating) {
             let assignment = &mut self.assignments[at];
-            let best = self.open.iter().min_by_key(|Candidate { key, .. }| {
+            let may_take = |node: &&Candidate| overcommit == Overcommit::Allowed || room.fits(&node.key, memory);
+            let best = self.open.iter().filter(may_take).min_by_key(|Candidate { key, .. }| {
                 (self.spread.of(key), rank(room, key, memory), Reverse(score(service, assignment.index, key)))
             });
-            let Some(Candidate { key, name, .. }) = best else { break };
+            let Some(Candidate { key, name, .. }) = best else { continue };
             (assignment.name, assignment.node) = (Some(name.clone()), Some(*key));
             self.spread.add(key);
             room.place(*key, memory, 1);
@@ -307,7 +319,7 @@ fn spread(
     homes: &BTreeMap<u32, NodeKey>,
     preferences: Preferences,
 ) -> Layout {
-    let Preferences { groups, planned, leaving, ready, awaited } = preferences;
+    let Preferences { groups, planned, leaving, ready, awaited, is_minority } = preferences;
     let find = |node: &NodeKey| candidates.iter().find(|candidate| candidate.key == *node);
     let waits = candidates.iter().any(|candidate| candidate.availability == Availability::Unheard);
     let is_open = |candidate: &&Candidate| {
@@ -348,7 +360,12 @@ fn spread(
                 layout.spread.add(awaited);
                 *layout.counts.entry(*awaited).or_default() += 1;
             }
-            (None, None) => layout.floating.extend(can_float.then_some(layout.assignments.len())),
+            (None, None) => {
+                let mut earlier = claims.iter().map(|claim| &claim.node).chain(plan).filter_map(find);
+                let is_lost = best.is_none() && earlier.any(|node| node.availability < Availability::Good);
+                let overcommit = if is_minority && is_lost { Overcommit::Refused } else { Overcommit::Allowed };
+                layout.floating.extend(can_float.then_some((layout.assignments.len(), overcommit)));
+            }
         }
         layout.assignments.push(Assignment {
             index,

@@ -74,6 +74,21 @@ impl Engine {
         !facts.any(|facts| Feature::PlannedPlacement.is_missing_from(&facts.version))
     }
 
+    /// Whether this node sees fewer than half of the members, and all of those place instances accordingly.
+    fn is_minority(&self) -> bool {
+        let is_seen = |node: &&NodeKey| self.cluster.availability(self.now.mono, node) == Availability::Good;
+        let seen = || self.cluster.members().keys().filter(is_seen);
+        let mut facts = seen().filter_map(|node| self.known.facts(node));
+        2 * seen().count() < self.cluster.members().len()
+            && !facts.any(|facts| Feature::MinorityPlacement.is_missing_from(&facts.version))
+    }
+
+    /// Whether instances of a service have no node because this node is in a minority that lacks the memory for them.
+    pub(crate) fn is_left_to_majority(&self, name: &ServiceName) -> bool {
+        let is_unplaced = |all: &Vec<Assignment>| all.iter().any(|one| one.node.is_none());
+        self.placer.floating.contains_key(name) && self.assignments.get(name).is_some_and(is_unplaced)
+    }
+
     /// Recomputes the assignments of a service, except for floating indices that need memory.
     pub(crate) fn settle_assignments(&mut self, name: &ServiceName) {
         self.placer.is_stale |= self.placer.floating.remove(name).is_some();
@@ -226,6 +241,7 @@ impl Engine {
             leaving: self.leaving(service),
             ready: ready.collect(),
             awaited: BTreeSet::new(),
+            is_minority: self.is_minority(),
         }
     }
 

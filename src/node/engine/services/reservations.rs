@@ -1,7 +1,7 @@
 //! The memory that instances reserve on each node: the sum of their `memoryMB`. Pure.
 //!
 //! Live usage is never considered, because nodes would disagree on it. A reservation is a preference. An instance that
-//! fits nowhere is placed regardless, and its service has a problem.
+//! fits nowhere is placed regardless, and its service has a problem. Only a minority of the members leaves it out.
 
 use std::collections::BTreeMap;
 
@@ -52,9 +52,13 @@ impl Room {
         self.0.get(node).map_or(0, |(unreserved, _)| *unreserved)
     }
 
+    pub fn fits(&self, node: &NodeKey, memory: Mebibytes) -> bool {
+        memory == 0 || self.unreserved(node) >= memory
+    }
+
     /// Ranks the nodes on which an instance fits before the others, and otherwise equally.
     pub fn first_fit(&self, node: &NodeKey, memory: Mebibytes) -> Rank {
-        (Mebibytes::from(memory > 0 && self.unreserved(node) < memory), 0)
+        (Mebibytes::from(!self.fits(node, memory)), 0)
     }
 
     /// Ranks the node with the most unreserved memory first. Instances that reserve nothing would all go to that node,
