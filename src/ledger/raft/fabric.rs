@@ -32,6 +32,8 @@ pub struct State {
     /// Connections that are cut, each in one direction.
     pub cut: BTreeSet<(NodeKey, NodeKey)>,
     pub faults: MessageFaults,
+    /// The extra delay of all messages to and from a host. The longer one of the two hosts applies.
+    pub latency: BTreeMap<NodeKey, Duration>,
     random: StdRng,
     trace: blake3::Hasher,
     messages: u64,
@@ -62,6 +64,7 @@ impl Fabric {
             lives: BTreeMap::new(),
             cut: BTreeSet::new(),
             faults: MessageFaults::default(),
+            latency: BTreeMap::new(),
             random: StdRng::seed_from_u64(seed),
             trace: blake3::Hasher::new(),
             messages: 0,
@@ -123,6 +126,7 @@ impl Fabric {
             let mut state = self.lock();
             let MessageFaults { lost, slow: (slow, longest), .. } = state.faults;
             let mut delay = Duration::from_micros(state.random.random_range(DELAY_US));
+            delay += state.latency.get(&from).max(state.latency.get(&to)).copied().unwrap_or_default();
             if slow > 0 && state.random.random_range(0..100) < slow {
                 delay += longest.mul_f64(state.random.random());
             }

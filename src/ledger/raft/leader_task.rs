@@ -22,10 +22,12 @@ use narun_core::ids::NodeKey;
 use narun_core::time::{Now, Wall};
 use narun_sys::polling::next_multiple;
 
+use super::confirmations::Confirmations;
 use super::network::Wire;
 use super::rollback::RollbackGuard;
 use super::serve::RaftServer;
 use super::store::MachineStore;
+use super::timing::Timing;
 use super::types::TypeConfig;
 use super::voter_changes::VoterChanges;
 use super::{Clock, Stopped};
@@ -68,6 +70,8 @@ pub(super) struct LeaderTask {
     pub(super) guard: Arc<RollbackGuard>,
     pub(super) clock: Clock,
     pub(super) wire: Arc<dyn Wire>,
+    pub(super) timing: Arc<Timing>,
+    pub(super) confirmations: watch::Receiver<Confirmations>,
     pub(super) submissions: mpsc::Receiver<Submission>,
     pub(super) wants: watch::Receiver<Arc<Wants>>,
     pub(super) members: watch::Receiver<Arc<[Candidate]>>,
@@ -83,6 +87,8 @@ struct Leadership {
     /// proposals.
     round: Vec<Proposed>,
     resigned: Option<Instant>,
+    /// Requests that wait for the voters to confirm this leader, each with the time of its arrival.
+    unconfirmed: Vec<(Instant, Submission)>,
 }
 
 impl LeaderTask {
@@ -95,11 +101,13 @@ impl LeaderTask {
         let end = self.end.clone();
         let mut metrics = self.raft.metrics();
         let mut news = self.machines.news();
+        let mut confirmations = self.confirmations.clone();
         // The last term in which this node was detected as the new leader.
         let mut begun = None;
         // The last tick, while there are no further ones.
         let mut resting_since = None;
         loop {
+            let awaits_voters = leadership.as_ref().is_some_and(|leadership| !leadership.unconfirmed.is_empty());
             tokio::select! {
                 biased;
                 () = end.cancelled() => return Ok(()),
@@ -130,8 +138,9 @@ impl LeaderTask {
                         resting_since = Some(at);
                     }
                 }
+                Ok(()) = confirmations.changed(), if awaits_voters => self.retry_unconfirmed(&mut leadership).await,
                 submission = self.submissions.recv() => match submission {
-                    Some(submission) => self.receive(&mut leadership, submission).await,
+                    Some(submission) => self.receive(&mut leadership, Instant::now(), submission).await,
                     None => return Ok(()),
                 },
             }
@@ -177,7 +186,7 @@ impl LeaderTask {
             if let Some(previous) = self.server.take_silent_leader() {
                 leader.note_silent(&previous, &applied.machine);
             }
-            *leadership = Some(Leadership { term, leader, round: Vec::new(), resigned: None });
+            *leadership = Some(Leadership { term, leader, round: Vec::new(), resigned: None, unconfirmed: Vec::new() });
         }
     }
 
@@ -186,14 +195,45 @@ impl LeaderTask {
         self.raft.get_read_log_id(ReadPolicy::LeaseRead).await.is_ok()
     }
 
-    async fn receive(&self, leadership: &mut Option<Leadership>, submission: Submission) {
+    /// Whether this leader may respond from its own state to a request that arrived at `arrived`. Singletons rely on
+    /// this for renewals. A proposal needs no confirmation, because a majority commits it.
+    fn may_serve(&self, term: u64, arrived: Instant, question: &Question) -> bool {
+        let metrics = self.raft.metrics();
+        let membership = metrics.borrow_watched().membership_config.clone();
+        let configs = membership.membership().get_joint_config();
+        matches!(question, Question::Propose(_))
+            || self.confirmations.borrow().cover(arrived, (self.own, term), configs)
+    }
+
+    async fn retry_unconfirmed(&self, leadership: &mut Option<Leadership>) {
+        let waiting = leadership.as_mut().map(|leadership| std::mem::take(&mut leadership.unconfirmed));
+        for (arrived, submission) in waiting.into_iter().flatten().filter(|(_, it)| !it.result.is_closed()) {
+            self.receive(leadership, arrived, submission).await;
+        }
+    }
+
+    /// Holds a request back. A renewal keeps its session alive meanwhile, which promises nothing.
+    fn hold(&self, leadership: &mut Leadership, arrived: Instant, submission: Submission) {
+        let machine = &self.machines.applied().machine;
+        if let Question::Renew { session, wall, .. } = submission.question
+            && machine.session(session) == Some(submission.asker)
+        {
+            leadership.leader.renew(session, wall.plus(arrived.elapsed()), (self.clock)(), machine);
+        }
+        leadership.unconfirmed.push((arrived, submission));
+    }
+
+    async fn receive(&self, leadership: &mut Option<Leadership>, arrived: Instant, submission: Submission) {
         self.update_leadership(leadership).await;
         let result = match leadership {
             None => SubmissionResult::NotLeading,
+            Some(leadership) if !self.may_serve(leadership.term, arrived, &submission.question) => {
+                return self.hold(leadership, arrived, submission);
+            }
             Some(leadership) => match submission.question {
                 Question::Propose(command) => self.propose_for(leadership, submission.asker, command).await,
                 Question::Renew { session, known, wall, offer } => {
-                    let renewal = (session, known, wall, offer.as_ref());
+                    let renewal = (session, known, wall.plus(arrived.elapsed()), offer.as_ref());
                     let answer = self.renew(leadership, submission.asker, renewal);
                     if offer.is_some() {
                         self.give_out(leadership).await;
@@ -290,12 +330,14 @@ impl LeaderTask {
     }
 
     async fn tick(&mut self, leadership: &mut Option<Leadership>, group: &mut VoterChanges) {
+        self.adapt_timeouts().await;
         self.update_leadership(leadership).await;
         if leadership.is_some() && !self.has_majority().await {
             // No node can renew its session without a majority. If the majority returns, leadership restarts and every
             // session gets a full TTL.
             *leadership = None;
         }
+        self.retry_unconfirmed(leadership).await;
         match leadership {
             None => group.stop(),
             Some(leadership) => {
@@ -307,6 +349,21 @@ impl LeaderTask {
             }
         }
         self.publish(leadership.is_some());
+    }
+
+    async fn adapt_timeouts(&self) {
+        let (membership, is_leader) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.membership_config.clone(), metrics.state.is_leader())
+        };
+        let configs = membership.membership().get_joint_config().as_slice();
+        self.timing.review(self.own, membership.get_node(&self.own).map(|_| configs));
+        // Heartbeats are not stretched: requests wait for their confirmations, and older voters keep the usual timeouts.
+        if is_leader && self.timing.stretch() > 1 && self.guard.takes_part() {
+            // This fails only if Raft has stopped, which the next tick notices.
+            let _ = self.raft.trigger().heartbeat().await;
+        }
     }
 
     /// Proposes what is due, once all proposals of the last round have a result.

@@ -11,6 +11,7 @@
 //! `succession`, which replaces a leader that is down; and one for each voter change (`voter_changes`). All of them
 //! draw their random numbers in a [`runtime::scope`].
 
+mod confirmations;
 #[cfg(any(test, feature = "testing"))]
 pub mod fabric;
 mod forms;
@@ -23,9 +24,12 @@ pub mod rollback;
 mod routes;
 pub mod runtime;
 mod serve;
+mod slow_clock;
+mod slowness;
 pub mod store;
 pub mod streams;
 mod succession;
+mod timing;
 pub mod types;
 mod validate;
 mod voter_changes;
@@ -53,6 +57,7 @@ use crate::command::CronKey;
 use crate::leader::Wants;
 use crate::question::{Account, Answer, LedgerStatus, Question};
 use crate::voters::Candidate;
+use confirmations::Confirmations;
 use leader_task::{LeaderTask, Submission, SubmissionResult};
 use network::{Broken, Channel, Network, Wire};
 use rollback::{DiskState, RollbackCheck, RollbackGuard};
@@ -61,6 +66,7 @@ use runtime::scope;
 use serve::RaftServer;
 use store::{Log, MachineStore};
 use succession::Succession;
+use timing::{AdaptiveWire, Timing};
 use types::TypeConfig;
 use wire::{QUESTION_LEN_MAX, Request, Response};
 
@@ -146,7 +152,11 @@ struct Shared {
     machines: MachineStore,
     server: Arc<RaftServer>,
     guard: Arc<RollbackGuard>,
+    /// For requests that are safe to repeat.
     wire: Arc<dyn Wire>,
+    /// For proposals, and for requests whose responses are held back on purpose.
+    plain_wire: Arc<dyn Wire>,
+    timing: Arc<Timing>,
     submissions: mpsc::Sender<Submission>,
     wants: watch::Sender<Arc<Wants>>,
     members: watch::Sender<Arc<[Candidate]>>,
@@ -193,15 +203,20 @@ impl Ledger {
         let Settings { own, seed, snapshot_every, entries_kept } = settings;
         let config = types::config(snapshot_every, entries_kept).validate().map_err(|error| stopped(&error))?;
         let guard = Arc::new(RollbackGuard::default());
-        let (network, held) = (Network { wire: wire.clone(), guard: guard.clone() }, log.clone());
-        let raft = scope(seed, Raft::new(own, Arc::new(config), network, log, machines.clone())).await;
+        let (timing, plain_wire) = (Arc::new(Timing::default()), wire.clone());
+        let wire: Arc<dyn Wire> = Arc::new(AdaptiveWire { wire, timing: timing.clone() });
+        let (confirmations, confirmed) = watch::channel(Confirmations::default());
+        let network = Network { wire: wire.clone(), guard: guard.clone(), timing: timing.clone(), confirmations };
+        let held = log.clone();
+        let raft = Raft::new(own, Arc::new(config), network, log, machines.clone());
+        let raft = timing.clock().scope(scope(seed, raft)).await;
         let raft = raft.map_err(|error| stopped(&error))?;
         let (submissions, submitted) = mpsc::channel(SUBMISSIONS_MAX);
         let (wants, wanted) = watch::channel(Arc::default());
         let (members, known) = watch::channel(Arc::from([]));
         let (status, stands) = watch::channel(LedgerStatus::default());
         let end = CancellationToken::new();
-        let server = Arc::new(RaftServer::new(raft.clone(), clock.clone(), guard.clone()));
+        let server = Arc::new(RaftServer::new(raft.clone(), clock.clone(), guard.clone(), timing.clone()));
         let check = RollbackCheck {
             own,
             guard: guard.clone(),
@@ -216,7 +231,14 @@ impl Ledger {
         check.begin();
         runtime::spawn(scope(seed ^ 1, check.run()));
         let (leader_down, down) = watch::channel(None);
-        let succession = Succession { own, raft: raft.clone(), server: server.clone(), guard: guard.clone(), down };
+        let succession = Succession {
+            own,
+            raft: raft.clone(),
+            server: server.clone(),
+            guard: guard.clone(),
+            timing: timing.clone(),
+            down,
+        };
         runtime::spawn(scope(seed ^ 2, succession.run(end.clone())));
         let task = LeaderTask {
             own,
@@ -226,6 +248,8 @@ impl Ledger {
             guard: guard.clone(),
             clock: clock.clone(),
             wire: wire.clone(),
+            timing: timing.clone(),
+            confirmations: confirmed,
             submissions: submitted,
             wants: wanted,
             members: known,
@@ -242,6 +266,8 @@ impl Ledger {
             server,
             guard,
             wire,
+            plain_wire,
+            timing,
             submissions,
             wants,
             members,
@@ -446,7 +472,7 @@ impl Shared {
     /// Serves another node's request, or forwards it to the leader. `by` is the original requester of a forwarded
     /// request.
     async fn answer(&self, from: NodeKey, question: &Question, by: Option<NodeKey>) -> Answer {
-        let within = if matches!(question, Question::Await { .. }) { AWAITED_WITHIN } else { COMMIT_WITHIN };
+        let within = if matches!(question, Question::Await { .. }) { AWAITED_WITHIN } else { self.commit_within() };
         let deadline = Instant::now() + within;
         // Only voters and learners may forward requests.
         if by.is_some() && !self.is_in_group(&from) {
@@ -537,9 +563,13 @@ impl Shared {
         }
     }
 
+    fn commit_within(&self) -> Duration {
+        COMMIT_WITHIN * self.timing.stretch()
+    }
+
     /// Waits for the result of a proposal.
     async fn applied(&self, proposed: leader_task::Proposed, deadline: Instant) -> Result<Answer, AskLeader> {
-        let deadline = deadline.min(Instant::now() + COMMIT_WITHIN);
+        let deadline = deadline.min(Instant::now() + self.commit_within());
         match timeout_at(deadline, proposed).await {
             Ok(Ok(Ok(applied))) => Ok(Answer::Applied { index: applied.log_id.index, reply: applied.data }),
             // Only this error means that the command is not in the log.
@@ -555,15 +585,17 @@ impl Shared {
         by: Option<NodeKey>,
         deadline: Instant,
     ) -> Result<Answer, Broken> {
-        let within = match question {
-            Question::Propose(_) => ANSWER_WITHIN,
-            Question::Await { .. } => AWAITED_WITHIN + ANSWER_WITHIN,
-            _ if by.is_some() => HANDED_ON_WITHIN,
-            _ => RENEWED_WITHIN,
-        };
-        let within = within.min(deadline.saturating_duration_since(Instant::now()));
         let request = wire::encode(&Request::Ask { question: question.clone(), by });
-        let response = self.wire.ask(to, Channel::Question, request, within).await;
+        let response = if matches!(question, Question::Propose(_) | Question::Await { .. }) {
+            let held = if matches!(question, Question::Await { .. }) { AWAITED_WITHIN } else { Duration::ZERO };
+            let within = held + self.timing.stretched(to, Channel::Question, ANSWER_WITHIN);
+            let within = within.min(deadline.saturating_duration_since(Instant::now()));
+            self.plain_wire.ask(to, Channel::Question, request, within).await
+        } else {
+            let usual = if by.is_some() { HANDED_ON_WITHIN } else { RENEWED_WITHIN };
+            let response = timeout_at(deadline, self.wire.ask(to, Channel::Question, request, usual)).await;
+            response.unwrap_or_else(|_| Err(Broken::Lost("the request's deadline has passed".to_owned())))
+        };
         if matches!(response, Err(Broken::Down(_))) && self.leader() == Some(to) {
             self.leader_down.send_replace(Some(to));
         }

@@ -14,12 +14,16 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use narun_core::ids::NodeKey;
 
+use super::confirmations::Confirmations;
 use super::forms::{Form, Unreadable};
 use super::rollback::RollbackGuard;
 use super::store::Position;
+use super::timing::Timing;
 use super::types::{LogId, Snapshot, TypeConfig, Vote};
 use super::wire::{Append, Appended, PART_LEN, Part, Request, Response, VoteWanted, decode, encode};
 
@@ -77,13 +81,16 @@ pub enum Broken {
 pub(super) struct Network {
     pub(super) wire: Arc<dyn Wire>,
     pub(super) guard: Arc<RollbackGuard>,
+    pub(super) timing: Arc<Timing>,
+    pub(super) confirmations: watch::Sender<Confirmations>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: NodeKey, (): &()) -> Link {
-        Link { wire: self.wire.clone(), to: target, guard: self.guard.clone() }
+        let (timing, confirmations) = (self.timing.clone(), self.confirmations.clone());
+        Link { wire: self.wire.clone(), to: target, guard: self.guard.clone(), timing, confirmations }
     }
 }
 
@@ -91,6 +98,8 @@ pub(super) struct Link {
     wire: Arc<dyn Wire>,
     to: NodeKey,
     guard: Arc<RollbackGuard>,
+    timing: Arc<Timing>,
+    confirmations: watch::Sender<Confirmations>,
 }
 
 type Failure = RPCError<TypeConfig>;
@@ -174,6 +183,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             before: request.prev_log_id.as_ref().map(Form::form),
             entries: request.entries.iter().map(Form::form).collect(),
             committed: request.leader_commit.as_ref().map(Form::form),
+            stretch: Some(self.timing.stretch()).filter(|factor| *factor > 1),
         };
         let (before, last) = (request.prev_log_id, request.entries.last().map(RaftEntry::log_id));
         let term = request.vote.leader_id().term;
@@ -184,7 +194,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 self.guard.note(self.to, Position { term, last });
             }
         };
-        match self.ask(Channel::Raft, &Request::Append(append), within).await? {
+        let sent = Instant::now();
+        let response = self.ask(Channel::Raft, &Request::Append(append), within).await?;
+        if matches!(response, Response::Appended(Appended::All | Appended::Upto(_) | Appended::Conflict)) {
+            self.confirmations.send_modify(|confirmations| confirmations.note(self.to, term, sent));
+        }
+        match response {
             Response::Appended(Appended::All) => {
                 note(last);
                 Ok(AppendEntriesResponse::Success)

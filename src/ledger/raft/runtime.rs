@@ -1,4 +1,4 @@
-//! The runtime for openraft: tokio with seeded random numbers and ordered watches. Shell.
+//! The runtime for openraft: tokio with seeded random numbers, ordered watches and a clock that can be slowed. Shell.
 //!
 //! In simulated time many nodes share one thread, and one of them may be paused as if by SIGSTOP. All its tasks
 //! therefore run behind one [`Gate`]. Outside tests there is no gate.
@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 use tokio::task::JoinHandle;
 
 use super::ordered::OrderedWatch;
+use super::slow_clock::{RaftInstant, SlowClock};
 
 type Inner = DeterministicRng<TokioRuntime>;
 
@@ -60,10 +61,10 @@ pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<
 impl AsyncRuntime for SeededRuntime {
     type JoinError = <Inner as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <Inner as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <Inner as AsyncRuntime>::Sleep;
-    type Instant = <Inner as AsyncRuntime>::Instant;
-    type TimeoutError = <Inner as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = <Inner as AsyncRuntime>::Timeout<R, T>;
+    type Sleep = tokio::time::Sleep;
+    type Instant = RaftInstant;
+    type TimeoutError = tokio::time::error::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <Inner as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <Inner as AsyncRuntime>::Mpsc;
     type Watch = OrderedWatch;
@@ -75,6 +76,7 @@ impl AsyncRuntime for SeededRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        let future = SlowClock::current().scope(future);
         match GATE.try_with(Arc::clone) {
             Ok(gate) => Inner::spawn(behind(gate, future)),
             Err(_) => Inner::spawn(future),
@@ -82,19 +84,19 @@ impl AsyncRuntime for SeededRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        Inner::sleep(duration)
+        Self::sleep_until(RaftInstant::now() + duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Inner::sleep_until(deadline)
+        tokio::time::sleep_until(deadline.real())
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Inner::timeout(duration, future)
+        Self::timeout_at(RaftInstant::now() + duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        Inner::timeout_at(deadline, future)
+        tokio::time::timeout_at(deadline.real(), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

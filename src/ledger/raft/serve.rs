@@ -19,6 +19,7 @@ use super::Clock;
 use super::forms::{Form, Unreadable};
 use super::rollback::RollbackGuard;
 use super::store::{MachineStore, Position};
+use super::timing::Timing;
 use super::types::{ELECTION_MIN, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::validate::{Reason, read_append, read_part, read_vote};
 use super::wire::{Append, Appended, Part, Request, Response, VoteWanted};
@@ -32,6 +33,7 @@ pub(super) struct RaftServer {
     heard: Mutex<Option<Heard>>,
     began: Instant,
     guard: Arc<RollbackGuard>,
+    timing: Arc<Timing>,
 }
 
 /// The last contact with a leader, by both clocks.
@@ -55,13 +57,18 @@ struct Incoming {
 }
 
 impl RaftServer {
-    pub(super) fn new(raft: Raft<TypeConfig, MachineStore>, clock: Clock, guard: Arc<RollbackGuard>) -> Self {
-        Self { raft, incoming: Mutex::new(None), clock, heard: Mutex::new(None), began: Instant::now(), guard }
+    pub(super) fn new(
+        raft: Raft<TypeConfig, MachineStore>,
+        clock: Clock,
+        guard: Arc<RollbackGuard>,
+        timing: Arc<Timing>,
+    ) -> Self {
+        Self { raft, incoming: Mutex::new(None), clock, heard: Mutex::new(None), began: Instant::now(), guard, timing }
     }
 
     /// Whether there is a leader. openraft keeps naming the last leader while no node can win an election.
     pub(super) fn hears_leader(&self) -> bool {
-        self.heard().is_some_and(|heard| heard.at.elapsed() < SILENCE_MAX)
+        self.heard().is_some_and(|heard| heard.at.elapsed() < SILENCE_MAX * self.timing.stretch())
     }
 
     /// Whether there has been no contact with a leader for `span`.
@@ -131,7 +138,7 @@ impl RaftServer {
     }
 
     async fn append(&self, append: Append) -> Result<Response, Reason> {
-        let (leader, term) = (append.vote.node, append.vote.term);
+        let (leader, term, stretch) = (append.vote.node, append.vote.term, append.stretch);
         let request = read_append(append)?;
         let committed = request.leader_commit.map(|committed| (*committed.leader_id, committed.index));
         let appended = match self.raft.append_entries(request).await.map_err(stopped)? {
@@ -141,6 +148,7 @@ impl RaftServer {
             AppendEntriesResponse::HigherVote(vote) => return Ok(Response::Appended(Appended::Deposed(vote.form()))),
         };
         self.hear(leader);
+        self.timing.follow(stretch.unwrap_or(1));
         self.guard.note_leader(leader, Position { term, last: committed });
         Ok(Response::Appended(appended))
     }

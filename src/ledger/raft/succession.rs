@@ -22,6 +22,7 @@ use narun_core::ids::NodeKey;
 use super::rollback::{DiskState, RollbackGuard};
 use super::serve::RaftServer;
 use super::store::MachineStore;
+use super::timing::Timing;
 use super::types::{ELECTION_MAX, TypeConfig};
 
 /// How long the first voter waits after its lease on the leader has ended. The others may have received the leader's
@@ -37,6 +38,7 @@ pub(super) struct Succession {
     pub(super) raft: Raft<TypeConfig, MachineStore>,
     pub(super) server: Arc<RaftServer>,
     pub(super) guard: Arc<RollbackGuard>,
+    pub(super) timing: Arc<Timing>,
     /// The last leader that a request found to be down. Changes with each such request.
     pub(super) down: watch::Receiver<Option<NodeKey>>,
 }
@@ -66,8 +68,9 @@ impl Succession {
         while self.down.changed().await.is_ok() {
             let Some(leader) = *self.down.borrow_and_update() else { continue };
             let Some(following) = self.following(leader).filter(|it| Some(*it) != attempted) else { continue };
-            let lease_ends = (following.heard + ELECTION_MAX).max(Instant::now());
-            sleep_until(lease_ends + FIRST_TURN_AFTER + TURN * following.place).await;
+            let stretch = self.timing.stretch();
+            let lease_ends = (following.heard + ELECTION_MAX * stretch).max(Instant::now());
+            sleep_until(lease_ends + (FIRST_TURN_AFTER + TURN * following.place) * stretch).await;
             if self.following(leader) == Some(following) && self.guard.disk_state() == DiskState::Sound {
                 attempted = Some(following);
                 tracing::info!(leader = %leader.short(), "the ledger's leader is down; starting an election");

@@ -2,6 +2,8 @@
 //!
 //! openraft draws its random election timeouts from the task that it runs in. To make elections reproducible from a
 //! seed, everything that starts or calls openraft runs in a [`super::runtime::scope`].
+//!
+//! The times here apply to a healthy cluster. `slowness` stretches them while the voters respond late.
 
 use std::time::Duration;
 

@@ -82,6 +82,9 @@ pub(super) struct Append {
     /// The last committed entry.
     #[n(3)]
     pub(super) committed: Option<LogIdForm>,
+    /// The factor by which the leader's timeouts are stretched, if they are. Ignored before 0.14.0.
+    #[n(4)]
+    pub(super) stretch: Option<u32>,
 }
 
 /// See [`Request::Vote`].
@@ -216,8 +219,13 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         openraft::EntryPayload::Membership(members.clone()),
     ];
     let entries = (5..).zip(payloads).map(|(index, payload)| Entry::new(log_id(2, index), payload).form());
-    let append =
-        Append { vote: leading, before: Some(last.form()), entries: entries.collect(), committed: Some(last.form()) };
+    let append = Append {
+        vote: leading,
+        before: Some(last.form()),
+        entries: entries.collect(),
+        committed: Some(last.form()),
+        stretch: None,
+    };
     let wanted = VoteWanted { vote: standing, last: Some(last.form()), is_transfer: false };
     let covers = SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), members) };
     let part = Part { vote: leading, covers: covers.form(), total: 5, offset: 0, bytes: vec![1, 2, 3].into() };

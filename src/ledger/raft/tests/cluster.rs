@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -19,7 +20,7 @@ use crate::command::{Claim, Command, CronKey, Decide, LeaseKey, Reply, SessionId
 use crate::leader::{Wanted, Wants};
 use crate::question::{Answer, LedgerStatus, Question};
 use crate::raft::fabric::Fabric;
-use crate::raft::gate::Gate;
+use crate::raft::gate::{Gate, behind};
 use crate::raft::runtime::scope;
 use crate::raft::store::faulty::Disk;
 use crate::raft::store::recover::recover_in;
@@ -52,6 +53,9 @@ struct Host {
     /// How far the host's clock is ahead.
     ahead: Duration,
     starts: u64,
+    /// The extra time before and after each commit of the disk, in milliseconds.
+    disk_delay_ms: Arc<AtomicU64>,
+    gate: Gate,
 }
 
 struct Process {
@@ -91,6 +95,8 @@ impl TestCluster {
             is_removed: false,
             ahead: Duration::ZERO,
             starts: 0,
+            disk_delay_ms: Arc::default(),
+            gate: Gate::default(),
         };
         let hosts = (0..nodes as u64).map(host).collect();
         let (renewing, news) = (BTreeMap::new(), Instant::now());
@@ -116,8 +122,10 @@ impl TestCluster {
         host.down_since = None;
         let store = Store::open_on(host.disk.clone(), Path::new("ledger.redb")).unwrap();
         let mut pace = StdRng::seed_from_u64(seed ^ (number as u64) << 8 ^ host.starts);
-        let (log, machines, writer) =
-            store.run_in_task(Box::new(move || Duration::from_micros(pace.random_range(100..2_000))));
+        let delay_ms = host.disk_delay_ms.clone();
+        let (log, machines, writer) = store.run_in_task(Box::new(move || {
+            Duration::from_micros(pace.random_range(100..2_000) + 1_000 * delay_ms.load(Ordering::Relaxed))
+        }));
         let own = node(number);
         let settings = Settings {
             snapshot_every,
@@ -130,8 +138,9 @@ impl TestCluster {
             Now { mono: Mono(mono), wall: EPOCH.plus(ahead + began.elapsed()) }
         });
         let wire = fabric.port(own);
-        let (ledger, running) = Ledger::start(settings, (log, machines), wire, clock).await.unwrap();
-        fabric.open(own, ledger.clone(), Gate::default());
+        let (ledger, running) =
+            behind(host.gate.clone(), Ledger::start(settings, (log, machines), wire, clock)).await.unwrap();
+        fabric.open(own, ledger.clone(), host.gate.clone());
         host.process = Some(Process { ledger, running, writer });
         self.spread_updates();
     }
@@ -214,6 +223,21 @@ impl TestCluster {
                 state.cut.insert((node(one), node(other)));
             }
         }
+    }
+
+    /// Sets the round-trip time of all connections of these hosts.
+    pub(super) fn set_round_trip(&self, hosts: impl IntoIterator<Item = usize>, round_trip: Duration) {
+        self.fabric.lock().latency.extend(hosts.into_iter().map(|number| (node(number), round_trip / 2)));
+    }
+
+    /// Sets how long a commit takes on every disk.
+    pub(super) fn set_commit_time(&self, millis: u64) {
+        self.hosts.iter().for_each(|host| host.disk_delay_ms.store(millis / 2, Ordering::Relaxed));
+    }
+
+    /// Pauses and resumes a host's process.
+    pub(super) fn gate(&self, number: usize) -> Gate {
+        self.hosts[number].gate.clone()
     }
 
     /// Restores all connections.

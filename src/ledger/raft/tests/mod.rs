@@ -6,6 +6,7 @@
 mod cluster;
 mod recovered;
 mod rolled_back;
+mod slow;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
