@@ -103,6 +103,8 @@ pub enum Feature {
     Neighbors,
     /// Earlier versions take over all instances even if they see only a minority of the members.
     MinorityPlacement,
+    /// Earlier versions ignore the setting `compat.release`.
+    CompatRelease,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -153,7 +155,7 @@ impl Feature {
             | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
-            Self::EmptyVariables | Self::MinorityPlacement => (0, 14),
+            Self::EmptyVariables | Self::MinorityPlacement | Self::CompatRelease => (0, 14),
             Self::SpecField(since) => since,
         }
     }

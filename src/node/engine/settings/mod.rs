@@ -170,6 +170,9 @@ impl Engine {
             Some(text) => {
                 let value = setting.parse(text).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
                 self.all_know("settings", Feature::Settings)?;
+                if setting == Setting::CompatRelease {
+                    self.all_know("`compat.release`", Feature::CompatRelease)?;
+                }
                 self.check_program_setting(setting, &value)?;
                 let before = self.run_settings.view.assigned.get(&(setting, node));
                 if before.is_some_and(|before| before.value.as_ref() == Some(&value)) {

@@ -68,6 +68,8 @@ settings! {
         "Whether programs may run as root";
     NatsValues "compat.nats-values" Cluster Flag, Fixed("false"),
         "Whether attempts count from 0, and cron runs have the status words of the NATS-based narun";
+    CompatRelease "compat.release" Cluster Choice(&["0.12", "0.13"]), Fixed("0.13"),
+        "The release whose behavior applies where 0.12 and 0.13 contradict each other";
     NotificationTitle "notify.title" Cluster Text(title), Fixed("narun"),
         "The name of this cluster in notifications";
     LogCopies "logs.copy-mb" Cluster Count(0, 4_096), Fixed("16"),
@@ -257,6 +259,11 @@ impl Values {
     /// Whether a flag is on.
     pub fn flag(&self, setting: Setting) -> bool {
         self.parsed(setting) == Some(Parsed::Flag(true))
+    }
+
+    /// Whether the behavior of 0.12.1 applies where 0.13.0 contradicts it.
+    pub fn follows_0_12(&self) -> bool {
+        self.text(Setting::CompatRelease) == Some("0.12")
     }
 
     pub fn count(&self, setting: Setting) -> Option<u64> {
