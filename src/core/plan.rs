@@ -175,6 +175,9 @@ pub struct Notify {
     /// The watchdog interval in milliseconds; 0 disables the watchdog.
     #[n(0)]
     pub watchdog_ms: u64,
+    /// Whether `WATCHDOG_PID` stays unset, which enables the watchdog in every process of the instance.
+    #[cbor(n(1), default)]
+    pub omits_pid: bool,
 }
 
 /// What a program has requested through sd_notify(3). Times are on the host's boot clock.

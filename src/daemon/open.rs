@@ -110,6 +110,7 @@ pub(crate) fn engine_config(
         members_max: MEMBERS_MAX,
         refuses_root: false,
         token_users: Default::default(),
+        omits_watchdog_pid: false,
     }
 }
 

@@ -45,6 +45,8 @@ pub mod systemd;
 pub mod terminal;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod usage;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub(crate) mod wrapper;
 
 pub mod keeper;
 pub mod logs;

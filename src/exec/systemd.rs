@@ -2,7 +2,7 @@
 //! (sd_notify(3)). Shell.
 
 use std::fs;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use narun_core::ids::RunId;
 use narun_core::plan::{GivenSocket, LaunchPlan, Notify};
 
 use crate::launch::{LaunchError, REPORT_NOTIFY, Start, capabilities_of};
+use crate::wrapper;
 
 /// The maximum number of listening sockets per program. The keeper reserves this many file descriptors.
 pub const SOCKETS_MAX: usize = 16;
@@ -107,15 +108,30 @@ pub(crate) fn give(start: &Start<'_>, has_private_socket: bool) -> Result<Launch
         set("LISTEN_FDS", names.len().to_string());
         set("LISTEN_FDNAMES", names.join(":"));
     }
-    if let Some(Notify { watchdog_ms }) = start.plan.notify {
+    if let Some(Notify { watchdog_ms, omits_pid }) = start.plan.notify {
         let path = if has_private_socket { private_path(start) } else { listen(start)? };
         set("NOTIFY_SOCKET", path.to_string_lossy().into_owned());
         if watchdog_ms > 0 {
             set("WATCHDOG_USEC", watchdog_ms.saturating_mul(1_000).to_string());
-            set("WATCHDOG_PID", std::process::id().to_string());
+            // libsystemd disables the watchdog in every other process. Some other clients require the variable.
+            if !omits_pid && !starts_wrapper(start.plan) {
+                set("WATCHDOG_PID", std::process::id().to_string());
+            }
         }
     }
     Ok(plan)
+}
+
+/// Whether the main process is a shell that runs the actual program as its child.
+fn starts_wrapper(plan: &LaunchPlan) -> bool {
+    // In an image, the path is under the instance's control.
+    if plan.root.is_some() || !plan.binary.is_file() {
+        return false;
+    }
+    let mut script = Vec::new();
+    let read = fs::File::open(&plan.binary).and_then(|file| file.take(wrapper::LEN_MAX).read_to_end(&mut script));
+    read.is_ok_and(|len| (len as u64) < wrapper::LEN_MAX)
+        && wrapper::is_wrapper(plan.interpreter.as_deref(), &String::from_utf8_lossy(&script))
 }
 
 /// Creates the notification socket in the working directory, and returns its path.

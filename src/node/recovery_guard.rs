@@ -116,6 +116,7 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
         members_max: usize::MAX,
         refuses_root: false,
         token_users: Default::default(),
+        omits_watchdog_pid: false,
     };
     Some(Engine::restore(stored, config, 0, SystemClock.now()).ok()?.others())
 }

@@ -203,6 +203,7 @@ impl Host {
             members_max: usize::MAX,
             refuses_root: false,
             token_users: Default::default(),
+            omits_watchdog_pid: false,
         };
         let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
         let mut engine =

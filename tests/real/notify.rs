@@ -92,6 +92,23 @@ fn a_program_extends_its_start_its_watchdog_and_its_stop() {
 }
 
 #[test]
+fn the_watchdog_is_enabled_in_the_child_of_a_wrapper() {
+    let cluster = Cluster::start(1);
+    // Prints whether sd_watchdog_enabled(3) would be true, and whether it has the variable.
+    let program = cluster.script("inner", r#"[ "${WATCHDOG_PID:-$$}" = $$ ]; echo $? ${WATCHDOG_PID:+set}; sleep 600"#);
+    let check = |name: &str, start: &str, expected: &str| {
+        deploy(&cluster, name, "reach: host\nhealth: {notify: {watchdogSeconds: 60}}", &format!("{start} {program}"));
+        let output = eventually("output", || cluster[0].messages(&["--app", name, "--stream", "stdout"]).pop());
+        assert_eq!(output, expected, "{name}");
+    };
+    check("wrapper", "", "0");
+    check("replaced", "exec", "0 set");
+    check("other-parent", "exec timeout 600", "1 set");
+    cluster[0].ok(&["settings", "set", "compat.release", "0.12"]);
+    check("as-released", "exec timeout 600", "0");
+}
+
+#[test]
 fn a_program_that_drops_root_still_reaches_its_private_socket() {
     const NAME: &str = "a_program_that_drops_root_still_reaches_its_private_socket";
     if !is_root() || program("setpriv").is_none() {

@@ -184,6 +184,8 @@ pub struct EngineConfig {
     pub refuses_root: bool,
     /// The engine fills this in.
     pub token_users: access::TokenUsers,
+    /// Whether programs get no `WATCHDOG_PID`. The engine sets this too.
+    pub omits_watchdog_pid: bool,
 }
 
 /// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.

@@ -63,6 +63,7 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
         members_max: MEMBERS_MAX,
         refuses_root: false,
         token_users: Default::default(),
+        omits_watchdog_pid: false,
     }
 }
 

@@ -192,7 +192,7 @@ impl Start<'_> {
             reloads: self.rev.revision.reloads,
             before: pre_start.clone(),
             sockets: sockets.iter().map(given_socket).collect(),
-            notify: health.as_ref().and_then(notify),
+            notify: health.as_ref().and_then(|health| notify(health, config)),
             instead: Vec::new(),
             terminal: match mode {
                 RunMode::Job(job) => job.terminal,
@@ -486,10 +486,10 @@ fn given_socket(socket: &ListenSocket) -> GivenSocket {
     GivenSocket { name, address, protocol }
 }
 
-fn notify(health: &Health) -> Option<Notify> {
+fn notify(health: &Health, config: &EngineConfig) -> Option<Notify> {
     match health.probe {
         narun_spec::Probe::Notify { watchdog_seconds } => {
-            Some(Notify { watchdog_ms: watchdog_seconds.saturating_mul(1_000) })
+            Some(Notify { watchdog_ms: watchdog_seconds.saturating_mul(1_000), omits_pid: config.omits_watchdog_pid })
         }
         _ => None,
     }

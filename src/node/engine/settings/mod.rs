@@ -242,6 +242,7 @@ impl Engine {
             self.overfull = None;
         }
         self.config.refuses_root = !view.own.flag(Setting::AllowRoot);
+        self.config.omits_watchdog_pid = view.own.follows_0_12();
         let delay = |node: &NodeKey| view.value(Setting::ReplaceAfter, node)?.duration();
         self.cluster.set_replace_after(self.now.mono, |node| delay(node).unwrap_or(REPLACE_AFTER));
     }
