@@ -292,7 +292,7 @@ impl Step {
         let names = Names { context: &self.context, matrix: &self.recipe.matrix };
         let patterns = self.recipe.artifacts.iter().map(|pattern| filled(pattern, &names));
         let patterns: Vec<String> = patterns.collect::<Result<_, _>>()?;
-        let found = Selection::of(Path::new("."), &patterns)?;
+        let found = Selection::with(Path::new("."), &patterns, self.recipe.omits_hidden)?;
         found.losses().iter().for_each(|loss| warn(loss));
         // In a local run, the files are already where the next step expects them.
         if !found.files.is_empty() && self.context.run != LOCAL_RUN {

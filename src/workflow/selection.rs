@@ -26,13 +26,25 @@ pub(crate) struct Selection {
     pub(crate) missing: Vec<String>,
     /// The paths that would match if wildcards matched a leading dot.
     hidden: Vec<PathBuf>,
+    /// Whether a final `**` is like other wildcards, and matches no leading dot.
+    omits_hidden: bool,
 }
 
 impl Selection {
     /// A symbolic link that is named without wildcards also selects its target, if that is under `base`.
     pub(crate) fn of(base: &Path, patterns: &[String]) -> Result<Self, String> {
-        let mut selection =
-            Self { base: base.to_owned(), files: BTreeMap::new(), missing: Vec::new(), hidden: Vec::new() };
+        Self::with(base, patterns, false)
+    }
+
+    /// Like [`Self::of`]. With `omits_hidden`, a final `**` does not match hidden files.
+    pub(crate) fn with(base: &Path, patterns: &[String], omits_hidden: bool) -> Result<Self, String> {
+        let mut selection = Self {
+            base: base.to_owned(),
+            files: BTreeMap::new(),
+            missing: Vec::new(),
+            hidden: Vec::new(),
+            omits_hidden,
+        };
         for pattern in patterns {
             let found =
                 selection.matching(pattern).map_err(|error| format!("cannot search for `{pattern}`: {error}"))?;
@@ -144,7 +156,7 @@ impl Selection {
             return Ok(route.into_iter().flatten().chain([path]).collect());
         }
         // A final `**` means everything, including hidden files.
-        let more = path.ends_with("**").then(|| path.with_file_name(".*"));
+        let more = (path.ends_with("**") && !self.omits_hidden).then(|| path.with_file_name(".*"));
         let patterns = [&path].into_iter().chain(&more).map(|path| Pattern::new(&path.to_string_lossy()));
         let patterns: Vec<Pattern> = patterns.collect::<Result<_, _>>().map_err(io::Error::other)?;
         let is_match = |path: &Path, require_literal_leading_dot| {
@@ -226,6 +238,8 @@ pub(crate) mod tests {
         let dir = made_by(r#"mkdir site; touch site/.htaccess "site/$(printf 'caf\351')""#);
         assert_eq!(names(dir.path(), "site/**"), "site/.htaccess site/caf\u{fffd}");
         assert!(select(dir.path(), "site/*").losses()[0].ends_with("omits `site/.htaccess`"));
+        let as_in_0_12 = Selection::with(dir.path(), &["site/**".to_owned()], true).unwrap();
+        assert!(as_in_0_12.files.len() == 1 && as_in_0_12.losses()[0].ends_with("omits `site/.htaccess`"));
         for patterns in ["site/**", "site/*,site/.htaccess", "site"] {
             assert_eq!(select(dir.path(), patterns).losses(), [""; 0], "{patterns}");
         }

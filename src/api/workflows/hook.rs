@@ -51,12 +51,13 @@ pub(crate) async fn hook(
         return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(hint).into());
     }
     let is_for_forges = webhook.is_for_forges();
+    let follows_0_12 = state.node.view().settings.own.follows_0_12();
     let (len, webhook, inputs, headers) = (body.len(), webhook.clone(), outline.inputs.clone(), parts.headers);
     let read = move || {
         let (header, payload) = (|name: &str| header(&headers, name), delivery::payload(&body));
         let delivery = Delivery::read(&header, &payload).map_err(invalid)?;
         let (inputs, key) =
-            (webhook.inputs_for(&delivery, &inputs), delivery_key(&header, signature.as_ref(), &payload));
+            (webhook.inputs_for(&delivery, &inputs, follows_0_12), delivery_key(&header, signature.as_ref(), &payload));
         let commit = delivery.commit.map(|commit| Box::new(RunCommit::new(commit, webhook.status.is_some())));
         Ok::<_, Refusal>((delivery.forge.is_some(), commit, inputs, key))
     };

@@ -43,7 +43,7 @@ pub(crate) async fn deploy(
     let imported = asked.deployer.clone().map(deployer_of).transpose()?.map(Box::new);
     let name = parsed.name.clone();
     let known = state.node.view().workflows.iter().find(|one| one.name == name).map(|one| one.file.clone());
-    let notes = parsed.warnings();
+    let notes = parsed.warnings(state.node.view().settings.own.follows_0_12());
     let text = asked.spec.clone();
     state.authorize(Intent::DeployWorkflow(text.clone())).await?;
     let sent = asked.images.iter().map(crate::services::images::image_of).collect::<Result<Vec<_>, _>>()?;

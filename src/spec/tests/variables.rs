@@ -55,11 +55,11 @@ fn read_everywhere(env: &str) -> Vec<(Option<Vec<EnvVar>>, usize)> {
     let job = |text: String| {
         with_files(&|files| ServiceSpec::parse(&json!(object_with(&text, files).ok()?).to_string()).ok())
     };
-    let app = |text: String| with_files(&|files| Some(App::parse(&text, files).ok()?.parts.remove(0).spec));
+    let app = |text: String| with_files(&|files| Some(App::parse_with(&text, files).ok()?.parts.remove(0).spec));
     let workflow = |text: String| {
         let Ok(workflow) = Workflow::parse_new(&text) else { return (None, 0) };
         let Work::Job { spec, .. } = &workflow.steps[0].work else { panic!("not a job") };
-        (Some(spec.env.clone()), workflow.warnings().len())
+        (Some(spec.env.clone()), workflow.warnings(false).len())
     };
     let found = vec![
         spec(format!("{HEAD}{top}")),

@@ -90,9 +90,9 @@ fn a_value_that_a_combination_lacks_is_empty_and_false() {
 fn a_step_takes_the_shell_of_its_workflow_unless_it_names_one() {
     let workflow = parsed("shell: bash\nsteps: [{run: a | b}, {run: a | b, shell: sh}]");
     assert_eq!(recipes(&workflow).iter().map(|recipe| recipe.shell).collect::<Vec<_>>(), [Shell::Bash, Shell::Sh]);
-    assert_eq!(workflow.warnings(), [""; 0]);
-    let warnings =
-        parsed("steps: [{name: a, run: a | b, matrix: {n: [1, 2]}}, {run: b}, {run: c, cleanup: a | b}]").warnings();
+    assert_eq!(workflow.warnings(false), [""; 0]);
+    let warnings = parsed("steps: [{name: a, run: a | b, matrix: {n: [1, 2]}}, {run: b}, {run: c, cleanup: a | b}]")
+        .warnings(false);
     assert!(
         matches!(&warnings[..], [one] if one.contains("in steps `a`, `step-3`; set `shell: bash`")),
         "{warnings:?}"
@@ -103,7 +103,9 @@ fn a_step_takes_the_shell_of_its_workflow_unless_it_names_one() {
 fn a_condition_that_does_not_compare_a_number_or_an_output_gets_a_warning() {
     let count = |condition: &str| {
         let step = format!("{{run: b, if: \"{condition}\", matrix: {{n: [x, 0, 1], on: [true]}}}}");
-        parsed(&format!("inputs: {{n: 1, text: x, flag: true}}\nsteps: [{{name: a, run: a}}, {step}]")).warnings().len()
+        parsed(&format!("inputs: {{n: 1, text: x, flag: true}}\nsteps: [{{name: a, run: a}}, {step}]"))
+            .warnings(false)
+            .len()
     };
     for condition in ["inputs.n", "!steps.a.outputs.o", "inputs.flag && (inputs.text || matrix.n)", "0", "'False'"] {
         assert_eq!(count(condition), 1, "{condition}");

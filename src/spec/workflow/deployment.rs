@@ -86,7 +86,7 @@ mod tests {
         for input in ["/etc", "a/../..", ""] {
             assert!(with(input).unwrap_err().contains("under the working directory"), "{input}");
         }
-        let warnings = parse("{deploy: {config: '${{ inputs.v }}'}}").unwrap().warnings();
+        let warnings = parse("{deploy: {config: '${{ inputs.v }}'}}").unwrap().warnings(false);
         assert!(warnings[0].contains("selects what step `step-1` deploys"), "{warnings:?}");
     }
 

@@ -72,9 +72,7 @@ impl Expression {
         if text.len() > LEN_MAX {
             return Err(format!("the expression is {} bytes long, expected at most {LEN_MAX}", text.len()));
         }
-        let inner = text.trim();
-        let inner = inner.strip_prefix("${{").and_then(|rest| rest.strip_suffix("}}")).unwrap_or(inner);
-        let mut reader = Reader { words: words(inner)?, at: 0, depth: 0 };
+        let mut reader = Reader { words: words(unwrapped(text))?, at: 0, depth: 0 };
         let expression = reader.or()?;
         match reader.words.get(reader.at) {
             None => Ok(expression),
@@ -146,6 +144,12 @@ impl Expression {
             Self::Call(..) => true,
         }
     }
+}
+
+/// An expression without its optional `${{ }}`.
+pub(super) fn unwrapped(text: &str) -> &str {
+    let text = text.trim();
+    text.strip_prefix("${{").and_then(|rest| rest.strip_suffix("}}")).unwrap_or(text)
 }
 
 /// The first value that satisfies `is_wanted`, or else the last value.

@@ -466,6 +466,7 @@ impl Reader {
             plan,
             given,
             artifacts,
+            omits_hidden: false,
             image,
             deploy,
             tool,

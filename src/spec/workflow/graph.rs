@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::expression::Expression;
+use super::expression::{Expression, unwrapped};
 use super::recipe::{Context, Names};
 
 /// A step's dependencies and conditions.
@@ -48,6 +48,20 @@ impl Link {
     pub fn looks_at(&self, step: &str) -> bool {
         let is_it = |name: &&[String]| *name == ["steps", step, "state"];
         !self.condition.is_empty() && Expression::parse(&self.condition).is_ok_and(|it| it.names().iter().any(is_it))
+    }
+
+    /// Makes the condition test the state of a step, without changing its result. Does nothing if no valid expression
+    /// can do that.
+    pub fn look_at(&mut self, step: &str) {
+        let test = format!("(steps.{step}.state || 'true')");
+        let condition = match self.condition.as_str() {
+            "" => test,
+            own => format!("{test} && ({})", unwrapped(own)),
+        };
+        let changed = Self { condition, ..self.clone() };
+        if !self.looks_at(step) && changed.looks_at(step) {
+            *self = changed;
+        }
     }
 }
 

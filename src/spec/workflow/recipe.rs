@@ -73,6 +73,9 @@ pub struct Recipe {
     /// Files and folders to save for later steps. They may be glob patterns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<String>,
+    /// Whether a final `**` in `artifacts` omits hidden files, as in 0.12.1. Set when a run starts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub omits_hidden: bool,
     /// The name or digest of a stored program to run. `command` holds its arguments.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub image: String,

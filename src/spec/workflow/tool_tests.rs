@@ -80,7 +80,7 @@ fn values_keep_their_types_and_inputs_cannot_leave_the_working_directory() {
     let Ok(Tool::Terraform(step)) = filled("eu") else { panic!("it is valid") };
     assert_eq!(json!(step.vars), json!({"count": 2, "on": true, "version": "1.10", "zones": ["eu-a"]}));
     assert!(filled("../eu").is_err() && filled("/etc").is_err());
-    assert!(workflow.warnings()[0].contains("the input `env` selects"));
+    assert!(workflow.warnings(false)[0].contains("the input `env` selects"));
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn a_state_with_an_expression_stands_for_all_names_with_its_start() {
 
 #[test]
 fn a_script_that_applies_with_terraform_gets_a_warning() {
-    let warns = |script: &str| !parse(&format!("- run: {script}")).unwrap().warnings().is_empty();
+    let warns = |script: &str| !parse(&format!("- run: {script}")).unwrap().warnings(false).is_empty();
     assert!(warns("tofu init && /usr/bin/tofu -chdir=infra apply -no-color tfplan") && warns("terraform apply"));
-    assert!(parse("- {run: tofu apply, terraform: {state: prod}}").unwrap().warnings().is_empty());
+    assert!(parse("- {run: tofu apply, terraform: {state: prod}}").unwrap().warnings(false).is_empty());
     assert!(!warns("terraform validate") && !warns("echo terraform apply"));
 }

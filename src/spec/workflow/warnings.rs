@@ -2,12 +2,12 @@
 
 use super::expression::{Expression, in_text};
 use super::graph::{Link, steps_before};
-use super::{Kind, Step, Work, Workflow};
+use super::{Approval, Kind, Step, Work, Workflow};
 use crate::variables::empty_warning;
 
 impl Workflow {
-    /// The warnings for `narun workflow deploy`, each once.
-    pub fn warnings(&self) -> Vec<String> {
+    /// The warnings for `narun workflow deploy`, each once. `follows_0_12` is the setting `compat.release`.
+    pub fn warnings(&self, follows_0_12: bool) -> Vec<String> {
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
         let mut warnings: Vec<String> = self.empty_variables.iter().map(|name| empty_warning(name)).collect();
         for (number, step) in self.steps.iter().enumerate() {
@@ -63,7 +63,9 @@ impl Workflow {
             );
             let before = if step.link.is_always { steps_before(&links, number as u32) } else { Vec::new() };
             let mut before = before.into_iter().map(|before| &self.steps[before as usize]);
-            let gate = before.find(|it| matches!(it.work, Work::Approval(_)) && !step.link.looks_at(&it.name));
+            let is_exempt = |approval: &Approval| follows_0_12 && approval.rule.is_none() && step.applies.is_none();
+            let is_gate = |work: &Work| matches!(work, Work::Approval(approval) if !is_exempt(approval));
+            let gate = before.find(|it| is_gate(&it.work) && !step.link.looks_at(&it.name));
             warnings.extend(gate.map(|Step { name: gate, .. }| {
                 format!(
                     "step `{}` has `always`, but runs only if `{gate}` is approved; to run it in other cases too, test \
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     fn warnings(rest: &str) -> Vec<String> {
-        Workflow::parse(&format!("name: w\n{rest}")).unwrap().warnings()
+        Workflow::parse(&format!("name: w\n{rest}")).unwrap().warnings(false)
     }
 
     #[test]

@@ -111,6 +111,31 @@ pub fn guard(steps: &mut [WorkflowRunStep], scopes: &[Scope], is_upgraded: bool)
     }
 }
 
+/// Lets steps with `always` run after approvals that were not given, as in 0.12.1. Each such step gets a condition that
+/// tests the approval and is true in any case, so voters of all versions reach the same result.
+///
+/// These stay guarded: a step that applies a plan, an approval with a rule, which 0.12.1 did not have, and an approval
+/// that the step's condition cannot name.
+pub fn exempt_always(steps: &mut [WorkflowRunStep], scopes: &[Scope]) {
+    for number in 0..steps.len() {
+        let step = &steps[number];
+        if !step.link.is_always || step.link.always_from.is_some() || step.applies.is_some() {
+            continue;
+        }
+        let links: Vec<&Link> = steps.iter().map(|step| &step.link).collect();
+        let before = steps_before(&links, number as u32).into_iter().map(|before| &steps[before as usize]);
+        // All steps of a used workflow have one name.
+        let (mut plain, mut ruled) = (BTreeSet::new(), BTreeSet::new());
+        for approval in before.filter(|before| before.question.is_some()) {
+            let names = if approval.rule.is_some() { &mut ruled } else { &mut plain };
+            names.extend(name_in(&approval.name, prefix_of(scopes, step.scope)));
+        }
+        let mut link = step.link.clone();
+        plain.difference(&ruled).for_each(|name| link.look_at(name));
+        steps[number].link = link;
+    }
+}
+
 /// Whether a step depends on an approval, directly or not.
 pub fn is_behind_approval(run: &WorkflowRun, step: u32) -> bool {
     let links: Vec<&Link> = run.steps.iter().map(|step| &step.link).collect();

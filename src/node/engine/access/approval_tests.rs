@@ -11,6 +11,8 @@ use narun_ledger_core::workflow_run::{ApprovalDecision, WorkflowRun};
 use narun_spec::workflow::graph::Outcome;
 
 use super::tests::{PLAIN, World};
+use crate::input::Request;
+use crate::settings::{self, Setting};
 
 impl World {
     /// Decides the first waiting step, as the API does.
@@ -127,6 +129,32 @@ fn after_a_rejection_only_a_step_that_tests_the_approval_runs() {
     let mut world = started(&format!("{{name: ask, approve: Sure?}}, {{run: x, always: true}}, {notify}"));
     world.decide("anna", false, false).unwrap();
     assert_eq!(world.states(), "rejected skipped open");
+}
+
+#[test]
+fn with_the_behavior_of_0_12_a_plain_step_with_always_runs_after_a_rejection() {
+    for (steps, states) in [
+        ("{approve: Sure?}, {run: x}, {run: unlock, always: true}", "rejected skipped open"),
+        ("{approve: Sure?}, {run: unlock, always: true, if: '${{ run.id || false }}'}", "rejected open"),
+        ("{approve: Sure?}, {run: unlock, always: true, if: \"run.id == ''\"}", "rejected skipped"),
+        ("{uses: asking}, {run: unlock, always: true}", "rejected succeeded open"),
+        ("{approve: Sure?, approvers: [anna]}, {run: x, always: true}", "rejected skipped"),
+        ("{approve: Sure?}, {uses: asking, always: true}", "rejected skipped skipped"),
+    ] {
+        let mut world = World::new();
+        let change =
+            settings::Request::Change { setting: Setting::CompatRelease, node: None, value: Some("0.12".to_owned()) };
+        world.ask(None, Request::Settings(Box::new(change))).unwrap();
+        world.put_workflow(None, "asking", "{approve: Sure?}, {run: clean, always: true}").unwrap();
+        world.put_workflow(None, "outer", steps).unwrap();
+        world.start(PLAIN, "outer").unwrap();
+        world.pass(5);
+        world.decide("anna", false, false).unwrap();
+        if steps.starts_with("{uses") {
+            world.end_last_step(0);
+        }
+        assert_eq!(world.states(), states, "{steps}");
+    }
 }
 
 #[test]

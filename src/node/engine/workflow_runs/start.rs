@@ -278,6 +278,9 @@ impl Engine {
         if !matches!(start.client, Client::Check(_)) {
             steps.iter_mut().try_for_each(|(step, _)| self.empower(step, &workflow.name, &start.new.text))?;
         }
+        if self.values().follows_0_12() {
+            steps.iter_mut().for_each(|(step, _)| omit_hidden_artifacts(step));
+        }
         start.new.scopes = scopes;
         let is_stored = |archive: Archive| self.known.holders(&archive.hash).any(|node| self.is_up(node));
         let reused = start.before.as_ref().map(|before| reusable_steps(&steps, before, &is_stored)).unwrap_or_default();
@@ -379,6 +382,9 @@ impl Engine {
             new.downgrade();
             steps.iter_mut().for_each(|step| step.title = None);
         }
+        if self.values().follows_0_12() {
+            approval::exempt_always(&mut steps, &new.scopes);
+        }
         approval::guard(&mut steps, &new.scopes, is_upgraded);
         assembly::link_jobs(&new, &mut steps, is_upgraded);
         let (id, commands) = (new.id, assembly::commands(new, steps, is_upgraded).into());
@@ -432,6 +438,15 @@ impl Engine {
                 self.runs.workflow_started(self.now, attempt, outcome.map(drop).map_err(|refusal| refusal.message));
             }
         }
+    }
+}
+
+fn omit_hidden_artifacts(step: &mut Step) {
+    if let Work::Job { spec, recipe } = &mut step.work
+        && !recipe.artifacts.is_empty()
+    {
+        recipe.omits_hidden = true;
+        spec.args = recipe.to_args();
     }
 }
 

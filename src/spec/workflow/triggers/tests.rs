@@ -34,7 +34,7 @@ fn delivery(header: &str, event: &str, body: &Value) -> Delivery {
 
 fn inputs(inputs: &str, webhook: &str, delivery: &Delivery) -> Result<BTreeMap<String, String>, NoRun> {
     let workflow = workflow(inputs, webhook).unwrap();
-    workflow.triggers.webhook.unwrap().inputs_for(delivery, &workflow.inputs)
+    workflow.triggers.webhook.unwrap().inputs_for(delivery, &workflow.inputs, false)
 }
 
 fn starts(webhook: &str, delivery: &Delivery) -> bool {
@@ -123,6 +123,18 @@ fn a_ping_starts_no_run() {
     let test = with(push("refs/heads/main", &[]), json!({"before": SHA}));
     assert!(!starts("true", &delivery(GITHUB, "ping", &json!({}))) && !starts("true", &delivery(GITEA, "push", &test)));
     assert!(starts("true", &delivery(GITHUB, "issues", &json!({}))), "a webhook without filters accepts all events");
+}
+
+#[test]
+fn with_the_behavior_of_0_12_a_missing_value_is_empty_in_a_plain_webhook() {
+    let given = |known: &str, more: &str| {
+        let workflow = workflow(known, &format!("{{inputs: {{a: 'v${{{{ body.ref }}}}'}}, {more}}}")).unwrap();
+        let inputs =
+            workflow.triggers.webhook.unwrap().inputs_for(&delivery("", "", &json!({})), &workflow.inputs, true);
+        inputs.ok().and_then(|inputs| inputs.get("a").cloned())
+    };
+    assert_eq!([given("{a: {}}", ""), given("{a: main}", "")], [Some("v".to_owned()), Some("v".to_owned())]);
+    assert_eq!(given("{a: {}}", "secret: hook"), None);
 }
 
 #[test]

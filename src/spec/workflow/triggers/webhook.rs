@@ -79,7 +79,13 @@ impl Webhook {
     }
 
     /// The inputs of the run that a delivery starts. An input whose value the delivery lacks is left to its default.
-    pub fn inputs_for(&self, delivery: &Delivery, known: &[Input]) -> Result<BTreeMap<String, String>, NoRun> {
+    /// With `follows_0_12`, the value is empty instead, in a webhook that 0.12.1 accepts.
+    pub fn inputs_for(
+        &self,
+        delivery: &Delivery,
+        known: &[Input],
+        follows_0_12: bool,
+    ) -> Result<BTreeMap<String, String>, NoRun> {
         if delivery.event == "ping" {
             return Err(NoRun::Unwanted("the delivery only tests the webhook".to_owned()));
         }
@@ -88,7 +94,8 @@ impl Webhook {
         for (input, text) in &self.inputs.0 {
             let expressions = expression::in_text(text).map_err(NoRun::Incomplete)?;
             let is_required = known.iter().any(|known| known.name == *input && known.default.is_none());
-            match expressions.iter().find_map(|expression| absent(expression, delivery)) {
+            let missing = expressions.iter().find_map(|expression| absent(expression, delivery));
+            match missing.filter(|_| !follows_0_12 || self.is_for_forges()) {
                 None => {
                     inputs.insert(input.clone(), expression::filled(text, delivery).map_err(NoRun::Incomplete)?);
                 }
