@@ -37,13 +37,15 @@ pub(crate) async fn deploy(
     State(state): State<ApiState>,
     Body(asked): Body<NewWorkflow>,
 ) -> Result<(Extension<Subject>, Json<WorkflowDeployed>), ApiError> {
-    let parse = if asked.stored { workflow::Workflow::parse } else { workflow::Workflow::parse_new };
-    let parsed = parse(&asked.spec).map_err(invalid)?;
+    let parsed = workflow::Workflow::parse(&asked.spec).map_err(invalid)?;
     crate::monitoring::events::kinds_of(Some(&parsed.triggers.events.join(",")))?;
     let imported = asked.deployer.clone().map(deployer_of).transpose()?.map(Box::new);
     let name = parsed.name.clone();
     let known = state.node.view().workflows.iter().find(|one| one.name == name).map(|one| one.file.clone());
-    let notes = parsed.warnings(state.node.view().settings.own.follows_0_12());
+    let mut notes = parsed.warnings(state.node.view().settings.own.follows_0_12());
+    if !asked.stored {
+        notes.extend(workflow::Workflow::tolerated_mistakes(&asked.spec));
+    }
     let text = asked.spec.clone();
     state.authorize(Intent::DeployWorkflow(text.clone())).await?;
     let sent = asked.images.iter().map(crate::services::images::image_of).collect::<Result<Vec<_>, _>>()?;

@@ -326,9 +326,9 @@ impl Import {
                     // An existing workflow keeps its paused state.
                     let paused = (change.change == "new").then_some(self.stopped || workflow.paused);
                     let deployer = workflow.deployer.clone();
-                    // Only where it is needed, because earlier nodes reject the field.
-                    let stored =
-                        Workflow::parse_new(&workflow.spec).is_err() && Workflow::parse(&workflow.spec).is_ok();
+                    // Only where 0.13.0 needs it, because earlier nodes reject the field.
+                    let stored = Workflow::parse(&workflow.spec).is_ok()
+                        && !Workflow::tolerated_mistakes(&workflow.spec).is_empty();
                     let (spec, images) = (workflow.spec.clone(), workflow.images.clone());
                     let new = NewWorkflow { spec, dry_run: false, paused, deployer, stored, images };
                     deploy_workflow(client, package, &new).await

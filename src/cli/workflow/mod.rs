@@ -289,7 +289,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
 /// Reads and parses a workflow file. Also returns its text.
 pub(crate) fn of_file(file: &std::path::Path) -> Result<(workflow::Workflow, String), Failure> {
     let text = text_of(file)?;
-    let parsed = workflow::Workflow::parse_new(&text)
+    let parsed = workflow::Workflow::parse(&text)
         .map_err(|mistakes| Failure::failed(format!("invalid workflow {}:\n{}", shown(file), indented(&mistakes))))?;
     Ok((parsed, text))
 }

@@ -136,7 +136,8 @@ impl Facts for LocalFacts<'_> {
 
 impl Local {
     pub(crate) fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let (parsed, _) = of_file(&self.file)?;
+        let (parsed, text) = of_file(&self.file)?;
+        workflow::Workflow::tolerated_mistakes(&text).iter().for_each(|mistake| note(format!("warning: {mistake}")));
         self.dry_run_options.run(&parsed, &self.inputs.into_iter().collect(), output)
     }
 }

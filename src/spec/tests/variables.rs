@@ -57,7 +57,7 @@ fn read_everywhere(env: &str) -> Vec<(Option<Vec<EnvVar>>, usize)> {
     };
     let app = |text: String| with_files(&|files| Some(App::parse_with(&text, files).ok()?.parts.remove(0).spec));
     let workflow = |text: String| {
-        let Ok(workflow) = Workflow::parse_new(&text) else { return (None, 0) };
+        let Ok(workflow) = Workflow::parse(&text) else { return (None, 0) };
         let Work::Job { spec, .. } = &workflow.steps[0].work else { panic!("not a job") };
         (Some(spec.env.clone()), workflow.warnings(false).len())
     };

@@ -8,7 +8,7 @@ use super::recipe::{Context, Recipe, Shell};
 use super::{Step, Work, Workflow, filled_prompt, workflow_schema};
 
 fn parsed(rest: &str) -> Workflow {
-    Workflow::parse_new(&format!("name: w\n{rest}")).unwrap_or_else(|mistakes| panic!("{rest}\n{mistakes}"))
+    Workflow::parse(&format!("name: w\n{rest}")).unwrap_or_else(|mistakes| panic!("{rest}\n{mistakes}"))
 }
 
 fn recipes(workflow: &Workflow) -> Vec<&Recipe> {
@@ -117,7 +117,7 @@ fn a_condition_that_does_not_compare_a_number_or_an_output_gets_a_warning() {
 }
 
 #[test]
-fn only_a_stored_workflow_may_have_an_empty_condition_or_an_invalid_prompt() {
+fn an_empty_condition_and_an_invalid_prompt_are_tolerated_mistakes() {
     for (step, told) in [
         ("run: a, if: ''", "`steps[0].if`: is empty"),
         ("run: a, if: ", "`steps[0].if`: is empty"),
@@ -126,7 +126,7 @@ fn only_a_stored_workflow_may_have_an_empty_condition_or_an_invalid_prompt() {
         ("approve: 'Ship ${{'", "without `}}`"),
     ] {
         let text = format!("name: w\nsteps: [{{{step}}}]");
-        assert!(Workflow::parse_new(&text).unwrap_err().to_string().contains(told), "{step}");
+        assert!(Workflow::tolerated_mistakes(&text)[0].contains(told), "{step}");
         assert_eq!(Workflow::parse(&text).unwrap().steps[0].link.condition, "");
     }
 }
@@ -174,7 +174,7 @@ fn mistakes_in_the_fields_for_ci_are_refused() {
         ("concurrency: {cancel-in-progress: true}\nsteps: [{run: a}]", "`concurrency.group`: missing"),
         ("concurrency: '${{ github.ref }}'\nsteps: [{run: a}]", "expected `inputs.NAME` or `run.id`"),
     ] {
-        let error = Workflow::parse_new(&format!("name: w\n{rest}")).unwrap_err().to_string();
+        let error = Workflow::parse(&format!("name: w\n{rest}")).unwrap_err().to_string();
         assert!(error.contains(told), "{rest}: {error}");
     }
 }

@@ -59,20 +59,19 @@ impl Workflow {
         Self::read(text, false).map_err(|mistakes| FileKind::explain(text, Some(FileKind::Workflow), mistakes))
     }
 
-    /// Parses a workflow that is not stored yet. Also refuses mistakes that earlier versions accepted, with which a
-    /// stored workflow still runs: an empty `if`, and invalid expressions in `approve`.
-    pub fn parse_new(text: &str) -> Result<Self, Mistakes> {
-        Self::read(text, true).map_err(|mistakes| FileKind::explain(text, Some(FileKind::Workflow), mistakes))
+    /// The mistakes of a valid workflow with which it still runs: an empty `if`, and invalid expressions in `approve`.
+    pub fn tolerated_mistakes(text: &str) -> Vec<String> {
+        Self::read(text, true).err().iter().flat_map(Mistakes::iter).map(ToString::to_string).collect()
     }
 
-    fn read(text: &str, is_new: bool) -> Result<Self, Mistakes> {
+    fn read(text: &str, is_strict: bool) -> Result<Self, Mistakes> {
         let tree =
             Node::read(text).map_err(|e| Mistake::new("", e.to_string().replace("specification", "workflow")))?;
         let Node::Map(mut top) = tree else {
             let message = format!("found {}, expected a map of fields, such as `name: release`", tree.described());
             return Err(Mistake::new("", message).into());
         };
-        let mut reader = Reader { is_new, ..Reader::default() };
+        let mut reader = Reader { is_strict, ..Reader::default() };
         in_our_spelling(TOP, &mut top);
         let empty_variables = variables::fill_empty(&mut top, text);
         if tree::field(&top, "jobs").is_some() && tree::field(&top, "steps").is_none() {
@@ -140,8 +139,8 @@ struct Draft {
 
 #[derive(Default)]
 struct Reader {
-    /// See [`Workflow::parse_new`].
-    is_new: bool,
+    /// Whether [`Workflow::tolerated_mistakes`] are errors.
+    is_strict: bool,
     mistakes: Vec<Mistake>,
     /// The variables of all steps, in the form of a specification.
     env: Vec<(String, Node)>,
@@ -277,7 +276,7 @@ impl Reader {
     /// Fills in the matrix values of a step, and returns its condition.
     fn fill(&mut self, step: &mut Fields, matrix: &Combination, names: &BTreeSet<String>, path: &str) -> String {
         step.iter_mut().for_each(|(_, node)| fill_in(node, matrix));
-        if text(step, "if").is_empty() && self.is_new && step.iter().any(|(name, _)| name == "if") {
+        if text(step, "if").is_empty() && self.is_strict && step.iter().any(|(name, _)| name == "if") {
             let message = "is empty, so the step would always run: write a condition, or remove `if`";
             self.wrong(joined(path, "if"), message);
         }

@@ -7,7 +7,7 @@ use super::tools::{Tool, states_overlap};
 use super::{Work, Workflow};
 
 fn parse(steps: &str) -> Result<Workflow, String> {
-    Workflow::parse_new(&format!("name: w\ninputs: {{env: prod}}\nsteps:\n{steps}")).map_err(|it| it.to_string())
+    Workflow::parse(&format!("name: w\ninputs: {{env: prod}}\nsteps:\n{steps}")).map_err(|it| it.to_string())
 }
 
 fn recipe(workflow: &Workflow, step: usize) -> &Recipe {

@@ -91,12 +91,15 @@ steps: [{approve: "Ship ${{ inputs.version }}?"}]
 }
 
 #[test]
-fn a_deploy_refuses_an_empty_condition_and_warns_of_pipelines_and_bare_outputs() {
+fn a_deploy_warns_of_empty_conditions_invalid_prompts_pipelines_and_bare_outputs() {
     let cluster = Cluster::start(1);
     let deploy = |steps: &str| {
         cluster[0].run(&["workflow", "deploy", &cluster.file("w.yaml", format!("name: w\nsteps: {steps}"))])
     };
-    deploy("[{run: a, if: ''}]").refused(1, &["`steps[0].if`: is empty"]);
+    let told = deploy("[{run: a, if: ''}]");
+    assert!(told.code == 0 && told.stderr.contains("`steps[0].if`"), "{told:?}");
+    let told = deploy("[{approve: 'Ship ${{ version }}?'}]");
+    assert!(told.code == 0 && told.stderr.contains("`steps[0].approve`"), "{told:?}");
     let told = deploy("[{name: a, run: false | tee log}, {run: b, if: steps.a.outputs.count}]");
     assert!(
         told.code == 0 && told.stderr.contains("`shell: bash`") && told.stderr.contains("without comparing"),

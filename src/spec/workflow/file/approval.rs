@@ -32,7 +32,7 @@ impl Reader {
             let message = format!("is {}, but `approvers` names only {}", rule.required, rule.approvers.len());
             self.wrong(joined(path, "approvalsRequired"), message);
         }
-        if self.is_new {
+        if self.is_strict {
             self.note(draft, joined(path, "approve"), expression::in_text(text(step, "approve")));
         }
         let rule = Some(rule).filter(|rule| *rule != ApprovalRule::default());
