@@ -146,12 +146,12 @@ struct Ending(CancellationToken);
 
 fn router(state: ApiState, ending: &Ending) -> Router {
     let (table, rules) = routes::table();
-    let gate = Arc::new(Gate::new(rules, state, ending));
+    let gate = Arc::new(Gate::new(rules, state.clone(), ending));
     table
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(gate, access::guard))
-        .layer(middleware::from_fn(jobs::legacy::errors_as_text))
+        .layer(middleware::from_fn_with_state(state, jobs::legacy::in_form))
         .layer(middleware::from_fn(server::complete::to_completion))
         .layer(Extension(ending.clone()))
 }

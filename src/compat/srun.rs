@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 
 use http_body_util::BodyExt;
-use hyper::header::{self, HeaderName};
+use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use narun_client::wire::legacy_jobs::SRUN_FORM;
 use narun_client::{Client, ClientError};
 
 use crate::http::{self, Handler, Hostnames, Received, Response};
@@ -75,6 +76,7 @@ impl Srun {
             body = json!({ "command": command, "node": self.node, "metadata": metadata }).to_string().into_bytes();
         }
         let headers = FORWARDED.into_iter().filter_map(|name| Some((name.clone(), head.headers.get(name)?.clone())));
+        let headers = headers.chain([(HeaderName::from_static(SRUN_FORM), HeaderValue::from_static("1"))]);
         let forwarded = self.client.forward(head.method.clone(), &path, headers.collect(), body);
         let mut response = forwarded.await.map_err(|error| (StatusCode::BAD_GATEWAY, error.to_string()))?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {

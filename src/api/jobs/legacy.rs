@@ -6,9 +6,9 @@ use std::time::Duration;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocketUpgrade};
 use axum::extract::{Path, Request};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures::{SinkExt, StreamExt};
 use serde_json::json;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use narun_client::wire::ErrorBody;
 use narun_client::wire::jobs::{Jobs, NewJob};
-use narun_client::wire::legacy_jobs::{Command, CommandDeleted, CommandsWanted, NewCommand, Version};
+use narun_client::wire::legacy_jobs::{Command, CommandDeleted, CommandsWanted, NewCommand, SRUN_FORM, Version};
 use narun_client::wire::sessions::JobEvents;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::logs::events::What;
@@ -54,11 +54,23 @@ const PIDS_AT_ONCE: usize = 16;
 /// Maximum size of an error response, whose text may repeat parts of the request.
 const ERROR_LEN_MAX: usize = 4 << 20;
 
-/// Middleware that gives the errors of these routes srun's form, in which `error` is the message.
-pub(crate) async fn errors_as_text(request: Request, next: Next) -> Response {
-    let is_of_srun = request.uri().path().starts_with("/api/");
+/// Middleware that gives the responses of these routes srun's form, in which `error` is the message, or the form of
+/// 0.12.1, in which a deletion has no content.
+pub(crate) async fn in_form(
+    axum::extract::State(state): axum::extract::State<ApiState>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !request.uri().path().starts_with("/api/") {
+        return next.run(request).await;
+    }
+    let follows_0_12 = state.node.view().settings.own.follows_0_12() && !request.headers().contains_key(SRUN_FORM);
+    let is_deletion = request.method() == Method::DELETE;
     let response = next.run(request).await;
-    if !is_of_srun || response.status().as_u16() < 400 {
+    if follows_0_12 && is_deletion && response.status() == StatusCode::OK {
+        return StatusCode::NO_CONTENT.into_response();
+    }
+    if follows_0_12 || response.status().as_u16() < 400 {
         return response;
     }
     let (mut head, body) = response.into_parts();

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// A request with this header gets its response in srun's form, whatever the setting `compat.release` is.
+pub const SRUN_FORM: &str = "narun-srun-form";
+
 /// `GET /api/version`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
