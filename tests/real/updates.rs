@@ -114,5 +114,6 @@ fn the_node_decides_what_a_deploy_keeps_and_whether_a_name_is_free() {
     let create = |name| node.run(&["job", "create", "periodic", "-r", "3600", "-i", name, "--", "/bin/true"]);
     create("web").refused(1, &["`web` already exists"]);
     assert!(create("tick").stdout.contains("`narun service info tick`"));
-    create("tick").refused(1, &["`tick` already exists"]);
+    create("tick").done();
+    assert_eq!(node.json(&["service", "history", "tick"]).as_array().map(Vec::len), Some(1));
 }

@@ -376,6 +376,12 @@ pub(crate) async fn has_deploy_rules(client: &Client) -> Result<bool, ClientErro
     Ok(Feature::DeployRules.is_in(&client.version().await?.version))
 }
 
+/// Whether the setting `compat.release` is `0.12`. False if the node lacks it or the token may not read it.
+pub(crate) async fn follows_0_12(client: &Client) -> bool {
+    let setting = client.setting(narun_engine::settings::Setting::CompatRelease.name()).await;
+    setting.ok().and_then(|setting| setting.cluster?.value).is_some_and(|value| value == "0.12")
+}
+
 fn print_notes(notes: &[String]) {
     notes.iter().for_each(|text| note(format!("note: {text}")));
 }

@@ -4,19 +4,20 @@ use clap::{ArgAction, Args, ValueEnum};
 use serde_json::{Map, json};
 
 use narun_client::wire::jobs::{ID_KEY, NewJob};
-use narun_client::{Client, wire};
+use narun_client::{Client, ClientError, wire};
+use narun_core::refusal::RefusalCode;
 use narun_spec::ServiceSpec;
 
 use super::options::Options;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
-use crate::deploy::has_deploy_rules;
+use crate::deploy::{follows_0_12, has_deploy_rules};
 
 /// Create a one-time, periodic or continuous job
 ///
 /// A one-time job is an ordinary job, and its ID is printed. A periodic job becomes a schedule, and a continuous job
 /// becomes a service that can run on any node; manage them with `narun cron` and `narun service`. Fails if a
-/// service or schedule with the same name exists.
+/// different service or schedule with the same name exists.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -117,11 +118,26 @@ impl Create {
             create: has_rules,
             given: None,
         };
-        let revised = client.deploy(&deploy).await?;
+        let revised = match client.deploy(&deploy).await {
+            Err(ClientError::Refused(words)) if words.code == RefusalCode::Conflict.word() => {
+                repeat(client, deploy).await?.ok_or(ClientError::Refused(words))?
+            }
+            result => result?,
+        };
         output.answer(&revised, || {
             let service = &revised.service;
             format!("`{service}` is deployed; see `narun service info {service}`\n")
         })
+    }
+}
+
+/// Deploys to a name that is in use, if that changes nothing or the cluster follows 0.12.1.
+async fn repeat(client: &Client, deploy: wire::Deploy) -> Result<Option<wire::Revised>, ClientError> {
+    let deploy = wire::Deploy { create: false, ..deploy };
+    let dry_run = wire::Deploy { dry_run: true, ..deploy.clone() };
+    match follows_0_12(client).await || client.deploy(&dry_run).await.is_ok_and(|revised| !revised.changed) {
+        true => client.deploy(&deploy).await.map(Some),
+        false => Ok(None),
     }
 }
 

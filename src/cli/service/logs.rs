@@ -188,7 +188,7 @@ async fn check_service(client: &Client, query: &wire::Logs) -> Result<(), Failur
             return Ok(());
         }
     }
-    Err(unknown.into())
+    if crate::deploy::follows_0_12(client).await { Ok(()) } else { Err(unknown.into()) }
 }
 
 /// Partially printed lines, by instance, node, run and stream.
