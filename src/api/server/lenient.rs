@@ -55,6 +55,14 @@ pub(super) fn without_unknown_keys<T: DeserializeOwned>(method: &Method, route: 
     format!("/?{}", kept.join("&")).parse().ok()
 }
 
+/// The keys of a query that `T` does not have.
+pub(crate) fn unknown_keys<T: DeserializeOwned>(uri: &Uri) -> Vec<String> {
+    let (Some(known), Ok(Query(pairs))) = (keys_of::<T>(), Query::<Vec<(String, String)>>::try_from_uri(uri)) else {
+        return Vec::new();
+    };
+    pairs.into_iter().map(|(key, _)| key).filter(|key| !known.contains(&key.as_str())).collect()
+}
+
 /// Whether `key` differs from `known` only in letter case, separators and a few typos.
 fn resembles(key: &str, known: &str) -> bool {
     let letters = |text: &str| text.to_lowercase().replace(['_', '-'], "");
@@ -108,6 +116,12 @@ mod tests {
         for path in PATHS {
             assert!(routes.iter().any(|route| route.path == *path), "{path}");
         }
+    }
+
+    #[test]
+    fn unknown_keys_are_listed() {
+        let uri = "/v1/logs?service=web&%61pp=web".parse().unwrap();
+        assert_eq!(super::unknown_keys::<narun_client::wire::Logs>(&uri), ["service"]);
     }
 
     #[tokio::test]

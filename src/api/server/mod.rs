@@ -5,7 +5,7 @@ pub(crate) mod description;
 pub mod error;
 pub mod https;
 pub(crate) mod idempotency;
-mod lenient;
+pub(crate) mod lenient;
 mod linger;
 pub(crate) mod pagination;
 pub mod peer;

@@ -1,6 +1,7 @@
 //! Log lines from all nodes, as a stream of JSON lines. Wiring.
 
 use axum::Extension;
+use axum::http::Uri;
 use axum::response::Response;
 use chrono::{DateTime, SecondsFormat, Utc};
 use data_encoding::BASE64;
@@ -18,6 +19,7 @@ use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, req
 use super::runs::{self, Seen};
 use crate::access::State;
 use crate::server::error::{ApiError, Params, invalid};
+use crate::server::lenient::unknown_keys;
 use crate::server::stream::{Form, Piece};
 use crate::{ApiState, Ending};
 
@@ -32,6 +34,7 @@ pub(crate) async fn query(
     State(state): State<ApiState>,
     Extension(Ending(ending)): Extension<Ending>,
     Params(asked): Params<wire::Logs>,
+    uri: Uri,
     form: Form,
 ) -> Result<Response, ApiError> {
     let mut query = query_of(&asked)?;
@@ -45,6 +48,11 @@ pub(crate) async fn query(
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
     // Logs outlive their service, so an unknown service gets a notice and not an error.
     let notice = unknown.map(|name| LogEvent::Notice { message: no_service(&state, &name) });
+    // 0.4.0 and 0.13.0 ignore unknown keys, so a mistaken filter gets a notice too.
+    let ignored = Some(unknown_keys::<wire::Logs>(&uri)).filter(|keys| !keys.is_empty()).map(|keys| {
+        let message = format!("ignoring the unknown filter `{}`; `app` selects a service", keys.join("`, `"));
+        LogEvent::Notice { message }
+    });
     // Following a run ends with the run.
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
     let over = CancellationToken::new();
@@ -60,7 +68,9 @@ pub(crate) async fn query(
         message.map(|message| LogEvent::Notice { message })
     });
     let items = futures::stream::select(items, end.filter_map(std::future::ready));
-    let events = futures::stream::iter(notice).chain(items).chain(futures::stream::iter([LogEvent::End]));
+    let events = futures::stream::iter(ignored.into_iter().chain(notice))
+        .chain(items)
+        .chain(futures::stream::iter([LogEvent::End]));
     let pieces = events.map(|event| {
         let id = match &event {
             LogEvent::Line(line) => ns_of(&line.timestamp).map(|at_ns| at_ns.to_string()),
