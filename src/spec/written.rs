@@ -28,7 +28,7 @@ impl ServiceSpec {
 
     /// Like [`parse`](Self::parse), for a client that can read the files in `envFile`.
     pub fn parse_with(text: &str, files: &mut EnvFiles<'_>) -> Result<Self, Mistakes> {
-        Self::parse_after(text, |top| files.resolve(top)).map_err(|mistakes| FileKind::explain(text, None, mistakes))
+        Self::parse_tagged(text, files, None, None)
     }
 
     /// Like [`parse_with`](Self::parse_with). `tag` replaces the tag in the text, and `default` is used if there is

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::cluster::{Answer, Cluster, eventually, exe, narun_by, text};
+use crate::cluster::{Answer, Cluster, eventually, narun_by, text};
+use crate::host::exe;
 
 #[test]
 fn an_exported_address_does_not_redirect_commands_for_this_host() {

@@ -96,3 +96,31 @@ fn a_limited_token_is_told_what_it_can_do_about_a_refusal() {
     cluster[0].ok(&["token", "revoke", &ci.token]);
     has_hint("status", "ask an administrator for a new token");
 }
+
+#[test]
+fn an_alias_of_root_that_only_the_starting_host_knows_is_refused() {
+    if !crate::host::is_root() {
+        return crate::skip::skip("an alias of root", "needs root");
+    }
+    let mut cluster = Cluster::start(1);
+    let url = cluster[0].answer_at("127.0.0.1:0");
+    let ci = client(&cluster[0], &url, "--for ci --role operate --run-as toor --run-as wheeler --run-as nobody");
+    // The node gets its own mount namespace, in which the aliases exist.
+    let users =
+        std::fs::read_to_string("/etc/passwd").unwrap() + "toor:x:0:9::/:/bin/sh\nwheeler:x:9876:0::/:/bin/sh\n";
+    let (users, exe) = (cluster.file("passwd", users), crate::host::exe());
+    let inside = format!("mount --bind {users} /etc/passwd && exec {} \"$@\"", exe.display());
+    let wrapper = cluster.script("narun", &format!("exec unshare --mount sh -c '{inside}' sh \"$@\""));
+    cluster[0].ok(&["stop"]);
+    cluster[0].ends();
+    cluster[0].install(wrapper.into());
+    cluster[0].launch(&["start", "--http", url.trim_start_matches("https://")]);
+
+    assert_eq!(ci.ok(&["job", "run", "--user", "nobody", "--", "id", "-un"]), "nobody\n");
+    for user in ["toor", "wheeler"] {
+        let run = ci.run(&["job", "run", "--user", user, "--", "id"]);
+        assert!(run.code != 0 && run.stdout.is_empty() && run.stderr.contains("root's user ID"), "{run:?}");
+        assert_eq!(cluster[0].run(&["token", "create", "--for", "x", "--role", "operate", "--run-as", user]).code, 1);
+    }
+    assert_eq!(cluster[0].ok(&["job", "run", "--user", "root", "--", "id", "-u"]), "0\n");
+}

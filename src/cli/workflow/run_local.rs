@@ -137,7 +137,8 @@ impl Facts for LocalFacts<'_> {
 impl Local {
     pub(crate) fn run(self, output: &mut Output) -> Result<(), Failure> {
         let (parsed, text) = of_file(&self.file)?;
-        workflow::Workflow::tolerated_mistakes(&text).iter().for_each(|mistake| note(format!("warning: {mistake}")));
+        let warnings = workflow::Workflow::tolerated_mistakes(&text).into_iter().chain(parsed.variable_warnings());
+        warnings.for_each(|text| note(format!("warning: {text}")));
         self.dry_run_options.run(&parsed, &self.inputs.into_iter().collect(), output)
     }
 }

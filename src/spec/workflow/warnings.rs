@@ -6,10 +6,15 @@ use super::{Approval, Kind, Step, Work, Workflow};
 use crate::variables::empty_warning;
 
 impl Workflow {
+    /// The warnings about `env`, which apply wherever the workflow runs.
+    pub fn variable_warnings(&self) -> impl Iterator<Item = String> {
+        self.empty_variables.iter().map(|name| empty_warning(name))
+    }
+
     /// The warnings for `narun workflow deploy`, each once. `follows_0_12` is the setting `compat.release`.
     pub fn warnings(&self, follows_0_12: bool) -> Vec<String> {
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
-        let mut warnings: Vec<String> = self.empty_variables.iter().map(|name| empty_warning(name)).collect();
+        let mut warnings: Vec<String> = self.variable_warnings().collect();
         for (number, step) in self.steps.iter().enumerate() {
             for warning in self.uncompared_in(step) {
                 if !warnings.contains(&warning) {
