@@ -80,8 +80,8 @@ pub enum RunError {
     AlreadyMember(std::path::PathBuf),
     /// A node that was started alone would lose something by joining another cluster.
     #[error(
-        "the data directory {dir} holds a cluster of its own, and joining another would discard {held}\nrun it with `narun start` and delete \
-         these first, or join with another directory by `--data-dir`"
+        "the data directory {dir} holds a cluster of its own, and joining another would discard {held}\n\
+         run it with `narun start` and delete or unset these first, or join with another directory by `--data-dir`"
     )]
     NotEmpty { dir: std::path::PathBuf, held: String },
     /// The node has left or was removed, as detected at startup or while running.

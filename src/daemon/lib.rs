@@ -107,7 +107,7 @@ pub async fn join(options: JoinOptions, process: &Process) -> Result<Option<Succ
     let (welcome, worked) = join::join_patiently(&identity, &ticket, (&name, &prepared.place.told()), progress).await?;
     if own.is_some() {
         prepared = prepared.with_next_identity(&mut options).await?;
-        progress("this node has left its own, empty cluster");
+        progress("this node has left its own cluster, in which nothing was deployed; its history was moved aside");
     }
     let founding = welcome.founding.clone();
     prepared.store.write(&first_rows(&founding, Some(&welcome)))?;

@@ -31,7 +31,7 @@ pub(crate) fn next_identity(prepared: &Prepared, founding: &Founding) -> Result<
         return Err(RunError::AlreadyMember(dir));
     }
     let objects = documents.iter().filter(|key| !key.is_about_members());
-    let mut held: Vec<String> = objects.map(|key| format!("`{}`", String::from_utf8_lossy(key.as_bytes()))).collect();
+    let mut held: Vec<String> = objects.map(described).collect();
     if held.len() > NAMED_MAX {
         let more = held.split_off(NAMED_MAX).len();
         held.push(format!("{more} more objects"));
@@ -49,6 +49,14 @@ pub(crate) fn next_identity(prepared: &Prepared, founding: &Founding) -> Result<
         return Err(RunError::NotEmpty { dir, held: held.join(", ") });
     }
     Ok(Identity::load_or_create(&layout.next_identity())?)
+}
+
+/// An object as users know it, such as "the service `web`".
+fn described(key: &DocKey) -> String {
+    match String::from_utf8_lossy(key.as_bytes()).split_once('/').unwrap_or_default() {
+        ("value", scoped) => format!("the setting `{}`", scoped.rsplit('/').next().unwrap_or_default()),
+        (kind, name) => format!("the {kind} `{name}`"),
+    }
 }
 
 /// Whether there is a volume, even a deleted one that can still be restored. Each is two levels below `volumes`.

@@ -157,7 +157,7 @@ fn a_node_that_was_started_alone_joins_if_it_holds_nothing() {
         node.ends();
     };
     stop(&mut lone);
-    lone.fails(&["join", &good]).refused(1, &["`service/web`"]);
+    lone.fails(&["join", &good]).refused(1, &["the service `web`"]);
 
     lone.start();
     lone.ok(&["service", "delete", "web", "--yes"]);
