@@ -55,6 +55,7 @@ mod placement;
 mod prepared;
 mod programs;
 mod redaction;
+mod released;
 mod releases;
 mod restores;
 mod rights;

@@ -3,9 +3,11 @@
 //! `NARUN_TEST_RELEASES` names a directory with their binaries and data directories (see CONTRIBUTING.md).
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
@@ -13,19 +15,22 @@ use tempfile::TempDir;
 
 use narun_sys::testing::skip_even_in_ci;
 
+use crate::api::Beside;
 use crate::blobs::{MIB, program_of};
-use crate::cluster::{Cluster, Node, eventually, free_port, text};
+use crate::cluster::{Cluster, Node, eventually, free_port, program, text};
 use crate::handover::{Load, SERVER, get};
-use crate::host::{exe, keepers_of, kill, lives};
+use crate::host::{exe, is_root, keepers_of, kill, lives};
+use crate::netns::Namespace;
 use crate::skip::skip;
 
 const RELEASES_VARIABLE: &str = "NARUN_TEST_RELEASES";
 
 /// The commits of the releases, which name their files.
 const V0_4_0: &str = "47d9444";
-const V0_12_1: &str = "103e1cc";
+pub(crate) const V0_12_1: &str = "103e1cc";
+pub(crate) const V0_13_0: &str = "e1a1781";
 
-/// The token in the data of 0.12.1 expires on 2027-12-25, and a node later forgets it.
+/// The first token in the released data expires on 2027-12-25, and a node later forgets it.
 const TOKEN_EXPIRY: Duration = Duration::from_secs(1_829_692_800);
 
 /// Unpacks a released file with a shell command, which gets it as `$1`. Returns `None` if there are no releases.
@@ -40,12 +45,32 @@ fn unpack(dir: &Path, file: &str, command: &str) -> Option<()> {
     Some(())
 }
 
-fn released_program(dir: &Path, release: &str) -> Option<PathBuf> {
+pub(crate) fn released_program(dir: &Path, release: &str) -> Option<PathBuf> {
     let name = format!("narun-{release}");
     unpack(dir, &format!("{name}.xz"), &format!(r#"xz -dc "$1" > {name}"#))?;
     let program = dir.join(name);
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("its mode");
     Some(program)
+}
+
+/// Runs a test in a network that has only loopback, so that it can use fixed ports.
+pub(crate) fn in_own_network(programs: &[&str], test: impl FnOnce() + Send) {
+    if !is_root() || ["ip"].iter().chain(programs).any(|name| program(name).is_none()) {
+        return skip(std::thread::current().name().unwrap_or_default(), &format!("needs root, ip and {programs:?}"));
+    }
+    let network = Namespace::new().expect("a network namespace");
+    network.ip("link set lo up\n");
+    network.inside(test);
+}
+
+/// Serves the buckets in a directory, at the address and with the keys that the data of 0.13.0 has.
+pub(crate) fn serve_s3(dir: &Path) -> Beside {
+    const ADDRESS: &str = "127.0.0.1:9000";
+    let mut rclone = Command::new("rclone");
+    rclone.args(["serve", "s3", ".", "--config", "", "--addr", ADDRESS, "--auth-key", "test,testtest"]);
+    let server = Beside::start(rclone.current_dir(dir).env("HOME", dir).stderr(Stdio::null()));
+    eventually("the S3 server to listen", || TcpStream::connect(ADDRESS).ok());
+    server
 }
 
 /// Starts the current version on the data directory of a release.
@@ -96,42 +121,109 @@ fn data_of_0_4_0_opens_whole() {
 fn data_of_0_12_1_opens_whole() {
     let dir = TempDir::new().expect("a temporary directory");
     let Some(node) = node_with_data_of(dir.path(), V0_12_1) else { return };
+    has_the_objects_of_0_12_1(
+        &node,
+        &Ids { ended_job: "2e73f7c846", queued_job: "08015db675", waiting_run: "67e5abc6dd" },
+    );
+}
 
+/// The IDs that differ between the data of 0.12.1 and 0.13.0.
+struct Ids {
+    ended_job: &'static str,
+    queued_job: &'static str,
+    waiting_run: &'static str,
+}
+
+fn has_the_objects_of_0_12_1(node: &Node, ids: &Ids) {
     // The program prints its tag, the length of its secret, its file, its folder, and the starts noted in its volume.
     let line = |tag: &str, starts: u32| format!("{tag} pw=21 colour = green <h1>hi</h1> starts={starts}");
     let output = eventually("a third start", || Some(node.messages(&["--app", "web"])).filter(|all| all.len() >= 3));
     assert_eq!(output, [line("v1", 1), line("v2", 2), line("v2", 3)]);
-    assert_eq!(column(&node, "service history web", "tag"), ["v2", "v1"]);
-    assert_eq!(column(&node, "files list", "name"), ["app.conf", "site"]);
-    assert_eq!(column(&node, "secret list", "name"), ["db-password"]);
+    assert_eq!(column(node, "service history web", "tag"), ["v2", "v1"]);
+    assert_eq!(column(node, "files list", "name"), ["app.conf", "site"]);
+    assert_eq!(column(node, "secret list", "name")[0], "db-password");
     if SystemTime::now() < UNIX_EPOCH + TOKEN_EXPIRY {
-        assert_eq!(column(&node, "token list", "holder"), ["ci"]);
+        assert_eq!(column(node, "token list", "holder"), ["ci"]);
     }
-    assert_eq!(column(&node, "audit", "action")[..4], ["set-secret", "add-file", "add-file", "deploy"]);
+    assert_eq!(column(node, "audit", "action")[..4], ["set-secret", "add-file", "add-file", "deploy"]);
     assert!(
         node.ok(&["events", "--since", "2026-01-01T00:00:00Z", "--type", "secret-changed"]).contains("db-password")
     );
 
-    let runs = column(&node, "cron history tick -n 100", "status");
+    let runs = column(node, "cron history tick -n 100", "status");
     assert_eq!(runs.iter().filter(|status| *status == "success").count(), 5, "{runs:?}");
-    schedule_continues(&node, "tick");
+    schedule_continues(node, "tick");
 
-    assert_eq!(column(&node, "job list", "state"), ["succeeded", "succeeded", "queued", "failed", "succeeded"]);
-    assert_eq!(node.ok(&["job", "logs", "2e73f7c846"]), "job output\n");
+    // The builds of an app are jobs too.
+    let states = column(node, "job list", "state");
+    assert_eq!(states[states.len() - 5..], ["succeeded", "succeeded", "queued", "failed", "succeeded"]);
+    assert_eq!(node.ok(&["job", "logs", ids.ended_job]), "job output\n");
     node.ok(&["queue", "resume", "later"]);
     let succeeds = |noun: &str, id: &str| {
         eventually(id, || (node.json(&[noun, "info", id])["state"] == "succeeded").then_some(()));
     };
-    succeeds("job", "08015db675");
-    assert_eq!(node.ok(&["job", "logs", "08015db675"]), "ran later\n");
+    succeeds("job", ids.queued_job);
+    assert_eq!(node.ok(&["job", "logs", ids.queued_job]), "ran later\n");
 
     // The waiting run still has its encrypted plan and the outputs of its first step.
-    assert_eq!(column(&node, "workflow runs", "state"), ["waiting", "succeeded"]);
+    assert_eq!(column(node, "workflow runs", "state"), ["waiting", "succeeded"]);
     // An unpacked directory may be a backup, so the user is warned that the run may have continued since.
-    eventually("a warning", || node.ok(&["status"]).contains("67e5abc6dd").then_some(()));
-    node.ok(&["workflow", "approve", "67e5abc6dd", "--plan", "a7a649cd77"]);
-    succeeds("workflow", "67e5abc6dd");
-    assert!(node.ok(&["workflow", "logs", "67e5abc6dd"]).contains("v=1"));
+    eventually("a warning", || node.ok(&["status"]).contains(ids.waiting_run).then_some(()));
+    node.ok(&["workflow", "approve", ids.waiting_run, "--plan", "a7a649cd77"]);
+    succeeds("workflow", ids.waiting_run);
+    assert!(node.ok(&["workflow", "logs", ids.waiting_run]).contains("v=1"));
+}
+
+#[test]
+fn data_of_0_13_0_opens_whole() {
+    in_own_network(&["rclone"], || {
+        let dir = TempDir::new().expect("a temporary directory");
+        let Some(node) = node_with_data_of(dir.path(), V0_13_0) else { return };
+        let _bucket = serve_s3(&dir.path().join("keep/s3"));
+        let ids = Ids { ended_job: "af6c0d7ff9", queued_job: "b8bd8538fc", waiting_run: "6dce1f7a96" };
+        has_the_objects_of_0_12_1(&node, &ids);
+
+        // The image counts its starts in its volume.
+        let output = || node.messages(&["--app", "stack-db", "--stream", "stdout"]);
+        assert_eq!(eventually("a second start", || output().get(1).cloned()), "image starts=2");
+        assert_eq!(column(&node, "app list", "app"), ["shop", "stack"]);
+        shop_serves("shop v2");
+        node.ok(&["app", "rollback", "shop", "--yes"]);
+        shop_serves("shop v1");
+        assert_eq!(node.json(&["state", "pull", "production"])["serial"], 7);
+        assert_eq!(node.ok(&["settings", "get", "notify.title"]).trim(), "baseline");
+        assert_eq!(column(&node, "notify list", "name"), ["ops"]);
+
+        // One snapshot is on the node, and the others are in the bucket.
+        assert_eq!(column(&node, "volume snapshots list", "id").len(), 3);
+        node.ok(&["volume", "snapshots", "check"]);
+        node.ok(&["backup-target", "check", "offsite"]);
+        node.ok(&["volume", "restore", "stack-db-0", "--snapshot", "b72f1777adff", "--yes"]);
+        assert_eq!(eventually("a start from the snapshot", || output().get(2).cloned()), "image starts=2");
+        node.ok(&["stop"]);
+        drop(node);
+
+        // The cluster's backup needs only the bucket and the passphrase.
+        let hosts = Cluster::start(1);
+        let (secret, passphrase) = (hosts.file("secret", "testtest"), hosts.file("phrase", "correct horse battery"));
+        let add = "backup-target add offsite s3://backups/narun --endpoint http://127.0.0.1:9000 --access-key test";
+        let files = ["--secret-key-file", &secret, "--passphrase-file", &passphrase];
+        hosts[0].ok(&add.split(' ').chain(files).collect::<Vec<_>>());
+        hosts[0].ok(&["restore", "--target", "offsite", "--node", "keep=n1", "--yes"]);
+        let started =
+            eventually("the restored service", || hosts[0].messages(&["--app", "web", "--stream", "stdout"]).pop());
+        assert_eq!(started, "v2 pw=21 colour = green <h1>hi</h1> starts=3");
+    });
+}
+
+/// Waits until the route in the data of 0.13.0 serves this page.
+fn shop_serves(page: &str) {
+    eventually(page, || {
+        let (mut stream, mut response) = (TcpStream::connect("127.0.0.1:8080").ok()?, String::new());
+        stream.write_all(b"GET / HTTP/1.0\r\nhost: shop.test\r\n\r\n").ok()?;
+        stream.read_to_string(&mut response).ok()?;
+        response.contains(page).then_some(())
+    });
 }
 
 /// Founds a single-node cluster with a released version.
@@ -265,7 +357,7 @@ fn an_update_from_the_keeper_of_0_12_1_loses_no_request_and_no_output() {
     let mut all = output();
     all.sort();
     assert_eq!(all, ["v1 starts", "v1 stops", "v2 fails", "v3 starts", "v3 stops"]);
-    eventually("the socket to be closed", || std::net::TcpStream::connect(("127.0.0.1", port)).err());
+    eventually("the socket to be closed", || TcpStream::connect(("127.0.0.1", port)).err());
 }
 
 #[test]
@@ -294,6 +386,11 @@ fn a_cluster_of_0_4_0_works_through_a_rolling_upgrade() {
 #[test]
 fn a_cluster_of_0_12_1_works_through_a_rolling_upgrade() {
     rolling_upgrade(V0_12_1);
+}
+
+#[test]
+fn a_cluster_of_0_13_0_works_through_a_rolling_upgrade() {
+    rolling_upgrade(V0_13_0);
 }
 
 fn rolling_upgrade(release: &str) {
@@ -327,7 +424,7 @@ fn rolling_upgrade(release: &str) {
         eventually(what, || (read().lines().count() >= before + 3).then_some(()));
     };
     more_runs("runs before the upgrade");
-    if release == V0_12_1 {
+    if release != V0_4_0 {
         let workflow = dir.path().join("tick.yaml");
         std::fs::write(&workflow, "name: tick\non: {cron: '* * * * * *'}\nsteps: [{run: 'true'}]\n").expect("a file");
         nodes[2].ok(&["workflow", "deploy", "--config", workflow.to_str().expect("a path that is text")]);
@@ -343,7 +440,7 @@ fn rolling_upgrade(release: &str) {
         }
         assert_eq!(pids(&nodes[turn]), before, "an upgrade restarts no instance");
         more_runs("runs during the upgrade");
-        if release == V0_12_1 {
+        if release != V0_4_0 {
             // Each version submits a job that needs a secret, and the cluster runs it on any node.
             for node in &nodes {
                 let value = format!("value-of-{}-in-turn-{turn}", node.name);
@@ -352,6 +449,10 @@ fn rolling_upgrade(release: &str) {
                 let output = node.ok(&["job", "run", "--secret", &secret, "--", "/bin/sh", "-c", script]);
                 assert_eq!(output, format!("{}\n", value.len()));
             }
+        }
+        if release == V0_13_0 {
+            let set = nodes[turn].run(&["settings", "set", "compat.release", "0.12"]);
+            assert!(set.code == 1 || turn == nodes.len() - 1, "0.13.0 would ignore the setting: {set:?}");
         }
         // Each version accepts what the other wrote.
         for (author, node) in nodes.iter().enumerate() {
@@ -376,7 +477,7 @@ fn rolling_upgrade(release: &str) {
         }
     }
 
-    if release == V0_12_1 {
+    if release != V0_4_0 {
         eventually("the cron scheduler to take over the workflow", || {
             let history = nodes[0].json(&["workflow", "history", "tick"]);
             history.as_array()?.iter().any(|row| row["status"] == "success").then_some(())

@@ -20,8 +20,8 @@ pub struct NewWorkflow {
     /// The limits to give the workflow, for imports. Applies only to administrators; other tokens give their own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployer: Option<WorkflowDeployer>,
-    /// Whether the file was stored before, as in an import. It may then have the mistakes that earlier versions
-    /// accepted.
+    /// Whether the file was stored before, as in an import. The response then has no warnings about an empty `if` or
+    /// an invalid prompt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
     /// The container images of the steps, as pulls have returned them. The node pulls those that are left out.

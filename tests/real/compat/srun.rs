@@ -13,6 +13,8 @@ fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
         return;
     }
     let (cluster, token) = cluster_with_token("command");
+    // The setting changes the form of the node's routes, but not that of the listener.
+    cluster[0].ok(&words("settings set compat.release 0.12"));
     let (_listener, port) =
         listen(&cluster, &token, &["srun", "-port=0", "-db", "srun.db", "-hostname", "run.example"]);
     let call = |path: &str, options: &[&str]| {
@@ -70,6 +72,7 @@ fn an_unchanged_client_runs_stops_restarts_and_removes_a_command() {
         let (status, body) = call(path, options);
         assert!(status == expected && body["error"].is_string(), "{path} {options:?}: {status} {body}");
     }
+    cluster[0].ok(&words("settings unset compat.release"));
     let (status, body) = curl(&format!("{}/api/jobs", token.url), &[]);
     assert!(status == 401 && body.starts_with(r#"{"error":"this request requires a token""#), "{body}");
 

@@ -11,7 +11,7 @@ use super::fixture::{TestImage, digest};
 
 /// What the registry serves, and what it has seen.
 #[derive(Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// Manifests by tag and digest, and blobs by digest.
     pub(super) content: BTreeMap<String, Vec<u8>>,
     /// The `Authorization` that a token requires, if any.
@@ -26,7 +26,7 @@ pub(super) struct State {
 
 impl State {
     /// Stores an image under a tag. Returns its manifest, and its configuration and layers.
-    pub(super) fn add(&mut self, tag: &str, image: &TestImage) -> (Vec<u8>, Vec<Vec<u8>>) {
+    pub(crate) fn add(&mut self, tag: &str, image: &TestImage) -> (Vec<u8>, Vec<Vec<u8>>) {
         let (manifest, blobs) = image.manifest();
         self.content.extend(blobs.iter().map(|blob| (digest(blob), blob.clone())));
         self.add_manifest(tag, manifest.clone());
@@ -38,9 +38,9 @@ impl State {
     }
 }
 
-pub(super) struct MockRegistry {
+pub(crate) struct MockRegistry {
     /// `127.0.0.1:PORT`.
-    pub(super) address: String,
+    pub(crate) address: String,
     storage: String,
     state: Arc<Mutex<State>>,
     is_over: Arc<AtomicBool>,
@@ -48,7 +48,7 @@ pub(super) struct MockRegistry {
 }
 
 impl MockRegistry {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [address, storage] = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
         let (state, is_over) = (Arc::<Mutex<State>>::default(), Arc::<AtomicBool>::default());
@@ -64,7 +64,7 @@ impl MockRegistry {
         Self { address, storage, state, is_over, threads: threads.into() }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 }

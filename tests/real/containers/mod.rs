@@ -2,7 +2,7 @@
 
 mod compose;
 pub(crate) mod fixture;
-mod mock_registry;
+pub(crate) mod mock_registry;
 mod networks;
 mod pulls;
 mod running;

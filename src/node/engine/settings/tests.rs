@@ -80,6 +80,8 @@ fn an_older_member_prevents_a_change() {
     let (mut a, b) = two_nodes();
     hear_version(&mut a, &b, "0.12.1");
     assert!(change(&mut a, "jobs.slots", None, Some("1")).unwrap_err().message.contains("`n2`"));
+    hear_version(&mut a, &b, "0.13.0");
+    assert_eq!(change(&mut a, "compat.release", None, Some("0.12")).unwrap_err().code, RefusalCode::Unavailable);
 }
 
 #[test]
