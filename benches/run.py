@@ -59,6 +59,7 @@ SECTIONS = {
     "images": Section(65, "busybox docker-registry nft skopeo tc umoci"),
     # These results do not depend on the machine's load.
     "outage": Section(75),
+    "growth": Section(500),
     "simulator": Section(30),
 }
 

@@ -102,13 +102,13 @@ impl Files for HostFiles {
                 let all: BTreeSet<Data> = files.chain([Data::Logs]).collect();
                 all.into_iter().map(move |data| (instance.service.clone(), data))
             };
-            FilesEvent::Data(made(layout).flat_map(data).collect())
+            FilesEvent::Data(made(layout, |_| true).flat_map(data).collect())
         });
     }
 
     fn remove_data(&mut self, service: ServiceName, data: Data) {
         self.begin(move |layout| {
-            for instance in made(layout).filter(|instance| instance.service == service) {
+            for instance in made(layout, |name| *name == service) {
                 match put_aside(layout, &instance, data) {
                     Ok(()) => tracing::info!(%instance, ?data, "removing data of a deleted service"),
                     Err(error) => tracing::warn!(%instance, %error, "cannot remove the data of a deleted service"),
@@ -121,6 +121,18 @@ impl Files for HostFiles {
             }
             // Other data is deleted at the next scan, since nothing waits for it.
             FilesEvent::Removed(service, data)
+        });
+    }
+
+    fn remove_job_logs(&mut self, jobs: BTreeSet<ServiceName>) {
+        let layout = self.layout.clone();
+        tokio::task::spawn_blocking(move || {
+            for instance in made(&layout, |name| jobs.contains(name)) {
+                if let Err(error) = put_aside(&layout, &instance, Data::Logs) {
+                    tracing::warn!(%instance, %error, "cannot remove the log of a forgotten job");
+                }
+            }
+            remove_gone(&layout);
         });
     }
 
@@ -162,17 +174,17 @@ pub(crate) fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
 
 /// The instances whose directories narun created. Each has a log, which only narun writes, or a name that only narun
 /// uses.
-fn made(layout: &Layout) -> impl Iterator<Item = InstanceId> + use<> {
+fn made(layout: &Layout, is_wanted: impl Fn(&ServiceName) -> bool + Copy) -> impl Iterator<Item = InstanceId> {
     let logs = layout.logs();
     let of_workflow_runs = names(&layout.instances()).filter_map(|name| owner_of(&name));
     let of_workflow_runs =
         of_workflow_runs.filter(|(instance, _)| is_of_workflow_run(&instance.service)).map(|(instance, _)| instance);
     let logged = names(&logs).filter_map(move |name| {
-        let (instance, origin) = owner_of(&name)?;
+        let (instance, origin) = owner_of(&name).filter(|(instance, _)| is_wanted(&instance.service))?;
         let is_own = origin == 0 && segments(&logs.join(name)).is_ok_and(|found| !found.is_empty());
         is_own.then_some(instance)
     });
-    logged.chain(of_workflow_runs)
+    logged.chain(of_workflow_runs.filter(move |instance| is_wanted(&instance.service)))
 }
 
 /// Whether a name belongs to the directories of workflow runs.

@@ -89,7 +89,7 @@ impl HostWatch {
     /// Reports every change to the engine until the engine stops.
     pub async fn run(self, inputs: mpsc::Sender<Input>) {
         let mut told = HostState::default();
-        let mut memory = crate::free_memory::FreeMemory::default();
+        let mut memory = crate::free_memory::FreeMemory::new();
         loop {
             memory.release();
             let state = self.look();

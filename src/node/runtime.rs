@@ -228,6 +228,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
             Effect::ReadLastLines { log, run } => files.read_last_lines(log, run),
             Effect::ListData => files.list_data(),
             Effect::RemoveData(service, data) => files.remove_data(service, data),
+            Effect::RemoveJobLogs(jobs) => files.remove_job_logs(jobs),
             Effect::Stage(task) => self.world.staging.start(task),
             Effect::ListVolumes => files.list_volumes(),
             Effect::ChangeVolumes(changes) => files.change_volumes(changes),

@@ -91,6 +91,8 @@ pub trait Files {
     fn list_data(&mut self);
     /// Removes data of a service.
     fn remove_data(&mut self, service: ServiceName, data: Data);
+    /// Removes the logs of jobs, and reports nothing.
+    fn remove_job_logs(&mut self, jobs: BTreeSet<ServiceName>);
     /// Lists the volumes on this node.
     fn list_volumes(&mut self);
     /// Deletes, sets aside or restores volumes, and then lists them.

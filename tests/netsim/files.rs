@@ -53,6 +53,8 @@ impl Files for SimFiles {
         self.outbox.put(Input::Files(FilesEvent::Data(BTreeSet::new())));
     }
 
+    fn remove_job_logs(&mut self, _: BTreeSet<ServiceName>) {}
+
     fn remove_data(&mut self, service: ServiceName, data: Data) {
         self.outbox.put(Input::Files(FilesEvent::Removed(service, data)));
     }

@@ -73,6 +73,11 @@ const SEEN_MAX: usize = 16_384;
 /// Maximum bytes of updates cached to serve requests.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
+/// Beyond this many bytes, updates are dropped from the cache after this time. Requests follow within seconds, so a
+/// steady flow of updates need not fill the whole cache.
+const KEPT_BYTES_MIN: usize = 512 << 10;
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
 /// Maximum number of outstanding requests. Anti-entropy delivers any further updates.
 const ASKED_MAX: usize = 1_024;
 
@@ -84,7 +89,7 @@ pub struct Dissemination {
     seen: BTreeMap<UpdateId, u8>,
     seen_order: VecDeque<UpdateId>,
     kept: BTreeMap<UpdateId, Vec<u8>>,
-    kept_order: VecDeque<UpdateId>,
+    kept_order: VecDeque<(Mono, UpdateId)>,
     kept_bytes: usize,
     names: BTreeSet<UpdateId>,
     names_due: Option<Mono>,
@@ -141,7 +146,7 @@ impl Dissemination {
         acknowledge: bool,
     ) -> (UpdateId, Outbox) {
         // The caller decides when a flooded update may be sent, so a tick must not forward it.
-        let id = if self.is_flooding { self.store(&news) } else { self.receive(now, &news) };
+        let id = if self.is_flooding { self.store(now, &news) } else { self.receive(now, &news) };
         let mut outbox = Outbox::new();
         if acknowledge || self.is_flooding {
             outbox.extend(peers.iter().map(|peer| (*peer, Message::Update { news: news.clone(), acknowledge })));
@@ -171,7 +176,7 @@ impl Dissemination {
     /// Accepts a validated update: caches it for requests and schedules the announcement of its ID.
     /// When flooding, schedules the update for the next tick instead.
     pub fn receive(&mut self, now: Mono, news: &[u8]) -> UpdateId {
-        let id = self.store(news);
+        let id = self.store(now, news);
         if self.is_flooding {
             self.unforwarded.push(id);
             self.senders.entry(id).or_default();
@@ -191,11 +196,11 @@ impl Dissemination {
         }
     }
 
-    fn store(&mut self, news: &[u8]) -> UpdateId {
+    fn store(&mut self, now: Mono, news: &[u8]) -> UpdateId {
         let id = UpdateId::of(news);
         self.asked.remove(&id);
         self.see(id);
-        self.keep(id, news);
+        self.keep(now, id, news);
         id
     }
 
@@ -326,14 +331,15 @@ impl Dissemination {
         }
     }
 
-    fn keep(&mut self, id: UpdateId, news: &[u8]) {
+    fn keep(&mut self, now: Mono, id: UpdateId, news: &[u8]) {
         if self.kept.insert(id, news.to_vec()).is_none() {
-            self.kept_order.push_back(id);
+            self.kept_order.push_back((now, id));
             self.kept_bytes += news.len();
         }
-        while self.kept_bytes > KEPT_BYTES_MAX
-            && let Some(oldest) = self.kept_order.pop_front()
+        while let Some(&(at, oldest)) = self.kept_order.front()
+            && self.kept_bytes > if now.since(at) > KEPT_FOR { KEPT_BYTES_MIN } else { KEPT_BYTES_MAX }
         {
+            self.kept_order.pop_front();
             self.kept_bytes -= self.kept.remove(&oldest).map_or(0, |news| news.len());
         }
     }
@@ -570,5 +576,8 @@ mod tests {
         assert_eq!(node.asked(&ids).len(), ANSWER_BYTES_MAX / 1004);
         let last = *ids.last().unwrap();
         assert_eq!(node.asked(&[last; 50]).len(), 1);
+        assert!(node.kept_bytes > KEPT_BYTES_MIN);
+        node.receive(Mono(0) + 2 * KEPT_FOR, b"later");
+        assert!(node.kept_bytes <= KEPT_BYTES_MIN);
     }
 }

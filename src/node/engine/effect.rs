@@ -119,6 +119,8 @@ pub enum Effect {
     ListData,
     /// Remove data of a deleted service.
     RemoveData(ServiceName, Data),
+    /// Remove the logs of jobs that the ledger has forgotten.
+    RemoveJobLogs(BTreeSet<ServiceName>),
     /// List the volumes on this node.
     ListVolumes,
     /// Change volumes, and then list them.

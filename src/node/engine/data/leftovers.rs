@@ -39,10 +39,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
 /// The scan interval while there are workspaces, which may be large.
 const LOOK_FOR_WORKSPACES_EVERY: Duration = Duration::from_secs(60);
 
+/// A node also scans when it has begun this many jobs since its last scan, or this share of the jobs whose logs it
+/// stores if that is more. So the logs of forgotten jobs are a few percent of all, and a job's share of the cost of
+/// scans is constant.
+const LOOK_AFTER_JOBS_MIN: usize = 64;
+const LOOK_AFTER_SHARE: usize = 32;
+
 /// The request ID for asking which jobs the ledger has forgotten. The runner's IDs count up from 0.
 pub(crate) const JOBS_QUESTION: u64 = (1 << 63) - 1;
 
-/// The maximum number of jobs per request. The rest follow once these are gone.
+/// The maximum number of jobs per request. The next scan continues with the rest.
 const JOBS_ASKED_MAX: usize = 20_000;
 
 /// Key prefix of the rows that record how long data has been unused. The service name follows, and for files also their
@@ -75,6 +81,12 @@ pub(crate) struct Leftovers {
     workspaces: BTreeSet<u64>,
     /// A step has used a workspace since the last scan.
     has_workspace: bool,
+    /// The number of jobs and workflow runs whose data the last scan has found.
+    jobs_found: usize,
+    /// The number of jobs that have begun since.
+    jobs_begun: usize,
+    /// The first job that the last request had no room for.
+    next_job: u64,
 }
 
 fn row_key((service, data): &(ServiceName, Data)) -> Vec<u8> {
@@ -115,6 +127,16 @@ impl Leftovers {
         if has_workspaces { LOOK_FOR_WORKSPACES_EVERY } else { LOOK_EVERY }
     }
 
+    fn is_due(&self, now: Mono) -> bool {
+        self.jobs_begun >= LOOK_AFTER_JOBS_MIN.max(self.jobs_found / LOOK_AFTER_SHARE)
+            || self.looked_at.is_none_or(|at| at + self.look_every() <= now)
+    }
+
+    /// Records a new job, for which the ledger may forget an old one.
+    pub(crate) fn began_job(&mut self) {
+        self.jobs_begun += 1;
+    }
+
     /// Records that a step has used a workspace.
     pub(crate) fn worked_in_workspace(&mut self) {
         self.has_workspace = true;
@@ -123,7 +145,7 @@ impl Leftovers {
 
 impl Engine {
     pub(crate) fn settle_leftovers(&mut self, out: &mut Out) {
-        let is_due = self.leftovers.looked_at.is_none_or(|at| at + self.leftovers.look_every() <= self.now.mono);
+        let is_due = self.leftovers.is_due(self.now.mono);
         // Until the keeper has reported, it is unknown what is running.
         if is_due && !self.leftovers.is_asked && self.instances.is_known() {
             self.leftovers.is_asked = true;
@@ -196,8 +218,12 @@ impl Engine {
             Some(start)
         };
         let jobs: BTreeSet<u64> = found.filter_map(start).collect();
+        (self.leftovers.jobs_found, self.leftovers.jobs_begun) = (jobs.len(), 0);
         if !jobs.is_empty() {
-            let question = Question::Absent(jobs.into_iter().take(JOBS_ASKED_MAX).collect());
+            let first = self.leftovers.next_job;
+            let mut jobs = jobs.range(first..).chain(jobs.range(..first)).copied();
+            let question = Question::Absent(jobs.by_ref().take(JOBS_ASKED_MAX).collect());
+            self.leftovers.next_job = jobs.next().unwrap_or_default();
             out.act(Effect::AskLedger { id: JOBS_QUESTION, question });
         }
     }
@@ -205,6 +231,7 @@ impl Engine {
     /// Removes the output of jobs that the ledger has forgotten.
     pub(crate) fn jobs_answered(&self, answer: &Answer, out: &mut Out) {
         let Answer::Absent(jobs) = answer else { return };
+        let mut forgotten = BTreeSet::new();
         for job in jobs {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&job.to_be_bytes());
@@ -215,8 +242,11 @@ impl Engine {
             }
             let name = job_service(RunId(id));
             if !self.runs.has_attempts(&name) {
-                out.act(Effect::RemoveData(name, Data::Logs));
+                forgotten.insert(name);
             }
+        }
+        if !forgotten.is_empty() {
+            out.act(Effect::RemoveJobLogs(forgotten));
         }
     }
 
@@ -379,6 +409,39 @@ mod tests {
         let answer = Answer::Absent(vec![start(over)]);
         node.input(Input::Ledger(LedgerEvent::Answered { id: JOBS_QUESTION, answer }));
         assert_eq!(node.take(removed), [workflow_run_service(over)]);
+    }
+
+    #[test]
+    fn a_busy_node_scans_early_and_removes_forgotten_logs_at_once() {
+        let mut node = Node::founder();
+        answer(&mut node);
+        let scans_after = |node: &mut Node, jobs: usize| {
+            (0..jobs).for_each(|_| node.engine.leftovers.began_job());
+            node.input(Input::Tick);
+            node.take(|effect| matches!(effect, Effect::ListData).then_some(())).len()
+        };
+        assert_eq!([LOOK_AFTER_JOBS_MIN - 1, 1].map(|jobs| scans_after(&mut node, jobs)), [0, 1]);
+        node.input(Input::Ledger(LedgerEvent::Answered { id: JOBS_QUESTION, answer: Answer::Absent(vec![1, 2, 3]) }));
+        let removed = node.take(|effect| match effect {
+            Effect::RemoveJobLogs(jobs) => Some(jobs.len()),
+            _ => None,
+        });
+        assert_eq!(removed, [3]);
+    }
+
+    #[test]
+    fn scans_ask_about_every_job_even_if_one_request_cannot() {
+        let mut node = Node::founder();
+        let logs = |number: u64| (job_service(RunId((u128::from(number) << 64).to_be_bytes())), Data::Logs);
+        let found: BTreeSet<_> = (0..=JOBS_ASKED_MAX as u64).map(logs).collect();
+        node.input(Input::Files(FilesEvent::Data(found.clone())));
+        node.input(Input::Files(FilesEvent::Data(found.clone())));
+        let asked = node.take(|effect| match effect {
+            Effect::AskLedger { question: Question::Absent(jobs), .. } => Some(jobs.clone()),
+            _ => None,
+        });
+        assert!(asked.iter().all(|jobs| jobs.len() == JOBS_ASKED_MAX));
+        assert_eq!(BTreeSet::from_iter(asked.concat()).len(), found.len());
     }
 
     #[test]

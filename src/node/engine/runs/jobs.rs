@@ -168,6 +168,7 @@ impl Engine {
             return self.runs.runner.failed_to_start(now, attempt, error);
         };
         self.trace_job(&mut rev, &job.new);
+        self.leftovers.began_job();
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
         let deploys = Recipe::of_args(&rev.spec.args).is_some_and(|recipe| recipe.authority().is_some());
         let secret = (deploys && job.new.like.is_none()).then(|| self.rng.random());
