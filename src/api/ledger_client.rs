@@ -23,7 +23,17 @@ const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 const LEASED_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
+/// How long a request waits for an imminent upgrade of the ledger. That takes a second, or an election.
+const UPGRADED_WITHIN: Duration = Duration::from_secs(4);
+
 pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters and which of them are down";
+
+/// Whether the ledger has the rules of 0.13.0. Waits while that is about to change.
+pub(crate) async fn is_upgraded(state: &ApiState) -> bool {
+    let known = state.node.when(|view| (!view.awaits_upgrade).then_some(view.is_ledger_upgraded));
+    // Without a response, all members are known to have those rules.
+    tokio::time::timeout(UPGRADED_WITHIN, known).await.ok().flatten().unwrap_or(true)
+}
 
 /// Proposes an idempotent command that has no result. `failed` starts the message of a refusal.
 pub(crate) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {

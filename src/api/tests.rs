@@ -41,6 +41,7 @@ async fn the_keys_of_the_api_are_a_contract() {
             "version",
             "nodes",
             "services",
+            "leftover_runs",
             "problems",
             "cron_fires",
             "network",

@@ -154,6 +154,13 @@ pub struct LaunchPlan {
     /// The run's own network. Only a run in an image has one.
     #[n(40)]
     pub network: Option<OwnNetwork>,
+    /// The keeper stops the program this many seconds after its start; 0 means never. `None` if this is not an attempt,
+    /// or if a keeper before 0.14.0 returned the plan.
+    #[n(41)]
+    pub timeout_seconds: Option<u64>,
+    /// The launch fails if the keeper reads it after this time on the boot clock, because the node has given it up.
+    #[n(42)]
+    pub start_by: Option<Mono>,
 }
 
 /// A listening socket for a program. All instances of its service share it.
@@ -571,6 +578,9 @@ pub struct Ended {
     #[n(5)]
     #[cbor(default)]
     pub left_behind: u32,
+    /// Whether the keeper stopped the program because of [`LaunchPlan::timeout_seconds`].
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub is_timed_out: bool,
 }
 
 /// Which memory limit caused an OOM kill.
@@ -650,6 +660,8 @@ pub enum ProcessEvent {
     Lost { run: RunId },
     /// The only keeper and all its instances are gone. A new keeper is being started.
     KeeperLost,
+    /// A keeper has stopped responding, or all keepers respond again. One that stays silent is killed.
+    KeeperSilent(bool),
 }
 
 /// What a service may lack because a keeper of another version holds one of its instances.

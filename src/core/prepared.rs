@@ -46,9 +46,10 @@ impl LaunchPlan {
             && self.confinement.namespaces == Namespaces::default()
     }
 
-    /// Whether this plan equals `prepared`, except for the run ID and the values of [`Self::run_variables`].
+    /// Whether this plan equals `prepared`, except for the run ID, `start_by` and the values of
+    /// [`Self::run_variables`].
     pub fn is_prepared_by(&self, prepared: &Self) -> bool {
-        let mut expected = Self { run: self.run, ..prepared.clone() };
+        let mut expected = Self { run: self.run, start_by: self.start_by, ..prepared.clone() };
         expected.set_run_variables(self.run_variables());
         expected == *self
     }

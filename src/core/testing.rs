@@ -61,6 +61,8 @@ pub fn plan(binary: &Path) -> LaunchPlan {
         may_deploy: false,
         root: None,
         network: None,
+        timeout_seconds: None,
+        start_by: None,
     }
 }
 

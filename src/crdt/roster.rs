@@ -215,6 +215,12 @@ pub struct Facts {
     /// `None` from older versions, which have no proxy.
     #[n(16)]
     pub proxy: Option<ProxyFacts>,
+    /// The keeper does not respond, so other nodes are preferred for runs.
+    #[cbor(n(17), skip_if = "is_false")]
+    pub is_keeper_silent: bool,
+    /// Runs that continue on the node although their schedules were deleted, or the ledger has closed them.
+    #[cbor(n(18), skip_if = "Vec::is_empty")]
+    pub leftover_runs: Vec<(ServiceName, RunId)>,
 }
 
 /// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is

@@ -37,6 +37,9 @@ pub struct WorkflowFile {
     /// The container images that steps name, one for each name and platform.
     #[cbor(n(7), default, skip_if = "Vec::is_empty")]
     pub images: Vec<Image>,
+    /// Since when the workflow has had any schedule without a pause, if that was before its schedule last changed.
+    #[n(8)]
+    pub resumed_at: Option<Wall>,
 }
 
 /// The token that deployed a workflow. The record outlives the token.

@@ -70,7 +70,7 @@ pub(crate) async fn keep(state: ApiState) {
         if feed.is_none() || since.is_none() {
             (last, since) = (None, Some(SystemClock.now().wall));
         }
-        if !view.is_ledger_upgraded && !view.are_members_upgraded {
+        if !view.is_ledger_upgraded && !view.awaits_upgrade {
             fire(&state, &known).await;
         }
     }

@@ -183,7 +183,7 @@ fn snapshot(bytes: &[u8]) -> bool {
     let Ok(mut machine) = Machine::decode(bytes) else { return false };
     let (node, Some(index)) = (NodeKey([1; 32]), machine.applied().checked_add(2)) else { return false };
     for (index, boot_id) in [(index - 1, 1), (index, 2)] {
-        let (at, command) = (machine.time(), Command::Open { node, boot_id });
+        let (at, command) = (machine.time(), Command::Open { node, boot_id, attempts: Vec::new() });
         machine.apply(index, &Stamped { at, command, wall: Wall::default() });
     }
     machine.update_for(&node, 0).is_whole

@@ -191,7 +191,15 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         history_limit: 20,
     };
     let (cursor, upto, fence) = (Slot(100), Slot(110), Fence(4));
-    let decide = Decide { cron_job: cron_job.clone(), session, cursor, gaps: vec![gap], claim: Some(claim), upto };
+    let decide = Decide {
+        cron_job: cron_job.clone(),
+        session,
+        cursor,
+        gaps: vec![gap],
+        claim: Some(claim),
+        upto,
+        edition: None,
+    };
     let grant = |lease| Command::Grant { lease, to: Some(session), begin: Slot(100) };
     let end = RunEnd {
         status: RunStatus::Failure,
@@ -202,7 +210,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         started: Some(Wall(110_050)),
     };
     let commands = [
-        Command::Open { node, boot_id: 7 },
+        Command::Open { node, boot_id: 7, attempts: Vec::new() },
         grant(LeaseKey::Cron(cron_job.clone())),
         grant(LeaseKey::Singleton(cron_job.name.clone())),
         Command::Decide(decide.clone()),

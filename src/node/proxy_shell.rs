@@ -1,7 +1,8 @@
 //! The node's end of the proxy's control sockets. Shell.
 //!
 //! One task per run of the proxy connects, sends the newest keys and table, and passes each status to the engine. It
-//! reconnects until the engine reports that the run has exited. Certificates are decrypted only here.
+//! reconnects until the engine reports that the run has exited, and reports a run that does not respond. Certificates
+//! are decrypted only here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -42,6 +43,11 @@ const REQUESTS_MAX: usize = 16;
 /// How long a proxy may take to send its statistics. A caller rather gets none than waits for a hung proxy.
 const STATISTICS_WITHIN: Duration = Duration::from_secs(2);
 
+/// The interval between checks that a proxy responds, and how many must fail in a row. A count is not affected by a
+/// pause of the whole host.
+const CHECK_EVERY: Duration = Duration::from_secs(3);
+const CHECKS_FAILED_MAX: u32 = 4;
+
 type Reply = oneshot::Sender<Vec<RouteStatistics>>;
 
 /// Reads the statistics of this node's proxy. Cheap to clone.
@@ -55,12 +61,29 @@ impl ProxyShell {
     /// The statistics of the newest run. Empty if no proxy is running or responds.
     pub async fn statistics(&self) -> Vec<RouteStatistics> {
         let Some((_, requests)) = self.runs.borrow().last().cloned() else { return Vec::new() };
-        let (reply, response) = oneshot::channel();
-        let asked = async {
-            requests.send(reply).await.ok()?;
-            response.await.ok()
-        };
-        tokio::time::timeout(STATISTICS_WITHIN, asked).await.ok().flatten().unwrap_or_default()
+        statistics(&requests).await.unwrap_or_default()
+    }
+}
+
+/// `None` if the proxy does not respond in time.
+async fn statistics(requests: &mpsc::Sender<Reply>) -> Option<Vec<RouteStatistics>> {
+    let (reply, response) = oneshot::channel();
+    let asked = async {
+        requests.send(reply).await.ok()?;
+        response.await.ok()
+    };
+    tokio::time::timeout(STATISTICS_WITHIN, asked).await.ok().flatten()
+}
+
+/// Reports a run that has stopped responding. Proxies of all versions respond to a request for statistics.
+async fn watch_over(run: RunId, requests: mpsc::Sender<Reply>, inputs: mpsc::Sender<Input>) {
+    let mut failed = 0;
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        failed = if statistics(&requests).await.is_some() { 0 } else { failed + 1 };
+        if failed >= CHECKS_FAILED_MAX && inputs.send(Input::ProxySilent(run)).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -89,11 +112,14 @@ impl Proxies for ProxyLinks {
         match control {
             ProxyControl::Connect(run, path) => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+                let watchdog = watch_over(run, sender.clone(), self.inputs.clone());
                 self.shell.runs.send_modify(|runs| runs.push((run, sender)));
                 let (keys, table) = (self.keys.subscribe(), self.table.subscribe());
                 let (vault, tunnel, inputs) = (self.vault.clone(), self.tunnel.clone(), self.inputs.clone());
                 let link = Link { run, vault, tunnel, inputs, keys, table, requests };
-                self.links.insert(run, (self.tasks.spawn(link.keep(path.clone())), path));
+                let kept = link.keep(path.clone());
+                let task = self.tasks.spawn(async move { _ = tokio::join!(kept, watchdog) });
+                self.links.insert(run, (task, path));
             }
             ProxyControl::Disconnect(run) => {
                 self.shell.runs.send_modify(|runs| runs.retain(|(known, _)| *known != run));

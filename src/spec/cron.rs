@@ -90,15 +90,19 @@ pub enum Concurrency {
 }
 
 /// Which slots are run late after they were missed for lack of a quorum or an eligible node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 pub enum CatchUp {
     /// Only the most recent slot.
     #[default]
+    #[n(0)]
     Latest,
+    #[n(1)]
     None,
     /// All slots within the window, in order.
+    #[n(2)]
     All {
         /// At least 1.
+        #[n(0)]
         window_seconds: u64,
     },
 }

@@ -67,6 +67,8 @@ struct State {
     visits: u64,
     evidence: Evidence,
     prepared: prepared::Prepared,
+    /// A keeper that hangs ignores requests and reports nothing.
+    is_hung: bool,
 }
 
 struct Run {
@@ -77,6 +79,7 @@ struct Run {
     program: Option<Program>,
     /// The index of the stamp, if this is a started attempt of a ledger run.
     stamp: Option<usize>,
+    is_timed_out: bool,
 }
 
 impl Run {
@@ -99,6 +102,7 @@ impl Keeper {
             visits: 0,
             evidence: Evidence::default(),
             prepared: prepared::Prepared::default(),
+            is_hung: false,
         };
         let proxies = HostProxies::new(host, trace.clone());
         Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, proxies, state: Mutex::new(state) }))
@@ -224,6 +228,7 @@ impl Keeper {
     pub(crate) fn die(&self, again: bool) {
         let mut state = self.lock();
         state.generation += 1;
+        state.is_hung = false;
         for stamp in state.runs.values().filter_map(|run| run.stamp) {
             self.0.stamps.end(stamp);
         }
@@ -291,7 +296,7 @@ impl Keeper {
             is_starting: true,
         };
         let lease = kept.plan.lease_until;
-        state.runs.insert(run, Run { kept, lease, program: None, stamp: None });
+        state.runs.insert(run, Run { kept, lease, program: None, stamp: None, is_timed_out: false });
         if lease.is_some() {
             tokio::spawn(self.clone().enforce_lease(run));
         }
@@ -376,6 +381,7 @@ impl Keeper {
         held.program = Some(program);
         held.kept.is_starting = false;
         let volumes: Vec<VolumeId> = held.kept.plan.volumes.iter().map(|volume| volume.id.clone()).collect();
+        let timeout_seconds = held.kept.plan.timeout_seconds.unwrap_or(0);
         let is_stamped = held.kept.plan.is_ledger_run && held.kept.plan.instead.is_empty();
         held.stamp = is_stamped.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
         let event = ProcessEvent::Launched {
@@ -386,6 +392,7 @@ impl Keeper {
             ports: held.kept.plan.ports.clone(),
         };
         state.volumes.extend(volumes);
+        self.enforce_timeout(run, timeout_seconds);
         self.tell(&state, event);
         drop(state);
         if let Program::Ends { code, after_ms } = program {
@@ -406,7 +413,13 @@ impl Keeper {
             let at = keeper.0.clock.wall();
             let alive = state.generation == generation;
             let Some(held) = state.runs.get_mut(&run).filter(|held| alive && held.lives()) else { return };
-            let ended = Ended { code, signal: code.is_none().then_some(signal), at, ..Ended::default() };
+            let ended = Ended {
+                code,
+                signal: code.is_none().then_some(signal),
+                at,
+                is_timed_out: held.is_timed_out,
+                ..Ended::default()
+            };
             held.kept.ended = Some(ended);
             keeper.0.proxies.ended(&run);
             if let Some(stamp) = held.stamp {
@@ -444,7 +457,7 @@ impl Keeper {
 
     fn tell(&self, state: &State, event: ProcessEvent) {
         self.0.trace.record(&self.0.host, &word(&event), &[]);
-        if let Some(node) = &state.node {
+        if let Some(node) = state.node.as_ref().filter(|_| !state.is_hung) {
             node.put(Input::Process(event));
         }
     }
@@ -466,6 +479,7 @@ fn word(event: &ProcessEvent) -> String {
         ProcessEvent::Notified { run, notified } => format!("notified {run:?} {notified:?}"),
         ProcessEvent::Lost { run } => format!("lost {run:?}"),
         ProcessEvent::KeeperLost => "keeper lost".to_owned(),
+        ProcessEvent::KeeperSilent(is_silent) => format!("keeper silent {is_silent}"),
     }
 }
 
@@ -477,7 +491,7 @@ pub(crate) struct SimProcesses {
 
 impl SimProcesses {
     fn ask(&self, what: &str, bytes: &[u8]) -> bool {
-        let acts = self.life.acts();
+        let acts = self.life.acts() && !self.keeper.lock().is_hung;
         if acts {
             self.keeper.0.trace.record(&self.keeper.0.host, what, bytes);
         }
@@ -550,5 +564,6 @@ impl Processes for SimProcesses {
     }
 }
 
+mod deadlines;
 mod prepared;
 mod tests;

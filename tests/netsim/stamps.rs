@@ -99,7 +99,8 @@ impl Stamps {
 
 /// Checks that two stamps of one spec are compatible.
 fn may_follow(earlier: &Stamp, stamp: &Stamp) -> Result<(), &'static str> {
-    let is_same_series = !stamp.is_each_node || earlier.host == stamp.host;
+    // A slot from before a change of scope runs the current program, so only the earlier stamp shows its scope.
+    let is_same_series = !earlier.is_each_node || earlier.host == stamp.host;
     if earlier.fence == stamp.fence {
         return Err("one attempt was made twice");
     }

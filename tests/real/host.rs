@@ -221,6 +221,8 @@ impl Host {
             may_deploy: false,
             root: None,
             network: None,
+            start_by: None,
+            timeout_seconds: None,
         }
     }
 
@@ -418,6 +420,12 @@ pub(crate) fn keepers_of(data_dir: &Path) -> Vec<i32> {
 pub(crate) fn kill(pid: i32) {
     // SAFETY: takes no pointers.
     unsafe { libc::kill(pid, libc::SIGKILL) };
+}
+
+/// Makes such a process hang. The signal takes effect when the process next runs.
+pub(crate) fn hang(pid: i32) {
+    // SAFETY: takes no pointers.
+    unsafe { libc::kill(pid, libc::SIGSTOP) };
 }
 
 /// Whether a process is running. A zombie is not.

@@ -150,7 +150,7 @@ fn json_has_the_documented_keys_and_tables_their_columns() {
     let status = node.json(&["status"]);
     assert_eq!(
         keys(&status).join(" "),
-        "boot cluster cron_fires key ledger network node nodes problems services version"
+        "boot cluster cron_fires key ledger leftover_runs network node nodes problems services version"
     );
     let made = node.json(&["ticket", "create"]);
     assert_eq!(keys(&made).join(" "), "expires id ticket uses");

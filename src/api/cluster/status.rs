@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::StatusCode;
 
-use narun_client::wire::cron::Ledger;
+use narun_client::wire::cron::{Ledger, LeftoverRun};
 use narun_client::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
 use narun_engine::access::is_problem_visible;
 use narun_engine::effect::Response;
@@ -125,6 +125,11 @@ fn status_of(view: &View, problems: &[view::Problem], network: &dyn NetworkBacke
         message,
         hint,
     });
+    let leftover = |run: &view::LeftoverRun| LeftoverRun {
+        service: run.schedule.to_string(),
+        run_id: run.run.to_string(),
+        node: run.node.to_string(),
+    };
     let counted = network.counted().into_iter().filter(|(_, count)| *count > 0);
     Status {
         node: view.me.name.as_ref().map(ToString::to_string),
@@ -134,6 +139,7 @@ fn status_of(view: &View, problems: &[view::Problem], network: &dyn NetworkBacke
         version: narun_core::version::own().to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
         services: view.services.iter().map(|service| count(view, service)).collect(),
+        leftover_runs: view.leftover_runs.iter().map(leftover).collect(),
         problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).collect(),
         network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),
         cron_fires: ledger.fires,

@@ -58,7 +58,7 @@ pub(crate) async fn history(
     }
     let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
     let jobs = match &there {
-        Ok(service) => jobs_of(&view, service, node)?,
+        Ok(service) => jobs_in_history(&view, service, node)?,
         Err(_) => vec![CronKey { is_workflow: false, name: name.clone(), node: node.map(|node| node.key) }],
     };
     let asked = jobs.into_iter().map(|cron_job| account(&state, cron_job));
@@ -72,6 +72,9 @@ pub(crate) async fn history(
     nats_values::apply(&view, name.as_str(), &mut history.rows);
     if let Ok(service) = there {
         history.barred = barred::barred(&view, service);
+        // A former scope contributes only its rows.
+        let is_per_node = node.is_some() || scope(service)? == CronScope::Node;
+        history.jobs.retain(|job| job.node.is_some() == is_per_node);
     }
     Ok(Json(history))
 }
@@ -83,7 +86,7 @@ pub(crate) async fn history_of_workflow(
     limit: Option<u64>,
 ) -> Result<Json<CronHistory>, ApiError> {
     let view = state.node.view();
-    if !view.is_ledger_upgraded && !view.are_members_upgraded {
+    if !view.is_ledger_upgraded && !view.awaits_upgrade {
         let text = "the ledger records the slots of workflows once every node runs version 0.13.0 or later";
         return Err(Refusal::new(RefusalCode::Unavailable, text).hint("`narun workflow runs` lists the runs").into());
     }
@@ -250,6 +253,19 @@ pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView
         (CronScope::Node, Some(node)) => Ok(vec![key(Some(node.key))]),
         (CronScope::Node, None) => Ok(view.nodes.iter().map(|node| key(Some(node.key))).collect()),
     }
+}
+
+/// Like [`jobs_of`], but also those of the other scope if a retained revision has it.
+fn jobs_in_history(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<CronKey>, Refusal> {
+    let current = scope(service)?;
+    let has_other =
+        service.history.iter().any(|it| matches!(&it.spec.mode, RunMode::Cron(cron) if cron.scope != current));
+    if !has_other {
+        return jobs_of(view, service, node);
+    }
+    let key = |node: Option<NodeKey>| CronKey { is_workflow: false, name: service.name.clone(), node };
+    let all = || view.nodes.iter().map(|node| Some(node.key)).chain([None]).map(key).collect();
+    Ok(node.map_or_else(all, |node| vec![key(Some(node.key))]))
 }
 
 fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {

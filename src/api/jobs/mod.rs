@@ -45,7 +45,7 @@ use crate::access::{Detail, State, Subject};
 use crate::cluster::ledger::name_of;
 use crate::data::containers::with_container;
 use crate::data::files::new_file;
-use crate::ledger_client::{propose, random, refused};
+use crate::ledger_client::{is_upgraded, propose, random, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;
 use crate::services::images::{expect_image, images_of};
@@ -100,7 +100,7 @@ pub(crate) async fn submit(
 pub(crate) type Accepted = (Extension<Subject>, Extension<Detail>, Json<Submitted>);
 
 pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted, ApiError> {
-    let submitter = state.node.view().is_ledger_upgraded.then(|| state.access.person());
+    let submitter = is_upgraded(state).await.then(|| state.access.person());
     let (own, body, job) = (job.id, job.body.clone(), NewJob { submitter, ..job });
     let spec = spec_of(&body)?;
     let id = match state.submits.submit(&*state.ledger, job).await {
@@ -471,7 +471,7 @@ pub(crate) async fn change_queue(
 ) -> Result<Json<Queue>, ApiError> {
     let queue: ServiceName = service_name(&name)?;
     let update = QueueUpdate { is_paused: asked.paused, kept_max: asked.keep, kept_seconds: asked.keep_seconds };
-    let command = if state.node.view().is_ledger_upgraded {
+    let command = if is_upgraded(&state).await {
         Command::UpdateQueue { queue, update }
     } else {
         // Voters of 0.12.1 can only replace all settings.

@@ -459,7 +459,7 @@ pub fn view() -> View {
         settings: Arc::default(),
         snapshots: Arc::default(),
         is_ledger_upgraded: true,
-        are_members_upgraded: true,
+        awaits_upgrade: false,
         files: Arc::default(),
         secrets: Arc::default(),
         volumes: Arc::default(),
@@ -504,6 +504,7 @@ pub fn view() -> View {
             message: "1 of 3 instances runs".into(),
             hint: "see `narun service info web`".into(),
         }]),
+        leftover_runs: Default::default(),
     }
 }
 

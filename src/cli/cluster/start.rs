@@ -233,7 +233,8 @@ impl Join {
     }
 }
 
-/// The addresses that the argument of `join` stands for. Without a port, it has those of the member's `known` addresses.
+/// The addresses that the argument of `join` stands for. Without a port, it has those of the member's `known`
+/// addresses.
 fn peer_addresses(peer: &str, known: &[String]) -> Result<Vec<String>, Failure> {
     let host = if peer.parse::<Ipv6Addr>().is_ok() { format!("[{peer}]") } else { peer.to_owned() };
     if !is_address(&format!("{host}:0")) {

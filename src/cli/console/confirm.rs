@@ -22,6 +22,12 @@ pub(crate) fn confirmed(question: &str, given: bool) -> Result<bool, Failure> {
     Ok(answer == "yes")
 }
 
+/// Like [`confirmed`], but true if standard input or standard error is not a terminal. For a question that scripts of
+/// earlier releases do not expect.
+pub(crate) fn confirmed_on_terminal(question: &str, given: bool) -> Result<bool, Failure> {
+    confirmed(question, given || !io::stdin().is_terminal() || !io::stderr().is_terminal())
+}
+
 /// Prints a prompt and reads one line.
 pub(crate) fn ask(input: &mut impl BufRead, output: &mut impl Write, question: &str) -> Result<String, Failure> {
     let failed = |error: io::Error| Failure::failed(format!("cannot prompt for input: {error}"));

@@ -34,6 +34,7 @@ use narun_spec::inherit::{self, Given};
 use narun_spec::{Flags, RunMode, ServiceSpec};
 
 use crate::connection::{Connection, TIMEOUT_DEFAULT};
+use crate::console::confirm::confirmed_on_terminal;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::cron;
@@ -148,6 +149,9 @@ pub(crate) struct Deploy {
     /// Number of nodes that must have stored the revision before the command returns
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     acks: u32,
+    /// Resume a paused schedule without asking
+    #[arg(short, long)]
+    yes: bool,
 }
 
 impl Deploy {
@@ -255,6 +259,10 @@ impl Deploy {
                 let done = format!("service `{}` would be deployed; nothing was changed\n", checked.service);
                 done + &plan.text() + &changed_files::text(&files) + &due(&next)
             });
+        }
+        let question = format!("`{}` is paused, and this deploy resumes it.", spec.name);
+        if resumes(&spec, &history) && !confirmed_on_terminal(&question, self.yes)? {
+            return Err(Failure::failed("nothing was deployed").hint("set `suspend: true` to keep the schedule paused"));
         }
         let images = program.provide(&client, &spec, &history, &pulled).await?;
         for (_, content) in given {
@@ -384,6 +392,17 @@ pub(crate) async fn follows_0_12(client: &Client) -> bool {
 
 fn print_notes(notes: &[String]) {
     notes.iter().for_each(|text| note(format!("note: {text}")));
+}
+
+/// Whether deploying `spec` makes a paused or stopped schedule fire again.
+fn resumes(spec: &ServiceSpec, history: &[wire::Revision]) -> bool {
+    let is_suspended = |spec: &ServiceSpec| match &spec.mode {
+        RunMode::Cron(cron) => Some(cron.policy.suspend),
+        RunMode::Service | RunMode::Job(_) => None,
+    };
+    let current = history.iter().find(|revision| revision.status == RevisionStatus::Current).map(parsed_revision);
+    let was_paused = current.and_then(|current| Some(is_suspended(current.spec.as_deref()?)? || current.is_stopped));
+    was_paused == Some(true) && is_suspended(spec) == Some(false)
 }
 
 fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {

@@ -184,6 +184,9 @@ impl Job {
                 }
                 let said = |job: &Row| match &job.state {
                     JobState::Running => format!("job {} is being stopped\n", words::short(&job.job_id)),
+                    JobState::Lost => {
+                        format!("job {} is lost; its node stops it if it returns\n", words::short(&job.job_id))
+                    }
                     state => format!("job {} has ended: {state}\n", words::short(&job.job_id)),
                 };
                 output.answer(&cancelled, || cancelled.iter().map(said).collect())?;

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use narun_client::wire;
-use narun_client::wire::cron::{Ledger, Voter};
+use narun_client::wire::cron::{Ledger, LeftoverRun, Voter};
 use narun_client::wire::states::{NodeStatus, ServiceMode};
 
 use crate::cluster::node_text;
@@ -17,8 +17,8 @@ use crate::console::words;
 /// Show members, ledger, services and problems
 ///
 /// Cron scheduling is active while the ledger has a leader and a majority of its voters is reachable; otherwise the
-/// reason is shown. JSON keys: node, key, cluster, boot, version, nodes, services, problems, cron_fires, network,
-/// ledger (voters, learners, leader, quorum, in_reach, fires, why).
+/// reason is shown. JSON keys: node, key, cluster, boot, version, nodes, services, leftover_runs (service,
+/// run_id, node), problems, cron_fires, network, ledger (voters, learners, leader, quorum, in_reach, fires, why).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun status\n  narun status --check >/dev/null || alert")]
 pub(crate) struct Status {
@@ -80,6 +80,12 @@ fn text(status: &wire::Status) -> String {
             false => cron.service.clone(),
         };
         out += &format!("\nSchedules: {}\n", crons.iter().map(name).collect::<Vec<_>>().join(", "));
+    }
+    if !status.leftover_runs.is_empty() {
+        out += "\nStill running, although lost or deleted\n";
+        for LeftoverRun { service, run_id, node } in &status.leftover_runs {
+            out += &format!("  {service}: run {} on {node}\n", words::short(run_id));
+        }
     }
     out.push('\n');
 
@@ -190,6 +196,7 @@ mod tests {
             version: "0.1.0".into(),
             nodes: vec![node("n1", "alive"), node("n2", "down")],
             services: vec![cron, stopped, service("web", 2), paused],
+            leftover_runs: vec![LeftoverRun { service: "sync".into(), run_id: "ef".repeat(16), node: "n1".into() }],
             problems: vec![wire::Problem {
                 subject: "node n2".into(),
                 kind: "node".into(),
@@ -218,6 +225,9 @@ web      3        3        2      degraded
 
 Schedules: nightly, weekly (paused)
 
+Still running, although lost or deleted
+  sync: run efefefefef on n1
+
 Problems
   node n2: is down since 2026-11-21T10:00:00Z
     start it again there with `narun start`
@@ -226,7 +236,8 @@ Network errors since this node started
   handshakes_failed: 7
 "
         );
-        let quiet = wire::Status { services: vec![], problems: vec![], network: [].into(), ..status };
+        let quiet =
+            wire::Status { services: vec![], leftover_runs: vec![], problems: vec![], network: [].into(), ..status };
         assert!(text(&quiet).ends_with("No services\n\nNo problems\n"));
     }
 }

@@ -143,6 +143,7 @@ mod tests {
             cron_fires: false,
             network: [].into(),
             ledger: Ledger::default(),
+            leftover_runs: Default::default(),
         };
         text(&findings(thing, &Known { status: &status, services: &[service], history: None }))
     }

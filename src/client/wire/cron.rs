@@ -186,3 +186,13 @@ pub struct Voter {
     /// The node's status, or `removed` if it is no longer a member.
     pub status: NodeStatus,
 }
+
+/// A run that has a program on a node, and is not an open run of any schedule.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct LeftoverRun {
+    /// The name of the schedule.
+    pub service: String,
+    pub run_id: String,
+    pub node: String,
+}

@@ -127,6 +127,9 @@ pub struct Status {
     pub nodes: Vec<Node>,
     /// Instance counts of all services and schedules.
     pub services: Vec<ServiceCount>,
+    /// Runs that continue although their schedules were deleted, or the ledger has recorded them as lost.
+    #[serde(default)]
+    pub leftover_runs: Vec<cron::LeftoverRun>,
     /// Current problems, most severe first.
     pub problems: Vec<Problem>,
     /// Whether schedules can currently fire; see `ledger`.

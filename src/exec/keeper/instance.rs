@@ -145,6 +145,8 @@ pub(super) struct Instance {
     grace_limit: Option<Instant>,
     /// Whether the whole tree was killed.
     is_killed: bool,
+    /// Whether the keeper has stopped the program because of its time limit.
+    is_timed_out: bool,
     /// The processes that outlived the first process, if no stop was requested.
     leftovers: Option<Leftovers>,
     /// A message to append to the instance's log.
@@ -216,6 +218,7 @@ impl Instance {
             asked: None,
             grace_limit: None,
             is_killed: false,
+            is_timed_out: false,
             leftovers: None,
             notice: None,
             redaction,
@@ -515,7 +518,7 @@ impl Instance {
             _ => self.kill_tree(),
         }
         if !matches!(self.stage, Stage::Starting { .. }) {
-            self.stage = Stage::Ending(Ended { left_behind, ..ended(status) });
+            self.stage = Stage::Ending(Ended { left_behind, is_timed_out: self.is_timed_out, ..ended(status) });
         }
         if left_behind > 0 {
             self.notice = Some(notice(&self.plan, left_behind, &[]));
@@ -671,6 +674,7 @@ impl Instance {
     /// The log message for killing a program that was stopping.
     pub(super) fn kill_notice(&self) -> Option<String> {
         match self.asked.map(|(_, at)| at.elapsed().as_secs()) {
+            Some(_) if self.is_timed_out && self.is_killed => None,
             Some(seconds) => Some(format!("killed: it had not stopped {seconds} s after it was asked to\n")),
             None if self.notified().is_stopping => {
                 Some("killed: it had sent STOPPING=1, but did not exit within its grace period\n".to_owned())
@@ -760,6 +764,19 @@ impl Instance {
         self.signal(signal);
         self.grace_limit = now.checked_add(grace_max);
         Some(now + Duration::from_millis(grace_ms).min(grace_max))
+    }
+
+    /// Stops a program that has reached its time limit, unless it is stopping already. Returns when to kill the tree.
+    pub(super) fn time_out(&mut self, now: Instant) -> Option<Instant> {
+        if !matches!(self.stage, Stage::Running) || self.asked.is_some() {
+            return None;
+        }
+        self.is_timed_out = true;
+        self.stop(now, Duration::MAX)
+    }
+
+    pub(super) fn is_timed_out(&self) -> bool {
+        self.is_timed_out
     }
 
     /// Starts to freeze the run's processes, or thaws them.

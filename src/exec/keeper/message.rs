@@ -9,6 +9,7 @@
 //! | 3 | 0.4.0 | `Hello` to `Extend`; the fields of a plan up to `lease_until`, except `open_files` and `disk_max` |
 //! | 8 | 0.12.1 | `Check` to `Resize`; the other fields of a plan; a job's report |
 //! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets` to `Discard`, `Notified` |
+//! | 9 | 0.14.0 | `timeout_seconds` and `start_by` in a plan; `is_timed_out` in an exit |
 //!
 //! Only a keeper of the node's own version gets launches and start checks, so a new field of a plan needs no version
 //! test unless it matters to a command or a refresh in a running instance (`client/retiring.rs`).

@@ -97,6 +97,8 @@ pub(super) struct Keeper {
     kills: BTreeSet<(Instant, RunId)>,
     /// The expiry times of leases.
     leases: BTreeMap<RunId, Mono>,
+    /// When the runs that have a time limit reach it.
+    timeouts: BTreeMap<RunId, Instant>,
     freezes: BTreeMap<InstanceId, freeze::Freeze>,
     /// The runs by their epoll numbers, which are never reused.
     numbers: BTreeMap<u64, RunId>,
@@ -172,6 +174,7 @@ impl Keeper {
             ending: BTreeSet::new(),
             kills: BTreeSet::new(),
             leases: BTreeMap::new(),
+            timeouts: BTreeMap::new(),
             freezes: BTreeMap::new(),
             numbers: BTreeMap::new(),
             next_number: 0,
@@ -243,7 +246,7 @@ impl Keeper {
             return Some(Instant::now());
         }
         let orphaned = self.alone_since.map(|since| since + self.setup.options.orphan_grace);
-        let kill = self.kills.first().map(|(at, _)| *at);
+        let kill = self.kills.first().map(|(at, _)| at).into_iter().chain(self.timeouts.values()).min().copied();
         let recheck = (!self.ending.is_empty()).then(|| Instant::now() + TREE_RECHECK);
         let lease = self.leases.values().min().map(|until| Instant::now() + until.since(boot_clock()));
         let echo = self.echoes.values().min().copied();
@@ -259,6 +262,9 @@ impl Keeper {
             self.alone_since = None;
             self.stop_replaceable(now);
         }
+        for (run, _) in self.timeouts.extract_if(.., |_, at| *at <= now) {
+            self.kills.extend(self.instances.get_mut(&run).and_then(|one| one.time_out(now)).map(|at| (at, run)));
+        }
         while let Some((at, run)) = self.kills.first().copied().filter(|(at, _)| now >= *at) {
             self.kills.remove(&(at, run));
             // A finished run has no processes to kill.
@@ -268,6 +274,7 @@ impl Keeper {
                     self.kills.insert((until, run));
                     self.ending_by = self.ending_by.map(|by| by.max(until + KILL_WAIT_MAX));
                 }
+                None if instance.is_timed_out() => self.kill(run),
                 None => instance.kill_tree(),
             }
         }
@@ -280,6 +287,15 @@ impl Keeper {
         }
         self.stop_proxy(now);
         self.tell_losses(now);
+    }
+
+    /// Kills a run, and notes in its log if it was stopping.
+    fn kill(&mut self, run: RunId) {
+        let Some(instance) = self.instances.get_mut(&run).filter(|instance| instance.is_alive()) else { return };
+        if let (Some(text), Some((log, _))) = (instance.kill_notice(), self.logs.get_mut(&instance.plan().log_dir)) {
+            log.append(instance.plan().known_run(), Stream::Narun, text.as_bytes());
+        }
+        instance.kill_tree();
     }
 
     /// Kills runs whose lease has expired, because another node may start them.
@@ -478,7 +494,8 @@ impl Keeper {
                 {
                     old.hand_over_ports();
                 }
-                if let Some(instance) = self.instances.get_mut(&run) {
+                // The node notices a timeout too, and many programs abort on a second signal.
+                if let Some(instance) = self.instances.get_mut(&run).filter(|instance| !instance.is_timed_out()) {
                     let log = self.logs.get_mut(&instance.plan().log_dir);
                     if let (Some(why), Some((log, _))) = (why, log) {
                         let text = format!("asked to stop: {why}\n");
@@ -489,14 +506,7 @@ impl Keeper {
             }
             Request::Kill { run } => {
                 self.prepared.take_fallback(&run);
-                if let Some(instance) = self.instances.get_mut(&run).filter(|instance| instance.is_alive()) {
-                    if let (Some(text), Some((log, _))) =
-                        (instance.kill_notice(), self.logs.get_mut(&instance.plan().log_dir))
-                    {
-                        log.append(instance.plan().known_run(), Stream::Narun, text.as_bytes());
-                    }
-                    instance.kill_tree();
-                }
+                self.kill(run);
             }
             Request::Acknowledge { run } => self.acknowledge(run),
             Request::Extend { run, until } => {

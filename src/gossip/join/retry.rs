@@ -15,7 +15,8 @@ use narun_identity::Identity;
 
 use super::{JoinError, request_join};
 
-/// No attempt starts after this time. It outlasts a restart of the issuer or a burst of load, and a user is still there.
+/// No attempt starts after this time. It outlasts a restart of the issuer or a burst of load, and a user is still
+/// there.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The delay between attempts, within which the issuer's rate limit admits further requests.

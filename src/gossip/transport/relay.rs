@@ -149,7 +149,7 @@ async fn deliver(
     stream.write_u8(if protocol.is_some() { ACCEPTED } else { UNSUPPORTED }).await?;
     stream.flush().await?;
     let Some(protocol) = protocol else { return stream.shutdown().await };
-    let arrived = Command::Relay(RelayCommand::Arrived { from, protocol, stream });
+    let arrived = Command::Relay(RelayCommand::Arrived { from, protocol, stream: Box::new(stream) });
     commands.send(arrived).await.map_err(|_| io::ErrorKind::NotConnected.into())
 }
 

@@ -144,6 +144,8 @@ mod switch {
         BothSchedulersRun,
         /// The cron job of a workflow ignores the slots that were decided before the upgrade.
         EarlierSlotsForgotten,
+        /// An edited timetable applies to all undecided slots, also to those before the edit.
+        EditHasNoBoundary,
     }
 
     impl Bug {

@@ -6,9 +6,11 @@ use narun_crdt::document::RevisionId;
 use narun_crdt::upgrade::Turn;
 
 use crate::job::{JobGrant, JobReport, NewJob, QueueSettings, QueueUpdate};
+use crate::rules::Rules;
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
 use crate::states::{StateChange, StateConflict, StateRow};
 use crate::time::{LedgerTime, Slot};
+use crate::timetable::Edit;
 use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, ResealedPlan, WorkflowRunMoves, WorkflowRunStep};
 
 /// What a lease is for.
@@ -42,6 +44,11 @@ impl CronKey {
     pub fn of_workflow(name: &ServiceName) -> Self {
         Self { is_workflow: true, name: name.clone(), node: None }
     }
+
+    /// Whether two cron jobs belong to one spec or workflow. Such keys are adjacent in their order.
+    pub fn is_of_same_schedule(&self, other: &Self) -> bool {
+        self.is_workflow == other.is_workflow && self.name == other.name
+    }
 }
 
 /// The log index at which the session was opened.
@@ -74,7 +81,7 @@ impl std::fmt::Display for Stamped {
 /// A command to the state machine. Each variant names who may propose it.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Command {
-    /// By a node: opens its session. This ends the node's previous session unless that has the same `life`.
+    /// By a node: opens its session. This ends the node's previous session unless that has the same `boot_id`.
     #[n(0)]
     Open {
         #[n(0)]
@@ -82,6 +89,10 @@ pub enum Command {
         /// A random ID of the process, so that a repeated request gets the same session.
         #[n(1)]
         boot_id: u64,
+        /// The keeper's IDs of the attempts that the node has started and not reported as finished. The ledger adopts
+        /// those that it has given up, unless they were superseded. Ignored before [`Rules::V0_14`].
+        #[cbor(n(2), skip_if = "Vec::is_empty")]
+        attempts: Vec<RunId>,
     },
     /// Ends a session. By a node that leaves, or by the leader if the session was not renewed in time.
     #[n(1)]
@@ -323,9 +334,37 @@ pub enum Command {
         #[n(1)]
         after: Option<Turn>,
     },
+    /// By the leader: every member has these rules, which apply from this entry on. 0.13.0 does not know this command
+    /// or the later ones.
+    #[n(100)]
+    UpgradeTo(#[n(0)] Rules),
+    /// By the leader: changes the timetable of a cron job, and creates the cron job if necessary.
+    #[n(101)]
+    Reschedule {
+        #[n(0)]
+        cron_job: CronKey,
+        #[n(1)]
+        edit: Edit,
+    },
+    /// By the leader: sets how long the ledger waits for a node without a session before its attempts are lost.
+    #[n(102)]
+    SetGrace {
+        #[n(0)]
+        seconds: u64,
+    },
 }
 
 impl Command {
+    /// The rules that must apply before the command may be appended, so that every voter can read all of it.
+    pub fn needs(&self) -> Rules {
+        match self {
+            Self::Reschedule { .. } | Self::SetGrace { .. } => Rules::V0_14,
+            Self::Decide(decide) if decide.edition.is_some() => Rules::V0_14,
+            _ if self.needs_upgrade() => Rules::V0_13,
+            _ => Rules::V0_12,
+        }
+    }
+
     /// Whether 0.12.1 cannot read the command, or would drop a part of it.
     pub fn needs_upgrade(&self) -> bool {
         match self {
@@ -377,9 +416,13 @@ pub struct Decide {
     pub gaps: Vec<Gap>,
     #[n(4)]
     pub claim: Option<Claim>,
-    /// The new cursor: the claimed slot, or the end of the last gap. A claim for a manual run does not move the cursor.
+    /// The new cursor: the claimed slot, the end of the last gap, or the end of a period that has no slots left. A
+    /// claim for a manual run does not move the cursor.
     #[n(5)]
     pub upto: Slot,
+    /// The [edition](crate::timetable::Timeline::edition) of the timeline that the proposer used, if any.
+    #[n(6)]
+    pub edition: Option<u64>,
 }
 
 /// Requests permission for one run.

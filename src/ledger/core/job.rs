@@ -192,6 +192,9 @@ pub struct Job {
     /// until a user resumes its queue.
     #[cbor(n(15), skip_if = "crate::is_default")]
     pub is_held: bool,
+    /// The node that was lost during the latest attempt, while that attempt can still be adopted.
+    #[n(16)]
+    pub lost_on: Option<NodeKey>,
 }
 
 /// Restricts a job to one node.

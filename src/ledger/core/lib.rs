@@ -9,10 +9,8 @@
 //! and covers all slots up to the one that it claims. The state machine rejects it if the cursor has moved. If two
 //! nodes claim one slot, the first claim in the log therefore wins and the other is rejected, however late it arrives.
 //!
-//! Voters of different versions must compute the same state. The rules of 0.12.1 therefore apply until the entry
-//! [`command::Command::Upgrade`], which the leader proposes once every member runs 0.13.0 or later.
-//!
-//! - `command`, `run`, `job`, `workflow_run`, `states`, `question`, `survey`, `time`: the shared types.
+//! - `command`, `rules`, `timetable`, `run`, `job`, `workflow_run`, `states`, `question`, `survey`, `time`: the shared
+//!   types.
 //! - `machine`: the replicated state machine.
 //! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
 //! - `leader`: the leader's work outside the log: sessions, leases and time.
@@ -29,11 +27,13 @@ pub mod job;
 pub mod leader;
 pub mod machine;
 pub mod question;
+pub mod rules;
 pub mod run;
 pub mod runner;
 pub mod states;
 pub mod survey;
 pub mod time;
+pub mod timetable;
 pub mod voters;
 pub mod workflow_run;
 

@@ -10,10 +10,12 @@ use narun_core::time::Wall;
 
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
 use crate::job::{ClassSample, Job, JobBlob, JobPage, JobQuery, Offer, QueueCounts, Watched};
+use crate::rules::Rules;
 use crate::run::{Gap, Run, Trigger};
 use crate::states::StateRow;
 use crate::survey::{Survey, SurveyScope};
 use crate::time::Slot;
+use crate::timetable::Timeline;
 use crate::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -267,9 +269,19 @@ pub struct NodeUpdate {
     pub clock_ahead_ms: Option<i64>,
     #[cbor(n(6), default)]
     pub jobs: JobUpdate,
-    /// Whether the ledger has applied [`Command::Upgrade`].
+    /// Whether at least [`Rules::V0_13`] apply.
     #[cbor(n(7), skip_if = "crate::is_default")]
     pub is_upgraded: bool,
+    /// The rules of the last [`Command::UpgradeTo`].
+    #[cbor(n(8), skip_if = "crate::is_default")]
+    pub upgraded_to: Rules,
+}
+
+impl NodeUpdate {
+    /// The rules that the ledger applies.
+    pub fn rules(&self) -> Rules {
+        self.upgraded_to.max(if self.is_upgraded { Rules::V0_13 } else { Rules::V0_12 })
+    }
 }
 
 /// What changed for the jobs of one node.
@@ -314,6 +326,12 @@ pub struct CronUpdate {
     /// Unclaimed manual run requests, oldest first.
     #[n(4)]
     pub asked: Vec<RunRequest>,
+    /// `None` before [`Rules::V0_14`], and for a `preDeploy` command.
+    #[n(5)]
+    pub timeline: Option<Timeline>,
+    /// The last finished run and when its program exited, unless that is unknown.
+    #[n(6)]
+    pub last_exit: Option<(RunId, Wall)>,
 }
 
 /// A user's request for a manual run.

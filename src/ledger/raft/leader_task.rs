@@ -359,7 +359,8 @@ impl LeaderTask {
         };
         let configs = membership.membership().get_joint_config().as_slice();
         self.timing.review(self.own, membership.get_node(&self.own).map(|_| configs));
-        // Heartbeats are not stretched: requests wait for their confirmations, and older voters keep the usual timeouts.
+        // Heartbeats are not stretched: requests wait for their confirmations, and older voters keep the usual
+        // timeouts.
         if is_leader && self.timing.stretch() > 1 && self.guard.takes_part() {
             // This fails only if Raft has stopped, which the next tick notices.
             let _ = self.raft.trigger().heartbeat().await;

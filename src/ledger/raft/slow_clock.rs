@@ -1,7 +1,7 @@
 //! The clock that openraft reads, which can run slower than real time. Shell.
 //!
-//! openraft's timeouts are fixed at startup, and it discards responses that exceed them. A slower clock stretches all of
-//! them in proportion. The clock never runs faster than real time, so no timeout or lease is ever shortened.
+//! openraft's timeouts are fixed at startup, and it discards responses that exceed them. A slower clock stretches all
+//! of them in proportion. The clock never runs faster than real time, so no timeout or lease is ever shortened.
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};

@@ -1,7 +1,7 @@
 //! Derives from response times by how much the ledger's timeouts must be stretched. Pure.
 //!
-//! A response is *late* if it takes longer than the usual timeout of its request. Only late responses stretch a timeout.
-//! A missing response does not, so a node that is down or partitioned never delays a failover.
+//! A response is *late* if it takes longer than the usual timeout of its request. Only late responses stretch a
+//! timeout. A missing response does not, so a node that is down or partitioned never delays a failover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

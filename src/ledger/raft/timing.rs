@@ -21,7 +21,8 @@ const MEASURED_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct Timing {
     clock: SlowClock,
     slowness: Mutex<Slowness>,
-    /// Where an abandoned request is still open. Each occupies a stream, so there is only one for each node and channel.
+    /// Where an abandoned request is still open. Each occupies a stream, so there is only one for each node and
+    /// channel.
     abandoned: Mutex<BTreeSet<(NodeKey, Channel)>>,
 }
 

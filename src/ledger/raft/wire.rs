@@ -211,7 +211,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let standing = Vote::from_leader_id(leader, false).form();
     let last = log_id(1, 4);
     let members = Membership::new_with_defaults(vec![[NodeKey([1; 32]), NodeKey([2; 32])].into()], [NodeKey([3; 32])]);
-    let command = Command::Open { node: NodeKey([2; 32]), boot_id: 7 };
+    let command = Command::Open { node: NodeKey([2; 32]), boot_id: 7, attempts: Vec::new() };
     let stamped = Stamped { at: LedgerTime(9), command: command.clone(), wall: Wall(10) };
     let payloads = [
         openraft::EntryPayload::Blank,

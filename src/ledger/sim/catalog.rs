@@ -9,13 +9,16 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use narun_core::ids::ServiceName;
+use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_ledger::command::{CronKey, LeaseKey};
-use narun_ledger::leader::{Wanted, Wants};
+use narun_ledger::leader::{Wanted, WantedSlots, Wants};
+use narun_ledger::rules::Rules;
 use narun_ledger::runner::{CronPlan, Specs};
 use narun_ledger::time::Slot;
-use narun_spec::schedule::{Schedule, Zone};
-use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
+use narun_ledger::timetable::Timetable;
+use narun_spec::schedule::Zone;
+use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, OnNodeLoss};
 
 use super::EPOCH;
 use super::history::Moment;
@@ -43,6 +46,8 @@ impl Specs for View {
 pub(super) struct Catalog {
     pub(super) cron_jobs: Vec<CronJob>,
     version: u64,
+    /// Whether the ledger starts under the rules of 0.12.1, and is upgraded while the faults go on.
+    is_upgrading: bool,
 }
 
 pub(super) struct CronJob {
@@ -51,7 +56,6 @@ pub(super) struct CronJob {
     pub(super) periods: Vec<Period>,
     /// The hosts in the order in which they should hold the lease.
     order: Vec<usize>,
-    begin: Slot,
 }
 
 /// The state of a cron job from one change to the next.
@@ -67,6 +71,17 @@ pub(super) struct Period {
 impl CronJob {
     pub(super) fn now(&self) -> &Period {
         self.periods.last().expect("a job has a chapter")
+    }
+
+    /// The timetables since the last deletion, oldest first, each with the time of its deploy.
+    fn timetables(&self) -> Vec<(Wall, Arc<Timetable>)> {
+        let of_period = |period: &Period| {
+            Some((EPOCH.plus(Duration::from_millis(period.from)), period.spec.as_ref()?.timetable.clone()?))
+        };
+        let mut timetables: Vec<_> = self.periods.iter().rev().map_while(of_period).collect();
+        timetables.reverse();
+        timetables.dedup_by(|later, earlier| later.1 == earlier.1);
+        timetables
     }
 
     /// The specification of a revision.
@@ -98,10 +113,17 @@ fn policy(random: &mut StdRng, is_long: bool) -> CronPolicy {
     }
 }
 
-fn schedule(random: &mut StdRng) -> Schedule {
-    let every = [1, 1, 2, 2, 3, 5][random.random_range(0..6)];
-    let expression = format!("*/{every} * * * * *");
-    Schedule::parse(&expression, Zone::UTC, "job").expect("it is an expression")
+fn expression(random: &mut StdRng) -> String {
+    format!("*/{} * * * * *", [1, 1, 2, 2, 3, 5][random.random_range(0..6)])
+}
+
+fn plan(schedule: String, policy: CronPolicy, number: u32) -> CronPlan {
+    let cron = CronSpec { schedule, timezone: Zone::UTC, scope: CronScope::Cluster, policy };
+    CronPlan::new("job", &cron, false, RevisionId { number, hash: [0; 4] }).expect("it is an expression")
+}
+
+fn expression_of(plan: &CronPlan) -> &str {
+    &plan.timetable.as_ref().expect("it has slots").expression
 }
 
 /// The second that contains a moment.
@@ -110,47 +132,37 @@ pub(super) fn slot_of(moment: Moment) -> Slot {
 }
 
 impl Catalog {
-    pub(super) fn new(cron_jobs: usize, hosts: usize, random: &mut StdRng) -> Self {
+    pub(super) fn new(cron_jobs: usize, hosts: usize, is_upgrading: bool, random: &mut StdRng) -> Self {
         let cron_job = |number: usize| {
             let is_long = random.random_range(0..10) < 3;
             let runs_for = if is_long { 500..14_000 } else { 20..500 };
             let failures = [0, 0, 10, 40][random.random_range(0..4)];
-            let revision = RevisionId { number: 1, hash: [0; 4] };
             let policy = policy(random, is_long);
-            let spec = CronPlan {
-                schedule: schedule(random),
-                policy,
-                revision,
-                suspended_until: Slot(0),
-                is_on_demand: false,
-                cancelled_before: 0,
-            };
+            let spec = plan(expression(random), policy, 1);
             let name = ServiceName::new(&format!("job-{number}")).expect("it is a name");
             CronJob {
                 key: CronKey { is_workflow: false, name, node: None },
                 behaviour: Behaviour { runs_for, failures },
                 periods: vec![Period { from: 0, spec: Some(spec), nodes: Vec::new() }],
                 order: (0..hosts).map(|turn| (number + turn) % hosts).collect(),
-                begin: Slot::at(EPOCH),
             }
         };
-        Self { cron_jobs: (0..cron_jobs).map(cron_job).collect(), version: 0 }
+        Self { cron_jobs: (0..cron_jobs).map(cron_job).collect(), version: 0, is_upgrading }
     }
 
     /// Deploys all cron jobs.
     pub(super) fn deploy(&mut self, now: Moment) {
         for cron_job in &mut self.cron_jobs {
-            cron_job.begin = slot_of(now);
             cron_job.periods[0].from = now;
         }
     }
 
     /// Changes, deletes or deploys a cron job.
-    pub(super) fn change(&mut self, number: usize, now: Moment, spec: Option<CronPlan>) {
+    pub(super) fn change(&mut self, number: usize, now: Moment, mut spec: Option<CronPlan>) {
         let cron_job = &mut self.cron_jobs[number];
-        // A new revision does not change the cron job's initial cursor.
-        if spec.is_some() && cron_job.now().spec.is_none() {
-            cron_job.begin = slot_of(now);
+        if let Some(spec) = &mut spec {
+            let same = cron_job.now().spec.as_ref().filter(|before| expression_of(before) == expression_of(spec));
+            spec.edited = same.map_or(slot_of(now), |before| before.edited);
         }
         let nodes = cron_job.now().nodes.clone();
         cron_job.periods.push(Period { from: now, spec, nodes });
@@ -159,25 +171,21 @@ impl Catalog {
     pub(super) fn revised(&self, number: usize, random: &mut StdRng) -> CronPlan {
         let cron_job = &self.cron_jobs[number];
         let last = cron_job.periods.iter().rev().find_map(|period| period.spec.as_ref()).expect("it was deployed once");
-        let revision = RevisionId { number: last.revision.number + 1, hash: [0; 4] };
         let is_long = cron_job.behaviour.runs_for.end > 1_000;
-        let schedule = if random.random_range(0..3) == 0 { schedule(random) } else { last.schedule.clone() };
-        CronPlan {
-            schedule,
-            policy: policy(random, is_long),
-            revision,
-            suspended_until: Slot(0),
-            is_on_demand: false,
-            cancelled_before: 0,
-        }
+        let schedule = if random.random_range(0..3) == 0 { expression(random) } else { expression_of(last).to_owned() };
+        plan(schedule, policy(random, is_long), last.revision.number + 1)
     }
 
     /// Builds the view that all hosts will receive, after a change of cron jobs or hosts.
     pub(super) fn publish(&mut self, now: Moment, may_have: impl Fn(usize, usize) -> bool) -> Arc<View> {
         self.version += 1;
         let mut view = View { version: self.version, ..View::default() };
-        // The ledger starts under the rules of 0.12.1, and is upgraded while the faults go on.
-        let mut wants = Wants { may_upgrade: self.version >= 3, version: self.version, leases: BTreeMap::new() };
+        let rules = match self.version {
+            ..3 if self.is_upgrading => Rules::V0_12,
+            3 if self.is_upgrading => Rules::V0_13,
+            _ => Rules::LATEST,
+        };
+        let mut wants = Wants { version: self.version, leases: BTreeMap::new(), rules, grace: None };
         for (number, cron_job) in self.cron_jobs.iter_mut().enumerate() {
             let nodes: Vec<usize> = cron_job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
             let last = cron_job.periods.last_mut().expect("a job has a chapter");
@@ -192,8 +200,10 @@ impl Catalog {
             let Period { spec, nodes, .. } = cron_job.now();
             if let Some(spec) = spec {
                 view.specs.insert(cron_job.key.name.clone(), spec.clone());
-                let wanted =
-                    Wanted { nodes: nodes.iter().map(|host| super::node(*host)).collect(), begin: cron_job.begin };
+                let nodes = nodes.iter().map(|host| super::node(*host)).collect();
+                let mut earlier = cron_job.timetables();
+                let (since, timetable) = earlier.pop().expect("it is deployed");
+                let wanted = Wanted { nodes, since, slots: WantedSlots::By(timetable), scoped_since: EPOCH, earlier };
                 wants.leases.insert(LeaseKey::Cron(cron_job.key.clone()), wanted);
             }
             view.behaviours.insert(cron_job.key.name.clone(), cron_job.behaviour.clone());

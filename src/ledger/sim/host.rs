@@ -299,16 +299,16 @@ impl Node {
                     let _ = inbox.send(Input::Answered(id, answer));
                 }));
             }
-            Act::Launch { cron_job, attempt, run } => {
+            Act::Launch { cron_job, attempt, run, timeout_seconds } => {
                 match view.behaviours.get(&cron_job.name) {
-                    Some(behaviour) => self.keeper.launch(cron_job, attempt, *run, behaviour),
+                    Some(behaviour) => self.keeper.launch(cron_job, attempt, *run, timeout_seconds, behaviour),
                     // A host that has just joined may get the next attempt of a run before it knows the spec.
                     None => drop(self.inbox.send(Input::NotStarted(attempt))),
                 }
             }
             Act::LaunchJob { attempt, job } => {
                 let behaviour = jobs::behaviour(&job.new);
-                self.keeper.launch(jobs::key(), attempt, job.run, &behaviour);
+                self.keeper.launch(jobs::key(), attempt, job.run, job.new.timeout_seconds, &behaviour);
             }
             Act::Stop { attempt } => self.keeper.stop(attempt),
             Act::Acknowledge { attempt } => self.keeper.forget(attempt),

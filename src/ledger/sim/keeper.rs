@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 
-use narun_core::ids::RunId;
+use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::Ended;
 use narun_core::time::Wall;
 use narun_ledger::command::CronKey;
@@ -55,7 +55,9 @@ struct State {
 }
 
 struct Held {
-    is_job: bool,
+    run: RunId,
+    spec: Option<ServiceName>,
+    timeout_seconds: u64,
     /// The index in [`History::starts`].
     number: usize,
     started: Wall,
@@ -84,14 +86,23 @@ impl Keeper {
         state.node = node;
         let held = state.held.iter().map(|(id, held)| HeldAttempt {
             attempt: *id,
-            is_job: held.is_job,
+            run: held.run,
+            spec: held.spec.clone(),
+            timeout_seconds: Some(held.timeout_seconds),
             at: held.started,
             ended: held.ended,
         });
         held.collect()
     }
 
-    pub(super) fn launch(self: &Arc<Self>, cron_job: CronKey, attempt: RunId, run: Run, behaviour: &Behaviour) {
+    pub(super) fn launch(
+        self: &Arc<Self>,
+        cron_job: CronKey,
+        attempt: RunId,
+        run: Run,
+        timeout_seconds: u64,
+        behaviour: &Behaviour,
+    ) {
         let (now, at) = (self.clock.now(), self.clock.moment());
         let mut state = self.lock();
         let delay = Duration::from_millis(state.random.random_range(STARTS_WITHIN));
@@ -105,13 +116,14 @@ impl Keeper {
             });
             return;
         }
-        let (stop, is_job) = (Arc::new(Notify::new()), jobs::is_job(&cron_job));
+        let (stop, id) = (Arc::new(Notify::new()), run.id);
+        let spec = (!jobs::is_job(&cron_job)).then(|| cron_job.name.clone());
         let number = {
             let mut history = self.history();
             history.starts.push(Start { cron_job, run, attempt, host: self.host, at, end: None });
             history.starts.len() - 1
         };
-        let held = Held { is_job, number, started: now.wall, ended: None, stop: stop.clone() };
+        let held = Held { run: id, spec, timeout_seconds, number, started: now.wall, ended: None, stop: stop.clone() };
         state.held.insert(attempt, held);
         let (keeper, power_cuts) = (self.clone(), state.power_cuts);
         tokio::spawn(async move {

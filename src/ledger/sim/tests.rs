@@ -112,6 +112,11 @@ fn a_late_slot_may_wait_for_the_retries_of_an_earlier_one() {
     assert_eq!(live(Setup::brief(6, Bias::Nowhere), None).verdict.violations, Vec::<String>::new());
 }
 
+#[test]
+fn a_claim_that_is_confirmed_after_an_outage_keeps_its_deadline() {
+    assert_eq!(live(Setup::brief(5_009, Bias::Outages), None).verdict.violations, Vec::<String>::new());
+}
+
 /// A setup that exercises what the bug affects.
 fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     let name = format!("{bug:?}");
@@ -217,7 +222,7 @@ caught! {
     a_fence_that_is_used_twice_is_caught: FenceReused from 0,
     a_claim_that_ignores_the_cursor_is_caught: CursorIgnored from 0,
     an_early_claim_is_caught: EarlyClaimTaken from 1,
-    a_forgotten_sync_is_caught: SyncForgotten from 209 in Claims,
+    a_forgotten_sync_is_caught: SyncForgotten from 339 in Claims,
     voters_by_gossip_are_caught: VotersFromGossip from 0,
     a_snapshot_that_forgets_claims_is_caught: SnapshotForgetsClaims from 7,
     a_snapshot_that_forgets_runs_is_caught: SnapshotForgetsRuns from 0,
@@ -236,15 +241,16 @@ caught! {
     clocks_that_nobody_judges_are_caught: ClocksNotJudged from 0 in Clocks,
     a_lease_that_never_moves_is_caught: LeaseNeverMoved from 0 in Users,
     a_lease_that_is_not_taken_away_is_caught: LeaseNotTakenAway from 0 in Users,
-    a_late_word_that_is_taken_is_caught: OldFenceAccepted from 0 in Echoes,
+    a_late_word_that_is_taken_is_caught: OldFenceAccepted from 1 in Echoes,
     a_claim_that_is_not_looked_for_is_caught: UnknownClaimForgotten from 1 in Claims,
     a_deadline_that_is_ignored_is_caught: DeadlineIgnored from 1 in Outages,
     an_old_grant_that_is_carried_out_is_caught: OldGrantCarriedOut from 0 in Stalls,
     slots_from_before_a_deploy_are_caught: BegunBeforeDeploy from 0 in Users,
+    a_slot_from_before_an_edit_is_caught: EditHasNoBoundary from 0 in Users,
     a_job_that_is_submitted_twice_is_caught: JobSubmittedTwice from 0,
-    a_job_that_is_given_out_twice_is_caught: JobGivenTwice from 0,
+    a_job_that_is_given_out_twice_is_caught: JobGivenTwice from 14,
     a_job_that_is_launched_again_is_caught: JobLaunchedAgain from 0,
-    a_late_word_about_a_job_is_caught: OldJobReportTaken from 5 in Echoes,
+    a_late_word_about_a_job_is_caught: OldJobReportTaken from 8 in Echoes,
     a_lost_job_that_runs_again_is_caught: LostJobRerun from 2,
     a_lost_job_that_is_kept_is_caught: LostJobKept from 2,
     a_job_whose_end_is_not_told_is_caught: JobEndNotTold from 0,
@@ -252,7 +258,7 @@ caught! {
     a_cancelled_job_that_runs_on_is_caught: JobCancelIgnored from 30,
     a_step_that_begins_too_early_is_caught: StepBegunEarly from 0,
     a_step_whose_end_is_forgotten_is_caught: StepEndForgotten from 0,
-    steps_of_a_cancelled_workflow_run_that_begin_are_caught: StepsOutliveCancel from 7,
+    steps_of_a_cancelled_workflow_run_that_begin_are_caught: StepsOutliveCancel from 31,
     a_step_outside_of_its_workspace_is_caught: StepLeavesWorkspace from 0,
     runs_of_a_group_that_overlap_are_caught: StepGroupIgnored from 0,
     a_group_that_reaches_into_another_workflow_is_caught: StepGroupsShared from 0,

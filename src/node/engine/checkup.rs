@@ -126,7 +126,7 @@ impl Engine {
             problem(&"ledger", ProblemCode::LedgerFull, text, hint)
         });
         let is_older =
-            |version: &str| self.runs.runner().is_upgraded() && Feature::UpgradedLedger.is_missing_from(version);
+            |version: &str| self.runs.runner().is_upgraded() && self.feature_of_voters().is_missing_from(version);
         let older = self.cluster.members().iter().filter_map(|(key, member)| {
             let version = &self.known.facts(key).filter(|facts| is_older(&facts.version))?.version;
             let text = format!("runs version {version}, which cannot vote in this cluster's upgraded ledger");

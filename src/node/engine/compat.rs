@@ -105,6 +105,8 @@ pub enum Feature {
     MinorityPlacement,
     /// Earlier versions ignore the setting `compat.release`.
     CompatRelease,
+    /// The ledger commits timetables and adopts attempts.
+    Adoption,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -155,7 +157,7 @@ impl Feature {
             | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
-            Self::EmptyVariables | Self::MinorityPlacement | Self::CompatRelease => (0, 14),
+            Self::EmptyVariables | Self::MinorityPlacement | Self::CompatRelease | Self::Adoption => (0, 14),
             Self::SpecField(since) => since,
         }
     }

@@ -67,6 +67,8 @@ pub enum Input {
     Ledger(LedgerEvent),
     /// From a run of this node's proxy.
     Proxy(RunId, Status),
+    /// A run of this node's proxy has stopped responding.
+    ProxySilent(RunId),
     /// The state of this node's host, whenever it changes.
     Host(HostState),
     /// A client request. The response is an [`Effect::Reply`](super::effect::Effect::Reply) with the same ID.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use narun_core::ids::{NodeKey, WorkflowRunId};
 use narun_core::time::Mono;
 use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::rules::Rules;
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Request;
 use crate::out::Out;
@@ -65,9 +67,18 @@ impl Engine {
         out.act(Effect::AskLedger { id, question });
     }
 
+    /// Whether the rules of 0.13.0 are about to apply, or this node is about to learn that they do. Whatever depends on
+    /// the rules waits, so that a new cluster or a restarted node never follows those of 0.12.1 for a moment.
+    pub(crate) fn awaits_upgrade(&self) -> bool {
+        match self.runs.runner().rules() {
+            None => self.all_know("this", Feature::UpgradedLedger).is_ok(),
+            Some(rules) => rules < Rules::V0_13 && self.all_support(Feature::UpgradedLedger),
+        }
+    }
+
     /// Whether the ledger knows surveys and has responded recently.
     pub(crate) fn may_survey(&self) -> bool {
-        self.runs.runner().is_upgraded() && !self.runs.is_ledger_silent()
+        (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !self.runs.is_ledger_silent()
     }
 
     pub(crate) fn call_answered(&mut self, call: Call, answer: Answer, out: &mut Out) {

@@ -397,6 +397,7 @@ impl Engine {
             Input::Upgrade(outcome) => self.apply_upgrade_outcome(outcome),
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Proxy(run, status) => self.apply_proxy_status(run, status),
+            Input::ProxySilent(run) => self.apply_proxy_silence(run, out),
             Input::Host(state) => {
                 if state.unwritable != self.host.unwritable {
                     self.mark_all_services();
@@ -450,6 +451,7 @@ impl Engine {
             self.leftovers.next_deadline(),
             self.transfers.next_deadline(),
             self.acks.next_deadline(),
+            self.unsynced.next_deadline(),
             Some(self.housekeeping.next_deadline()),
         ];
         deadlines.into_iter().flatten().min().expect("a round of anti-entropy is always due some time")

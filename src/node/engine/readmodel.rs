@@ -17,7 +17,6 @@ use narun_crdt::roster::HashPart;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
-use crate::compat::Feature;
 use crate::services::outcomes::Outcomes;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
@@ -53,6 +52,7 @@ impl ReadModel {
             services: new.services,
             apps: keep(&old.apps, new.apps),
             instances: keep(&old.instances, new.instances),
+            leftover_runs: keep(&old.leftover_runs, new.leftover_runs),
             routes: keep(&old.routes, new.routes),
             certificates: new.certificates,
             backup_targets: new.backup_targets,
@@ -72,13 +72,14 @@ impl ReadModel {
             problems: keep(&old.problems, new.problems),
             former: keep(&old.former, new.former),
             is_ledger_upgraded: new.is_ledger_upgraded,
-            are_members_upgraded: new.are_members_upgraded,
+            awaits_upgrade: new.awaits_upgrade,
             overlooked: new.overlooked,
         };
         let same = Arc::ptr_eq(&old.nodes, &view.nodes)
             && Arc::ptr_eq(&old.services, &view.services)
             && Arc::ptr_eq(&old.apps, &view.apps)
             && Arc::ptr_eq(&old.instances, &view.instances)
+            && Arc::ptr_eq(&old.leftover_runs, &view.leftover_runs)
             && Arc::ptr_eq(&old.routes, &view.routes)
             && Arc::ptr_eq(&old.certificates, &view.certificates)
             && Arc::ptr_eq(&old.backup_targets, &view.backup_targets)
@@ -97,8 +98,7 @@ impl ReadModel {
             && Arc::ptr_eq(&old.audit_entries, &view.audit_entries)
             && Arc::ptr_eq(&old.problems, &view.problems)
             && Arc::ptr_eq(&old.former, &view.former)
-            && (old.is_ledger_upgraded, old.are_members_upgraded)
-                == (view.is_ledger_upgraded, view.are_members_upgraded)
+            && (old.is_ledger_upgraded, old.awaits_upgrade) == (view.is_ledger_upgraded, view.awaits_upgrade)
             && old.overlooked == view.overlooked;
         if !same {
             self.view = Arc::new(view);
@@ -174,6 +174,7 @@ impl Engine {
         if some_nodes {
             view.nodes = self.node_views(&view.nodes, &view.instances);
             view.routes = Arc::new(self.route_views());
+            view.leftover_runs = Arc::new(self.leftover_runs());
         }
         if some_files {
             view.files = Arc::new(self.files.views());
@@ -194,7 +195,7 @@ impl Engine {
             view.former = Arc::new(self.former_members());
             view.departed = Arc::new(self.departed());
             view.is_ledger_upgraded = self.runs.runner().is_upgraded();
-            view.are_members_upgraded = self.all_support(Feature::UpgradedLedger);
+            view.awaits_upgrade = self.awaits_upgrade();
             view.services = self.service_rows(&view.services);
         } else {
             self.renew_rows(&mut view.services, &rows);

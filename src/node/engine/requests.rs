@@ -40,8 +40,9 @@ pub(crate) const SERVICES_MAX: usize = 10_000;
 
 pub(crate) type Answer = Result<Response, Refusal>;
 
-/// The cause recorded in the revision that `cron pause` writes.
+/// The causes recorded in the revisions that `cron pause` and `cron resume` write.
 pub(crate) const PAUSE: &str = "pause";
+pub(crate) const RESUME: &str = "resume";
 
 impl Engine {
     pub(crate) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
@@ -224,6 +225,7 @@ impl Engine {
             _ => Vec::new(),
         };
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &images, false));
         notes.extend(self.freeze_note(&spec, &images));
         notes.extend(crate::blobs::containers::volume_note(&spec, &images));
@@ -606,7 +608,7 @@ impl Engine {
             return Ok(unchanged(service));
         }
         cron.policy.suspend = suspended;
-        let draft = Draft { stopped, ..Draft::like(service, if suspended { PAUSE } else { "resume" }) };
+        let draft = Draft { stopped, ..Draft::like(service, if suspended { PAUSE } else { RESUME }) };
         Ok(self.revise(&spec, draft, false, out).0)
     }
 

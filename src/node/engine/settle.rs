@@ -38,6 +38,7 @@ impl Engine {
         self.settle_network(out);
         self.look_at_store();
         self.look_at_proxy();
+        self.look_at_disk();
         self.settle_cluster(out);
         self.settle_time();
         self.look_at_singletons();
@@ -49,6 +50,10 @@ impl Engine {
             self.settle_services(out);
         }
         self.settle_runs(out);
+        if self.look_at_attempts() {
+            self.settle_cluster(out);
+            self.settle_services(out);
+        }
         if self.dirty.has_blobs() {
             // Attempts may wait for binaries that nothing else here needs.
             self.settle_services(out);
@@ -166,6 +171,8 @@ impl Engine {
                 .chain(self.store_problem())
                 .chain(self.keeper_problems())
                 .chain(self.proxies.problem())
+                .chain(self.runs.health.problems())
+                .chain(self.unsynced.problem().filter(|_| self.host.unwritable.is_none()))
                 .collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),
@@ -174,6 +181,8 @@ impl Engine {
             http_ip: self.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
             is_disk_full: self.host.is_disk_full,
             proxy: Some(self.config.proxy.facts),
+            is_keeper_silent: self.runs.health.is_keeper_silent,
+            leftover_runs: self.runs.health.leftovers.clone(),
         }
     }
 

@@ -16,10 +16,11 @@ use narun_crdt::testing::HashSignatures;
 use narun_gossip_core::event::{Admit, NetworkEvent};
 use narun_gossip_core::membership::{Believed, Liveness};
 use narun_gossip_core::message::Message;
+use narun_ledger_core::question::{Answer, Question};
 use narun_spec::ServiceSpec;
 
 use crate::effect::{Committed, Effect, Response, Table};
-use crate::input::{Deploy, FilesEvent, Request};
+use crate::input::{Deploy, FilesEvent, LedgerEvent, Request};
 use crate::view::{InstanceState, RevisionStatus};
 use crate::*;
 
@@ -164,6 +165,14 @@ impl Node {
         self.requests += 1;
         let id = self.requests;
         self.input(Input::Request { id, request });
+        // This node has no ledger.
+        let surveys = self.take(|effect| match effect {
+            Effect::AskLedger { id, question: Question::Survey(_) } => Some(*id),
+            _ => None,
+        });
+        for id in surveys {
+            self.input(Input::Ledger(LedgerEvent::Answered { id, answer: Answer::NotLeader { leader: None } }));
+        }
         let at = self.effects.iter().position(|effect| matches!(effect, Effect::Reply { id: of, .. } if *of == id));
         match self.effects.remove(at.expect("every request is answered")) {
             Some(Effect::Reply { response, .. }) => response,

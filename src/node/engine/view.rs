@@ -39,6 +39,8 @@ pub struct View {
     pub apps: Arc<AppsView>,
     /// All reported or desired instances, by service, index and node.
     pub instances: Arc<Vec<InstanceView>>,
+    /// The runs that continue although their schedules were deleted, or the ledger has closed them.
+    pub leftover_runs: Arc<Vec<LeftoverRun>>,
     /// All routes, by host and path.
     pub routes: Arc<Vec<RouteView>>,
     pub certificates: Arc<CertificatesView>,
@@ -72,8 +74,8 @@ pub struct View {
     pub departed: Arc<Vec<crate::cluster::departed::Departed>>,
     /// Whether the ledger accepts the commands of this version, as far as this node knows.
     pub is_ledger_upgraded: bool,
-    /// Whether every member runs this version or a later one, so that the ledger is upgraded or about to be.
-    pub are_members_upgraded: bool,
+    /// Whether the ledger is about to be upgraded, or this node is about to learn that it is.
+    pub awaits_upgrade: bool,
     /// How often a full settle found work that the dirty flags had missed. Anything but zero is a bug.
     pub overlooked: u64,
 }
@@ -534,13 +536,26 @@ pub struct WorkflowView {
     pub outline: Option<Arc<Outline>>,
 }
 
+/// A run that has a program on a node, and is not an open run of any schedule.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeftoverRun {
+    pub schedule: ServiceName,
+    pub run: RunId,
+    pub node: NodeName,
+}
+
 impl WorkflowView {
     /// Where the workflow's runs report their state.
     pub fn status_target(&self) -> Option<&StatusTarget> {
         self.outline.as_ref()?.triggers.webhook.as_ref()?.status.as_ref()
     }
 
-    /// Since when the workflow has had its schedule. Earlier slots get no run.
+    /// Since when the workflow has had any schedule without a pause. Earlier slots get no run.
+    pub(crate) fn resumed_at(&self) -> Wall {
+        self.file.resumed_at.unwrap_or_else(|| self.scheduled_since())
+    }
+
+    /// Since when the workflow has had its current schedule.
     pub fn scheduled_since(&self) -> Wall {
         self.file.scheduled_since.unwrap_or(self.file.at)
     }

@@ -191,7 +191,8 @@ impl Bucket {
         Ok(results)
     }
 
-    /// Prunes every series, even after one has failed. `kept` has the IDs for [`Series::prune`] by the name of a series.
+    /// Prunes every series, even after one has failed. `kept` has the IDs for [`Series::prune`] by the name of a
+    /// series.
     pub fn prune(&self, kept: impl Fn() -> BTreeMap<String, BTreeSet<String>>) -> Result<Pruned, Error> {
         let packs = self.client.list("packs")?;
         let directories: BTreeSet<&str> = packs.iter().filter_map(|pack| Some(pack.name.split_once('/')?.0)).collect();

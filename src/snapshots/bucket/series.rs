@@ -144,8 +144,8 @@ impl Series {
         }
     }
 
-    /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing unless it has read the
-    /// list of packs of every snapshot that the bucket lists or that `kept` returns.
+    /// Deletes the objects that no snapshot uses, unless an upload is running. It deletes nothing unless it has read
+    /// the list of packs of every snapshot that the bucket lists or that `kept` returns.
     ///
     /// `kept` returns the IDs that the catalog has in this series. It is called after the labels were read, so that a
     /// concurrent deletion is no failure.

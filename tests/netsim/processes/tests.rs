@@ -72,6 +72,8 @@ impl Bench {
             network: None,
             instance,
             release: None,
+            start_by: None,
+            timeout_seconds: None,
         }
     }
 

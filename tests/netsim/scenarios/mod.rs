@@ -69,6 +69,14 @@ fn scenario_with_skew<F: Future<Output = ()>>(name: &str, hosts: usize, skew_min
     }
 }
 
+/// Waits until the first host has the facts of all others, so that it considers them for programs.
+async fn until_facts(world: &mut World) {
+    let known = |world: &World| world.view(0).nodes.iter().filter(|node| node.capacity.is_some()).count();
+    let has_all =
+        |world: &World| if known(world) == world.hosts.len() { Ok(()) } else { Err(known(world).to_string()) };
+    world.until(REST, "the facts of all nodes", has_all).await;
+}
+
 /// Waits until the cluster has converged, without healing anything first.
 async fn at_rest(world: &mut World, dead: &[usize]) {
     world.until(REST, "at rest", |world| invariants::at_rest(world, dead)).await;

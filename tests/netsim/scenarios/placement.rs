@@ -161,6 +161,7 @@ fn concurrent_deploys_and_a_failover_use_unreserved_memory() {
 fn a_minority_takes_over_only_what_fits() {
     scenario("a_minority_takes_over_only_what_fits", 4, async |mut world| {
         let web = ["web".to_owned()];
+        until_facts(&mut world).await;
         deployed(&mut world, 0, reserving("web", 2_000, |name| Deployment::new(name, name, anywhere(8)))).await;
         at_rest(&mut world, &[]).await;
         assert_eq!(counts(&world, &web), [2, 2, 2, 2]);

@@ -11,7 +11,7 @@ use narun_core::proxy::proxy_instance;
 
 use super::fixture::{self, Ingress};
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
-use crate::host::{is_root, kill, lives};
+use crate::host::{hang, is_root, kill, lives};
 
 const PROGRAM: &str = concat!("#!/usr/bin/python3\n", include_str!("abrupt.py"));
 
@@ -110,6 +110,17 @@ fn updates_rollbacks_and_scaling_lose_no_request() {
         deploy(&cluster, "v3", 0.0, "replicas: 1, order: start-first");
         eventually("the old run to exit", || (!lives(old)).then_some(()));
     });
+}
+
+#[test]
+fn a_proxy_that_hangs_is_replaced() {
+    let (cluster, ingress) = fixture::cluster(1, 1);
+    deploy(&cluster, "v1", 0.0, "replicas: 1");
+    serves(ingress[0].http);
+    let hung = proxy(&cluster[0]);
+    hang(hung);
+    eventually("the proxy to be killed", || (!lives(hung)).then_some(()));
+    serves(ingress[0].http);
 }
 
 #[test]

@@ -23,13 +23,15 @@ use tokio::time::{Instant, sleep_until};
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{Kept, LaunchPlan, ProcessEvent};
 use narun_core::ports::GivenPort;
+use narun_core::proxy::proxy_instance;
 use narun_core::reason;
 use narun_secrets::vault::Vault;
 
 use super::place::{ClientError, Connected, Link, Place, RETRY_FIRST, RETRY_LONGEST, send_with};
 use super::sessions::Sessions;
+use super::watchdog::Watchdog;
 use super::{failed, reports, request_of};
-use crate::keeper::message::{Event, Request};
+use crate::keeper::message::{Event, Request, VERSION_0_12};
 use crate::keeper::socket::Socket;
 use crate::sandbox::root;
 
@@ -44,6 +46,7 @@ pub(super) struct Connection {
     pub(super) version: u32,
     /// The keeper's PID, while it may have instances.
     pub(super) pid: Option<i32>,
+    watchdog: Option<Watchdog>,
     /// Requests that have not been sent. The engine's table bounds their number.
     outbox: VecDeque<Outgoing>,
     /// The request that is being sent. Only this one contains decrypted secrets.
@@ -108,6 +111,7 @@ impl Connection {
             state: State::Gone,
             version: connected.version,
             pid: None,
+            watchdog: None,
             outbox: VecDeque::new(),
             sending: None,
             runs: BTreeMap::new(),
@@ -146,6 +150,19 @@ impl Connection {
 
     pub(super) fn is_shutting_down(&self) -> bool {
         self.shutdown.is_some()
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.watchdog.as_ref().is_some_and(Watchdog::is_silent)
+    }
+
+    /// Checks that the keeper responds. Call at the watchdog's interval.
+    pub(super) fn check(&mut self) {
+        if self.watchdog.as_mut().is_some_and(Watchdog::check) {
+            // The cheapest requests that have a response in each version. The proxy has no terminal.
+            let is_old = self.version < VERSION_0_12;
+            self.send(if is_old { Request::List } else { Request::Terminal { instance: proxy_instance() } });
+        }
     }
 
     /// Queues a request, and remembers it if it must be resent after a reconnect.
@@ -214,7 +231,7 @@ impl Connection {
                 },
                 State::Reconnecting(attempt) => {
                     let Some(connected) = attempt.await else {
-                        (self.state, self.pid) = (State::Gone, None);
+                        (self.state, self.pid, self.watchdog) = (State::Gone, None, None);
                         return Update::Gone;
                     };
                     let missed = self.catch_up(&connected.kept);
@@ -320,6 +337,7 @@ impl Connection {
 
     /// Records an event of the keeper, and returns what the engine must learn of it.
     fn receive(&mut self, event: Event, mut given: Vec<OwnedFd>) -> Vec<ProcessEvent> {
+        self.watchdog.iter_mut().for_each(Watchdog::heard);
         match event {
             Event::Launched { run, pid, at, enforced } => {
                 let ports = self.answered(&run).unwrap_or_default();
@@ -408,6 +426,7 @@ impl Connection {
     fn open(&mut self, connected: Connected) -> Vec<Kept> {
         let Connected { link, version, kept, .. } = connected;
         (self.version, self.pid, self.state) = (version, link.get_ref().peer(), State::Open(link));
+        self.watchdog = self.pid.and_then(Watchdog::of);
         // A client that loses its command requests it again.
         self.sessions.broke();
         self.pending.retain(|_, plan| !plan.is_handed());

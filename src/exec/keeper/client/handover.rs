@@ -154,5 +154,7 @@ fn helper(place: &Place, service: ServiceName, sockets: &[GivenSocket]) -> Launc
         may_deploy: false,
         root: None,
         network: None,
+        start_by: None,
+        timeout_seconds: None,
     }
 }

@@ -3,12 +3,13 @@
 //! One task (`router`) owns the connections. The *current* keeper has the node's version and gets every start. A keeper
 //! of any other version is *retiring*: it keeps its runs until they finish, and then exits. A broken connection is
 //! restored transparently (`connection`). The engine is notified only if a keeper itself is gone, after all of that
-//! keeper's instances have exited. A lost current keeper is replaced.
+//! keeper's instances have exited. A lost current keeper is replaced, and a keeper that hangs is killed (`watchdog`).
 
 mod router;
 
 mod connection;
 mod retiring;
+mod watchdog;
 
 mod handover;
 mod place;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Kept, LaunchPlan, Limitation, ProcessEvent};
@@ -19,6 +20,7 @@ use super::ports::Ports;
 use super::prepare::Preparation;
 use super::retiring::Retiring;
 use super::startup::Keepers;
+use super::watchdog::CHECK_EVERY;
 use super::{Ask, failed, reports, request_of};
 use crate::keeper::message::{Request, VERSION_0_12};
 
@@ -36,6 +38,8 @@ pub(super) struct Router {
     events: Vec<ProcessEvent>,
     /// Whether the engine was told that all keepers are gone, and waits for the table of the next one.
     is_table_due: bool,
+    /// Whether the engine was told that a keeper does not respond.
+    is_silent: bool,
     /// The callers that wait for a shutdown to finish.
     waiters: Vec<oneshot::Sender<()>>,
     pub(super) pids: watch::Sender<Vec<i32>>,
@@ -59,6 +63,7 @@ impl Router {
             names: RunNames::default(),
             events: Vec::new(),
             is_table_due: false,
+            is_silent: false,
             waiters: Vec::new(),
             pids: watch::Sender::default(),
             limitations: watch::Sender::default(),
@@ -72,7 +77,13 @@ impl Router {
 
     /// Runs until all clients are gone, or until all keepers have exited after a shutdown request.
     pub(super) async fn run(mut self) {
+        let mut checks = interval_at(Instant::now() + CHECK_EVERY, CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let is_silent = self.connections().any(|connection| connection.is_silent());
+            if std::mem::replace(&mut self.is_silent, is_silent) != is_silent {
+                self.events.push(ProcessEvent::KeeperSilent(is_silent));
+            }
             self.deliver().await;
             if self.current.is_gone() && self.retiring.is_empty() {
                 for waiter in self.waiters {
@@ -88,6 +99,7 @@ impl Router {
                 prepared = self.preparation.next() => for (plan, outcome) in prepared {
                     self.looked_up(plan, outcome);
                 },
+                _ = checks.tick() => self.connections().for_each(Connection::check),
                 ask = self.queue.recv() => match ask {
                     Some(ask) => self.ask(ask),
                     None => break,

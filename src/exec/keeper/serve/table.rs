@@ -100,6 +100,9 @@ impl Keeper {
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
             return Err("its lease expired before it could start".to_owned());
         }
+        if plan.start_by.is_some_and(|until| until <= super::boot_clock()) {
+            return Err("the keeper did not respond in time to start it".to_owned());
+        }
         crate::logs::mark_if_unredacted(&plan)?;
         if plan.check.is_none() && self.release(&plan) {
             return Ok(());
@@ -342,6 +345,8 @@ impl Keeper {
                     log.note(instance.plan().known_run(), &Happened::Resized(size));
                 }
             }
+            let limit = instance.plan().timeout_seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
+            self.timeouts.extend(limit.and_then(|limit| Some((run, Instant::now().checked_add(limit)?))));
             let enforced = instance.enforced().clone();
             Self::wait_on(&self.epoll, instance, instance.number(), Part::Notify);
             self.tell(Event::Launched { run, pid, at, enforced });
@@ -386,6 +391,7 @@ impl Keeper {
         checks::clean_up(instance.plan());
         self.close_log(&log_dir);
         self.leases.remove(&run);
+        self.timeouts.remove(&run);
         self.numbers.remove(&number);
         self.ending.remove(&run);
         // No process can escape a PID namespace.

@@ -24,7 +24,7 @@ pub(in crate::transport) enum RelayCommand {
     /// Dials the opener of a relayed stream. The reply is whether it is a member that is not banned.
     DialBack { to: NodeKey, reply: oneshot::Sender<bool> },
     /// A relayed stream for its acceptor.
-    Arrived { from: NodeKey, protocol: Protocol, stream: Stream },
+    Arrived { from: NodeKey, protocol: Protocol, stream: Box<Stream> },
 }
 
 impl Mesh {

@@ -11,15 +11,16 @@ use narun_core::time::Mono;
 
 use super::clocks::{ClockStatus, Clocks};
 use super::renewals::Renewals;
-use super::{PROPOSE_AGAIN, Wanted, Wants, is_to_propose};
+use super::{PROPOSE_AGAIN, Wanted, WantedSlots, Wants, is_to_propose};
 use crate::command::{Command, CronKey, LeaseKey, SessionId};
 use crate::machine::Machine;
+use crate::time::Slot;
 
 /// Maximum leases moved per round. 10,000 leases move within half a second, in batches of a few hundred kilobytes.
-const GRANTS_MAX: usize = 2_000;
+pub(super) const GRANTS_MAX: usize = 2_000;
 
 /// How long a spec must be missing before its cron job counts as deleted. A new leader's catalog may be stale.
-const ABSENT_FOR: Duration = Duration::from_secs(10);
+pub(super) const ABSENT_FOR: Duration = Duration::from_secs(10);
 
 /// Pending lease moves and retirements.
 #[derive(Debug, Default)]
@@ -32,6 +33,8 @@ pub(super) struct Assignment {
     misplaced: BTreeMap<LeaseKey, Option<Mono>>,
     /// Cron jobs without a spec: since when, and when their retirement was last proposed.
     absent: BTreeMap<CronKey, (Mono, Option<Mono>)>,
+    /// The cron jobs of a spec's former scope that need a holder for the slots before the change.
+    former: BTreeMap<LeaseKey, Wanted>,
 }
 
 /// The versions of everything that decides who should hold which lease.
@@ -90,26 +93,35 @@ impl Assignment {
 
     fn scan(&mut self, now: Mono, wants: &Wants, choice: &Choice<'_>) {
         self.scanned = now;
-        let misplaced = wants.leases.iter().filter(|(lease, wanted)| choice.of(lease, wanted).is_some());
-        self.misplaced =
-            misplaced.map(|(lease, _)| (lease.clone(), self.misplaced.get(lease).copied().flatten())).collect();
-        let mut absent = BTreeMap::new();
-        for cron_job in choice.machine.cron_jobs() {
-            if choice.machine.has_spec(cron_job) && !wants.leases.contains_key(&LeaseKey::Cron(cron_job.clone())) {
+        let (mut absent, machine) = (BTreeMap::new(), choice.machine);
+        self.former.clear();
+        for cron_job in machine.cron_jobs() {
+            let lease = LeaseKey::Cron(cron_job.clone());
+            if wants.leases.contains_key(&lease) {
+                continue;
+            }
+            if machine.has_spec(cron_job) {
                 absent.insert(cron_job.clone(), self.absent.get(cron_job).copied().unwrap_or((now, None)));
+            }
+            if has_undecided_slots(cron_job, machine) {
+                self.former.extend(of_former_scope(cron_job, wants).map(|wanted| (lease, wanted)));
             }
         }
         self.absent = absent;
+        let misplaced =
+            wants.leases.iter().chain(&self.former).filter(|(lease, wanted)| choice.of(lease, wanted).is_some());
+        self.misplaced =
+            misplaced.map(|(lease, _)| (lease.clone(), self.misplaced.get(lease).copied().flatten())).collect();
     }
 
     /// Returns the next lease moves, and drops completed moves from the list.
     fn moves(&mut self, now: Mono, wants: &Wants, choice: &Choice<'_>) -> Vec<Command> {
         let mut grants = Vec::new();
         self.misplaced.retain(|lease, proposed| {
-            let Some(wanted) = wants.leases.get(lease) else { return false };
+            let Some(wanted) = wants.leases.get(lease).or(self.former.get(lease)) else { return false };
             let Some(to) = choice.of(lease, wanted) else { return false };
             if grants.len() < GRANTS_MAX && is_to_propose(proposed, now) {
-                let begin = choice.clocks.begin(wanted.begin, now);
+                let begin = choice.clocks.begin(Slot::at(wanted.since), now);
                 grants.push(Command::Grant { lease: lease.clone(), to, begin });
             }
             true
@@ -120,11 +132,28 @@ impl Assignment {
     fn retirements(&mut self, now: Mono, machine: &Machine) -> Vec<Command> {
         self.absent.retain(|cron_job, _| machine.has_spec(cron_job));
         let due = self.absent.iter_mut().filter_map(|(cron_job, (since, proposed))| {
-            let is_due = now.since(*since) >= ABSENT_FOR && is_to_propose(proposed, now);
+            let lease = LeaseKey::Cron(cron_job.clone());
+            let is_deciding = self.former.contains_key(&lease)
+                && machine.holder(&lease).is_some()
+                && has_undecided_slots(cron_job, machine);
+            let is_due = now.since(*since) >= ABSENT_FOR && !is_deciding && is_to_propose(proposed, now);
             is_due.then(|| Command::Retire { cron_job: cron_job.clone() })
         });
         due.take(GRANTS_MAX).collect()
     }
+}
+
+fn has_undecided_slots(key: &CronKey, machine: &Machine) -> bool {
+    machine.timeline(key).is_some_and(|timeline| timeline.current.is_some() || !timeline.earlier.is_empty())
+}
+
+/// The candidates for an unwanted cron job, if its spec now has the other scope.
+fn of_former_scope(key: &CronKey, wants: &Wants) -> Option<Wanted> {
+    let others = wants.of_schedule(key).filter(|(other, _)| other.node.is_some() != key.node.is_some());
+    let mut others = others.filter(|(_, wanted)| matches!(wanted.slots, WantedSlots::By(_))).peekable();
+    let since = others.peek()?.1.since;
+    let nodes = key.node.map_or_else(|| others.filter_map(|(other, _)| other.node).collect(), |node| vec![node]);
+    Some(Wanted { nodes, since, ..Wanted::default() })
 }
 
 /// The inputs that decide which session should hold a lease.

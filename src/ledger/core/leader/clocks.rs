@@ -103,6 +103,11 @@ impl Clocks {
         self.median.and_then(|median| u64::try_from(median + Lead::from(now.0)).ok()).map(Wall)
     }
 
+    /// Like [`Self::calendar`], but `None` while a wrong clock may be the median.
+    pub(super) fn settled_calendar(&self, now: Mono) -> Option<Wall> {
+        self.calendar(now).filter(|_| self.is_settled)
+    }
+
     /// The initial cursor of a spec deployed at `deployed`, by the deploying node's clock. If that clock was ahead, the
     /// current time is used so that the spec does not start late. Otherwise the deploy time is used, and no earlier
     /// slot runs.

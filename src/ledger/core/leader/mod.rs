@@ -5,11 +5,13 @@
 //!
 //! Each new leader starts with a fresh [`Leader`]. `renewals` tracks which sessions are alive, `clocks` which wall
 //! clocks can be trusted, `assignment` which node should hold which lease and which cron jobs are deleted,
-//! `distribution` which node gets which job, and `progress` which workflow steps are next.
+//! `edits` where the boundary of an edited schedule is, `distribution` which node gets which job, and `progress` which
+//! workflow steps are next.
 
 mod assignment;
 mod clocks;
 mod distribution;
+mod edits;
 mod progress;
 mod renewals;
 
@@ -17,6 +19,7 @@ mod renewals;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::NodeKey;
@@ -25,12 +28,15 @@ use narun_core::time::{Mono, Now, Wall};
 use self::assignment::Assignment;
 use self::clocks::Clocks;
 use self::distribution::Distribution;
+use self::edits::Edits;
 use self::progress::Progress;
 use self::renewals::Renewals;
-use crate::command::{Command, LeaseKey, SessionId};
+use crate::command::{Command, CronKey, LeaseKey, SessionId};
 use crate::job::Offer;
 use crate::machine::Machine;
-use crate::time::{LedgerTime, Slot};
+use crate::rules::Rules;
+use crate::time::LedgerTime;
+use crate::timetable::Timetable;
 
 pub use self::renewals::SESSION_TTL;
 
@@ -51,8 +57,22 @@ pub struct Wants {
     pub version: u64,
     /// All leases that should exist. A cron job that is missing here was deleted.
     pub leases: BTreeMap<LeaseKey, Wanted>,
-    /// Whether every member can read [`Command::Upgrade`].
-    pub may_upgrade: bool,
+    /// The latest rules that every member has.
+    pub rules: Rules,
+    /// How long to wait for a node without a session before its attempts are lost. `None` changes nothing.
+    pub grace: Option<Duration>,
+}
+
+impl Wants {
+    /// The wanted cron jobs of the spec or workflow that `key` belongs to.
+    fn of_schedule<'a>(&'a self, key: &'a CronKey) -> impl Iterator<Item = (&'a CronKey, &'a Wanted)> {
+        self.leases.range(LeaseKey::Cron(CronKey { node: None, ..key.clone() })..).map_while(|(lease, wanted)| {
+            match lease {
+                LeaseKey::Cron(other) if other.is_of_same_schedule(key) => Some((other, wanted)),
+                _ => None,
+            }
+        })
+    }
 }
 
 /// The candidates for one lease.
@@ -60,9 +80,26 @@ pub struct Wants {
 pub struct Wanted {
     /// The eligible nodes, in order of preference.
     pub nodes: Vec<NodeKey>,
-    /// When the spec was deployed, by the deploying node's clock. Used for a cron job that is new, or deployed again
-    /// after deletion.
-    pub begin: Slot,
+    /// When the spec got its timetable and its scope, by the deploying node's clock. A cron job that is new, or
+    /// deployed again after deletion, has no earlier slots.
+    pub since: Wall,
+    pub slots: WantedSlots,
+    /// When the spec got its scope, and with `cronScope: node` its nodes.
+    pub scoped_since: Wall,
+    /// The timetables that the spec had before, oldest first, each with the time of its deploy. A leader misses some of
+    /// them if the spec is edited repeatedly while there is no majority.
+    pub earlier: Vec<(Wall, Arc<Timetable>)>,
+}
+
+/// The slots of a lease's cron job.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum WantedSlots {
+    /// The lease is a singleton's, or this version cannot read the spec.
+    #[default]
+    Unknown,
+    /// The cron job runs only on request.
+    None,
+    By(Arc<Timetable>),
 }
 
 /// The state of one leader since its election.
@@ -73,11 +110,13 @@ pub struct Leader {
     renewals: Renewals,
     clocks: Clocks,
     assignment: Assignment,
+    edits: Edits,
     distribution: Distribution,
     progress: Progress,
-    /// When a [`Command::Tick`], a [`Command::Upgrade`] and [`Command::Forget`]s were last proposed.
+    /// When a [`Command::Tick`], an upgrade, a grace period and [`Command::Forget`]s were last proposed.
     ticked: Option<Mono>,
     upgraded: Option<Mono>,
+    graced: Option<Mono>,
     forgot: Option<Mono>,
 }
 
@@ -89,10 +128,12 @@ impl Leader {
             renewals: Renewals::begin(now, machine),
             clocks: Clocks::default(),
             assignment: Assignment::default(),
+            edits: Edits::default(),
             distribution: Distribution::default(),
             progress: Progress::default(),
             ticked: None,
             upgraded: None,
+            graced: None,
             forgot: None,
         }
     }
@@ -155,9 +196,16 @@ impl Leader {
         if machine.is_due(time) && is_to_propose(&mut self.ticked, mono) {
             commands.push(Command::Tick);
         }
-        if wants.may_upgrade && !machine.is_upgraded() && is_to_propose(&mut self.upgraded, mono) {
-            commands.push(Command::Upgrade);
+        if wants.rules > machine.rules() && is_to_propose(&mut self.upgraded, mono) {
+            commands.push(if wants.rules == Rules::V0_13 { Command::Upgrade } else { Command::UpgradeTo(wants.rules) });
         }
+        if let Some(grace) = wants.grace.filter(|grace| *grace != machine.grace() && machine.rules() >= Rules::V0_14)
+            && is_to_propose(&mut self.graced, mono)
+        {
+            commands.push(Command::SetGrace { seconds: grace.as_secs() });
+        }
+        // A new cron job has its timetable before it has a holder.
+        commands.extend(self.edits.due(mono, mono.since(self.base.0), machine, wants, &self.clocks));
         commands.extend(self.assignment.due(mono, machine, wants, &self.renewals, &self.clocks));
         commands.extend(self.advance(mono, machine));
         commands.extend(self.give_out(mono, machine));

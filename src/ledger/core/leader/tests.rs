@@ -7,6 +7,7 @@ use crate::command::{Claim, CronKey, Decide, Reply, Stamped};
 use crate::job::{JobBody, JobClass, JobReport, NewJob, QueueSettings};
 use crate::machine::{FORGET_AFTER, ORPHAN_GRACE};
 use crate::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
+use crate::time::Slot;
 
 fn node(number: u8) -> NodeKey {
     NodeKey([number; 32])
@@ -48,7 +49,7 @@ impl Cluster {
         let now = Now { mono: Mono(50_000), wall: Wall(1_800_000_000_000) };
         let mut machine = Machine::default();
         for number in 1..=nodes {
-            let command = Command::Open { node: node(number), boot_id: 1 };
+            let command = Command::Open { node: node(number), boot_id: 1, attempts: Vec::new() };
             machine.apply(u64::from(number), &Stamped { at: LedgerTime::default(), command, wall: now.wall });
         }
         Self {
@@ -69,7 +70,11 @@ impl Cluster {
     }
 
     fn want(&mut self, lease: LeaseKey, nodes: &[u8]) {
-        let wanted = Wanted { nodes: nodes.iter().map(|number| node(*number)).collect(), begin: Slot(100) };
+        let wanted = Wanted {
+            nodes: nodes.iter().map(|number| node(*number)).collect(),
+            since: Slot(100).wall(),
+            ..Wanted::default()
+        };
         self.wants.leases.insert(lease, wanted);
         self.wants.version += 1;
     }
@@ -352,7 +357,7 @@ fn a_spec_begins_when_it_was_deployed_and_at_once_if_that_clock_was_ahead() {
     let truth = Slot(1_800_000_000);
     for (name, deployed) in [("past", truth.0 - 90), ("now", truth.0 + 2), ("ahead", truth.0 + 600)] {
         cluster.want(cron(name), &[2]);
-        cluster.wants.leases.get_mut(&cron(name)).unwrap().begin = Slot(deployed);
+        cluster.wants.leases.get_mut(&cron(name)).unwrap().since = Slot(deployed).wall();
     }
     cluster.round();
     let cursor = |cluster: &Cluster, name| cluster.machine.account(&cron_job(name)).unwrap().cursor;
@@ -447,6 +452,7 @@ fn an_orphan_that_nobody_speaks_of_is_given_up_in_time() {
         gaps: Vec::new(),
         claim: Some(claim),
         upto: Slot(101),
+        edition: None,
     };
     let Reply::Granted(fence) = cluster.give(Command::Decide(decide)) else { panic!("not granted") };
     cluster.give(Command::Started { cron_job: cron_job("backup"), run: RunId([1; 16]), fence, at: Wall(1) });
@@ -501,7 +507,15 @@ fn a_spec_that_comes_back_keeps_its_cursor() {
 fn a_slot_is_early_that_is_over_two_seconds_ahead() {
     let decide = |upto| {
         let (cron_job, session, cursor) = (cron_job("backup"), SessionId(1), Slot(100));
-        Command::Decide(Decide { cron_job, session, cursor, gaps: Vec::new(), claim: None, upto: Slot(upto) })
+        Command::Decide(Decide {
+            cron_job,
+            session,
+            cursor,
+            gaps: Vec::new(),
+            claim: None,
+            upto: Slot(upto),
+            edition: None,
+        })
     };
     let at = Some(Wall(200_000));
     assert!(!is_early(&decide(200), at));

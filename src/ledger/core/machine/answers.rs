@@ -1,5 +1,7 @@
 //! Read-only queries of the state machine: updates for nodes, history for users, facts for the leader. Pure.
 
+use std::time::Duration;
+
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 
@@ -8,8 +10,10 @@ use super::state::CronJob;
 use super::watch::Watch;
 use crate::command::{Command, CronKey, LeaseKey, SessionId};
 use crate::question::{Account, CronUpdate, FAILED_MAX, FailedCronJob, NodeUpdate};
+use crate::rules::Rules;
 use crate::run::RunStatus;
 use crate::time::LedgerTime;
+use crate::timetable::Timeline;
 
 impl Machine {
     /// The index of the last applied entry.
@@ -21,9 +25,22 @@ impl Machine {
         self.state.time
     }
 
-    /// Whether [`Command::Upgrade`] was applied.
+    /// Whether at least [`Rules::V0_13`] apply.
     pub fn is_upgraded(&self) -> bool {
         self.state.is_upgraded
+    }
+
+    pub fn rules(&self) -> Rules {
+        self.state.upgraded_to.max(if self.state.is_upgraded { Rules::V0_13 } else { Rules::V0_12 })
+    }
+
+    /// How long the ledger waits for a node without a session before its attempts are lost.
+    pub fn grace(&self) -> Duration {
+        self.state.grace_seconds.map_or(super::ORPHAN_GRACE, Duration::from_secs)
+    }
+
+    pub fn timeline(&self, key: &CronKey) -> Option<&Timeline> {
+        self.cron_job(key).ok()?.timeline.as_ref()
     }
 
     /// The node of a session. None if it is not open.
@@ -70,7 +87,7 @@ impl Machine {
 
     /// Whether a run or job has a timeout due at `time`. The next command processes it.
     pub fn is_due(&self, time: LedgerTime) -> bool {
-        let is_lost = |since: &LedgerTime| *since + super::ORPHAN_GRACE <= time;
+        let is_lost = |since: &LedgerTime| *since + self.grace() <= time;
         self.index.orphans.first().is_some_and(|(since, ..)| is_lost(since)) || self.is_job_due(time)
     }
 
@@ -86,7 +103,7 @@ impl Machine {
     /// state machine rejects it.
     pub fn is_allowed(&self, from: &NodeKey, command: &Command) -> bool {
         let is_own_session = |id: SessionId| self.session(id).is_none_or(|node| node == *from);
-        if command.needs_upgrade() && !self.state.is_upgraded {
+        if command.needs() > self.rules() {
             return false;
         }
         match command {
@@ -125,6 +142,9 @@ impl Machine {
             | Command::Forget { .. }
             | Command::Tick
             | Command::Upgrade
+            | Command::UpgradeTo(_)
+            | Command::Reschedule { .. }
+            | Command::SetGrace { .. }
             | Command::AssignJobs { .. }
             | Command::AdvanceSteps { .. } => false,
         }
@@ -132,7 +152,7 @@ impl Machine {
 
     /// A cron job's state and history.
     pub fn account(&self, key: &CronKey) -> Option<Account> {
-        let cron_job = self.cron_job(key).ok()?;
+        let cron_job = self.cron_job(key).ok().filter(|cron_job| !cron_job.is_unassigned)?;
         let newest_first = cron_job.open.iter().rev().chain(cron_job.ended.iter().rev());
         Some(Account {
             cursor: cron_job.cursor,
@@ -166,7 +186,8 @@ impl Machine {
     /// What changed for a node after log index `since`. Returns the complete state if `since` is 0 or too old, and
     /// nothing if this state machine has not applied that index yet.
     pub fn update_for(&self, node: &NodeKey, since: u64) -> NodeUpdate {
-        NodeUpdate { is_upgraded: self.state.is_upgraded, ..self.changes_for(node, since) }
+        let (is_upgraded, upgraded_to) = (self.state.is_upgraded, self.state.upgraded_to);
+        NodeUpdate { is_upgraded, upgraded_to, ..self.changes_for(node, since) }
     }
 
     fn changes_for(&self, node: &NodeKey, since: u64) -> NodeUpdate {
@@ -210,6 +231,11 @@ impl Machine {
             cursor: cron_job.cursor,
             open: cron_job.open.clone(),
             asked: cron_job.asked.clone(),
+            timeline: cron_job.timeline.clone(),
+            last_exit: cron_job
+                .ended
+                .back()
+                .and_then(|run| Some((run.id, run.end.as_ref().filter(|end| end.status != RunStatus::Lost)?.at))),
         }
     }
 }

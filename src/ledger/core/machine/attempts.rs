@@ -90,6 +90,8 @@ impl Machine {
         }
         let fence = if bug!(RetryUnderOldFence) { fence } else { Fence(entry.index) };
         self.change(entry, key, |cron_job| {
+            let id = cron_job.open[position].id;
+            cron_job.supersede(&id);
             let run = &mut cron_job.open[position];
             run.node = Some(node);
             run.fence = fence;
@@ -107,6 +109,8 @@ impl CronJob {
     }
 
     fn await_next(&mut self, position: usize, end: RunEnd) {
+        let id = self.open[position].id;
+        self.supersede(&id);
         let run = &mut self.open[position];
         run.started = run.started.or(end.started);
         run.last_failure = Some(end);

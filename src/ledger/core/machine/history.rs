@@ -11,6 +11,7 @@ impl CronJob {
     /// Moves an open run to the history.
     pub(super) fn finish(&mut self, position: usize, end: RunEnd) {
         let mut run = self.open.remove(position);
+        self.supersede(&run.id);
         if end.status == RunStatus::Success {
             self.last_success = Some(run.id);
         }

@@ -5,9 +5,9 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 
+use super::Machine;
 use super::job_index::Place;
 use super::workflow_answers::Told;
-use super::{Machine, ORPHAN_GRACE};
 use crate::job::{
     ClassSample, Job, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts, Watched,
 };
@@ -55,7 +55,7 @@ impl Machine {
     /// Whether a job has a timeout due at `time`, which the next command would process.
     pub(super) fn is_job_due(&self, time: LedgerTime) -> bool {
         let index = &self.index.jobs;
-        index.orphans.first().is_some_and(|(since, _)| *since + ORPHAN_GRACE <= time)
+        index.orphans.first().is_some_and(|(since, _)| *since + self.grace() <= time)
             || index.delayed.first().is_some_and(|(until, _)| *until <= time)
     }
 

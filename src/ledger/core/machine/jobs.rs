@@ -8,12 +8,13 @@ use std::time::Duration;
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_crdt::document::RevisionId;
 
-use super::sessions::{ORPHAN_GRACE, RERUNS_MAX};
+use super::sessions::RERUNS_MAX;
 use super::state::JobTable;
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply, SessionId};
 use crate::job::{BLOBS_MAX, BODY_LEN_MAX, Job, JobGrant, JobReport, NewJob, Pin, QueueSettings, QueueUpdate};
 use crate::question::Happened;
+use crate::rules::Rules;
 use crate::run::{Fence, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
 use crate::time::LedgerTime;
 
@@ -37,6 +38,9 @@ impl Machine {
         // IDs are random, so equal IDs mean the same job.
         if let Some(id) = known.or(self.state.jobs.all.contains_key(&new.id).then_some(new.id)) {
             return id;
+        }
+        if let Some(retried) = &new.like {
+            self.supersede_job(entry, retried);
         }
         let JobTable { all, count, .. } = &mut self.state.jobs;
         *count += 1;
@@ -77,6 +81,7 @@ impl Machine {
             archives: Vec::new(),
             workspace: String::new(),
             is_held: false,
+            lost_on: None,
         };
         self.index.jobs.add(entry.index, &job);
         all.insert(new.id, Arc::new(job));
@@ -98,7 +103,7 @@ impl Machine {
                 (run.node, run.fence, run.claimed) = (Some(node), Fence(entry.index), entry.time);
                 (run.is_started, run.last_failure, run.orphaned) = (false, None, None);
                 run.attempt += 1;
-                (job.session, job.is_held) = (Some(*session), false);
+                (job.session, job.is_held, job.lost_on) = (Some(*session), false, None);
             });
             self.note_workspace(entry, job, node);
         }
@@ -108,6 +113,10 @@ impl Machine {
     /// Applies a node's reports about its current attempts, and ignores all others.
     pub(super) fn take_reports(&mut self, entry: Entry, node: &NodeKey, reports: &[JobReport]) -> Reply {
         for report in reports {
+            // A report needs no session, so it may precede the entry in which its node opens a new one.
+            if report.started.is_some() && self.job(&report.job).is_some_and(|job| job.run.fence == report.fence) {
+                self.adopt_job(entry, node, &report.job);
+            }
             let is_current = self.job(&report.job).is_some_and(|job| {
                 job.node() == Some(*node) && (job.run.fence == report.fence || bug!(OldJobReportTaken))
             });
@@ -123,6 +132,7 @@ impl Machine {
     }
 
     pub(super) fn cancel(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
+        self.supersede_job(entry, id);
         let job = self.job(id).ok_or(CommandError::NoJob)?;
         if job.run.end.is_some() || job.is_cancelled {
             return Ok(Reply::Done);
@@ -223,12 +233,17 @@ impl Machine {
 
     /// Processes timeouts: handles jobs whose node is lost, ends backoffs and removes expired jobs.
     pub(super) fn settle_jobs(&mut self, entry: Entry) {
-        let is_lost = |since: LedgerTime| since + ORPHAN_GRACE <= entry.time;
+        let (grace, adopts) = (self.grace(), self.rules() >= Rules::V0_14);
+        let is_lost = |since: LedgerTime| since + grace <= entry.time;
         while let Some((since, id)) = self.index.jobs.orphans.first().copied()
             && is_lost(since)
             && !bug!(LostJobKept)
         {
-            if self.change_job(entry, &id, |job| job.lose_node(entry)) == Some(true) {
+            let lose = |job: &mut Job| {
+                job.lost_on = job.node().filter(|_| adopts && !job.is_cancelled);
+                job.lose_node(entry)
+            };
+            if self.change_job(entry, &id, lose) == Some(true) {
                 self.has_ended(entry, &id);
             }
         }

@@ -51,21 +51,28 @@ impl Machine {
         if key.node.is_some_and(|own| own != node) {
             return Err(CommandError::Malformed);
         }
-        if !self.state.cron_jobs.contains_key(key) {
-            if self.state.cron_jobs.len() >= CRON_JOBS_MAX {
-                return Err(CommandError::Full);
-            }
-            let mut cron_job = CronJob::new(begin.max(self.state.floor));
-            if key.is_workflow {
-                self.take_over_slots(entry, &key.name, &mut cron_job);
-            }
-            self.state.cron_jobs.insert(key.clone(), Arc::new(cron_job));
-        }
+        self.create_if_missing(entry, key, begin)?;
         let cron_job = self.cron_job(key)?;
         if cron_job.holder != Some(to) || cron_job.retired.is_some() {
             self.change(entry, key, |cron_job| cron_job.pass_to(to, begin));
         }
         Ok(Reply::Done)
+    }
+
+    /// A new cron job's first slot is the one after `begin`.
+    pub(super) fn create_if_missing(&mut self, entry: Entry, key: &CronKey, begin: Slot) -> Result<(), CommandError> {
+        if self.state.cron_jobs.contains_key(key) {
+            return Ok(());
+        }
+        if self.state.cron_jobs.len() >= CRON_JOBS_MAX {
+            return Err(CommandError::Full);
+        }
+        let mut cron_job = CronJob::new(begin.max(self.state.floor));
+        if key.is_workflow {
+            self.take_over_slots(entry, &key.name, &mut cron_job);
+        }
+        self.state.cron_jobs.insert(key.clone(), Arc::new(cron_job));
+        Ok(())
     }
 
     /// A singleton's lease is granted only while it is free: two holders would mean two instances.
@@ -138,10 +145,11 @@ impl Machine {
 }
 
 impl CronJob {
-    /// A deleted spec has no slots, so if the spec was deleted, the cursor advances to `begin`.
+    /// A deleted spec has no slots, so if the spec was deleted, the cursor advances to `begin`. A timeline has a period
+    /// for that time instead.
     fn pass_to(&mut self, session: SessionId, begin: Slot) {
-        self.holder = Some(session);
-        if self.retired.take().is_some() && !bug!(BegunBeforeDeploy) {
+        (self.holder, self.is_unassigned) = (Some(session), false);
+        if self.retired.take().is_some() && self.timeline.is_none() && !bug!(BegunBeforeDeploy) {
             self.cursor = self.cursor.max(begin);
         }
         if bug!(CursorLostWithLease) {

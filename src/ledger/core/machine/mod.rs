@@ -8,13 +8,15 @@
 //! - A fence is the log index of an attempt's claim, so it is greater than all earlier fences.
 //! - A report about an attempt other than the current one changes nothing.
 //! - A job is assigned to one node at a time.
+//! - A lost attempt is adopted only if nothing has superseded it.
 //! - Of the unfinished runs in a concurrency group, only the first has started steps.
 //!
-//! `sessions`, `leases`, `slots`, `attempts`, `jobs`, `workflow_runs`, `workflow_slots`, `workflow_groups`, `plans`,
-//! `commit_status`, `states`, `departures` and `turns` apply the commands. `history` and `job_limits` limit what is
-//! kept, `state` is the content of a snapshot, and the indexes are derived from it. The `answers` modules, `survey`,
-//! `watch` and the event buffer serve queries.
+//! `sessions`, `adoption`, `leases`, `timetables`, `slots`, `attempts`, `jobs`, `workflow_runs`, `workflow_slots`,
+//! `workflow_groups`, `plans`, `commit_status`, `states`, `departures` and `turns` apply the commands. `history` and
+//! `job_limits` limit what is kept, `state` is the content of a snapshot, and the indexes are derived from it. The
+//! `answers` modules, `survey`, `watch` and the event buffer serve queries.
 
+mod adoption;
 mod answers;
 mod attempts;
 mod backups;
@@ -37,6 +39,7 @@ mod snapshot;
 mod state;
 mod states;
 mod survey;
+mod timetables;
 mod turns;
 mod watch;
 mod workflow_answers;
@@ -63,6 +66,7 @@ use self::events::RecentEvents;
 use self::index::{Facets, Index};
 use self::state::{CronJob, State};
 use crate::command::{Command, CommandError, CronKey, Reply, SessionId, Stamped};
+use crate::rules::Rules;
 use crate::time::{LedgerTime, Slot};
 
 /// The ledger's state machine.
@@ -114,11 +118,11 @@ impl Machine {
     }
 
     fn execute(&mut self, entry: Entry, command: &Command) -> Result<Reply, CommandError> {
-        if command.needs_upgrade() && !self.state.is_upgraded {
+        if command.needs() > self.rules() {
             return Err(CommandError::Malformed);
         }
         match command {
-            Command::Open { node, boot_id } => self.open(entry, *node, *boot_id),
+            Command::Open { node, boot_id, attempts } => self.open(entry, *node, *boot_id, attempts),
             Command::Close { session } => self.close(entry, *session),
             Command::Grant { lease, to, begin } => self.grant(entry, lease, *to, *begin),
             Command::Release { lease, session } => self.release(entry, lease, *session),
@@ -150,6 +154,16 @@ impl Machine {
                 self.state.is_upgraded = true;
                 Ok(Reply::Done)
             }
+            Command::UpgradeTo(rules) if (Rules::V0_14..=Rules::LATEST).contains(rules) => {
+                (self.state.is_upgraded, self.state.upgraded_to) = (true, self.state.upgraded_to.max(*rules));
+                Ok(Reply::Done)
+            }
+            Command::UpgradeTo(_) => Err(CommandError::Malformed),
+            Command::Reschedule { cron_job, edit } => self.reschedule(entry, cron_job, edit),
+            Command::SetGrace { seconds } => {
+                self.state.grace_seconds = Some(*seconds);
+                Ok(Reply::Done)
+            }
             Command::UpdateQueue { queue, update } => self.update_queue(entry, queue, *update),
             Command::SubmitWorkflowRun { run, steps } => self.submit_workflow_run(entry, run, steps),
             Command::ResealPlan(plan) => self.reseal_plan(entry, plan),
@@ -172,7 +186,10 @@ impl Machine {
         let before = Facets::of(cron_job, node_of);
         let last = cron_job.ended.back().map(|run| run.id);
         let result = change(cron_job);
-        self.news.tell_ended(entry, key, &cron_job.ended, last);
+        // If the last finished run is open again, it was adopted, and no run has ended.
+        if last.is_none_or(|last| cron_job.position(&last).is_none()) {
+            self.news.tell_ended(entry, key, &cron_job.ended, last);
+        }
         self.index.change(entry.index, key, &before, &Facets::of(cron_job, node_of));
         Some(result)
     }

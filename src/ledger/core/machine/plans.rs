@@ -42,6 +42,12 @@ impl Machine {
         })
     }
 
+    /// Whether a step applies a plan, and another run has been applying one since log index `since`.
+    pub(super) fn has_other_applied(&self, run: &WorkflowRun, step: &WorkflowRunStep, since: u64) -> bool {
+        let mut last = applies_for(run, step).filter_map(|workflow| self.state.workflow_runs.applied.get(workflow));
+        last.any(|(at, by)| *by != run.new.id && *at > since)
+    }
+
     /// Records that a step starts or ends, if it applies a plan.
     pub(super) fn note_apply(&mut self, entry: Entry, id: &WorkflowRunId, step: u32) {
         let Some(run) = self.workflow_run(id) else { return };

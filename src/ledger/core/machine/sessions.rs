@@ -7,10 +7,11 @@ use narun_core::ids::{NodeKey, RunId};
 use super::state::{CronJob, Session};
 use super::{Entry, Machine};
 use crate::command::{CommandError, LeaseKey, Reply, SessionId};
+use crate::rules::Rules;
 use crate::run::{OnNodeLoss, Run, RunStatus};
 
-/// How long the ledger waits for an unreachable node to report on a run that it has started. A node process restarts
-/// much faster. A service's instance is moved after the same time.
+/// How long the ledger waits by default for an unreachable node to report on a run that it has started. A node process
+/// restarts much faster. A service's instance is moved after the same time.
 pub const ORPHAN_GRACE: Duration = Duration::from_secs(10);
 
 /// Maximum reruns after node loss. Three nodes can fail by chance; if more do, the run may be the cause.
@@ -20,10 +21,25 @@ pub(super) const RERUNS_MAX: u32 = 3;
 const SESSIONS_MAX: usize = 4_096;
 
 impl Machine {
-    pub(super) fn open(&mut self, entry: Entry, node: NodeKey, boot_id: u64) -> Result<Reply, CommandError> {
+    /// Opens a session and adopts the node's attempts in one entry, so that none of them is retried in between.
+    pub(super) fn open(
+        &mut self,
+        entry: Entry,
+        node: NodeKey,
+        boot_id: u64,
+        attempts: &[RunId],
+    ) -> Result<Reply, CommandError> {
+        let id = self.open_session(entry, node, boot_id)?;
+        if self.rules() >= Rules::V0_14 {
+            self.adopt(entry, &node, attempts);
+        }
+        Ok(Reply::Opened(id))
+    }
+
+    fn open_session(&mut self, entry: Entry, node: NodeKey, boot_id: u64) -> Result<SessionId, CommandError> {
         if let Some(id) = self.session_of(&node) {
             if self.state.sessions.get(&id).is_some_and(|session| session.boot_id == boot_id) {
-                return Ok(Reply::Opened(id));
+                return Ok(id);
             }
             self.close(entry, id)?;
         }
@@ -37,7 +53,7 @@ impl Machine {
             self.change(entry, &key, |cron_job| cron_job.take_back(&node));
         }
         self.jobs_orphaned(entry, &node, false);
-        Ok(Reply::Opened(id))
+        Ok(id)
     }
 
     /// Ends a session. Its leases become free, and the outcome of its node's runs is unknown.
@@ -51,8 +67,9 @@ impl Machine {
                 LeaseKey::Singleton(name) => self.take_singleton(entry, &name),
             }
         }
+        let rules = self.rules();
         for key in self.index.runs.get(&node).cloned().unwrap_or_default() {
-            self.change(entry, &key, |cron_job| cron_job.lose_node(entry, &node));
+            self.change(entry, &key, |cron_job| cron_job.lose_node(entry, &node, rules));
         }
         self.jobs_orphaned(entry, &node, true);
         if bug!(EndedSessionKept) {
@@ -63,12 +80,13 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Handles the runs whose nodes have had no session for [`ORPHAN_GRACE`] as lost.
+    /// Handles the runs whose nodes have had no session for the grace period as lost.
     pub(super) fn give_up_orphans(&mut self, entry: Entry) {
-        let is_due = |(since, ..): &&(_, _, _)| *since + ORPHAN_GRACE <= entry.time && !bug!(OrphanKeptForEver);
+        let (grace, rules) = (self.grace(), self.rules());
+        let is_due = |(since, ..): &&(_, _, _)| *since + grace <= entry.time && !bug!(OrphanKeptForEver);
         let due: Vec<_> = self.index.orphans.iter().take_while(is_due).cloned().collect();
         for (_, key, run) in due {
-            self.change(entry, &key, |cron_job| cron_job.lose(entry, &run));
+            self.change(entry, &key, |cron_job| cron_job.lose(entry, &run, rules));
         }
     }
 }
@@ -83,7 +101,7 @@ impl CronJob {
 
     /// Handles the loss of a node's session. Runs that the node had not started are lost immediately. For runs that it
     /// had started, the ledger waits for its report. A run between two attempts may be retried by another node.
-    fn lose_node(&mut self, entry: Entry, node: &NodeKey) {
+    fn lose_node(&mut self, entry: Entry, node: &NodeKey, rules: Rules) {
         let mut lost = Vec::new();
         for run in self.open.iter_mut().filter(|run| run.node.as_ref() == Some(node)) {
             if run.is_waiting() {
@@ -97,19 +115,23 @@ impl CronJob {
             }
         }
         for run in lost {
-            self.lose(entry, &run);
+            self.lose(entry, &run, rules);
         }
     }
 
-    /// Handles an attempt whose outcome will stay unknown.
-    fn lose(&mut self, entry: Entry, run: &RunId) {
+    /// Handles an attempt whose outcome is unknown, unless its node returns with it.
+    fn lose(&mut self, entry: Entry, run: &RunId, rules: Rules) {
         let Some(at) = self.position(run) else { return };
+        let before = self.open[at].clone();
         if self.is_to_rerun(&self.open[at]) {
             let run = &mut self.open[at];
             (run.node, run.is_started, run.orphaned) = (None, false, None);
             run.reruns += 1;
         } else {
             self.give_up(entry, at, RunStatus::Lost);
+        }
+        if rules >= Rules::V0_14 {
+            self.remember_lost(before);
         }
     }
 

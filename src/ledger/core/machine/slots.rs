@@ -15,7 +15,7 @@ const GAPS_MAX: usize = 256;
 
 /// Maximum open runs of a cron job under `concurrencyPolicy: allow` and `replace`; further slots are skipped. A cron
 /// job that is due every minute reaches this if a run takes an hour, and more runs would only slow it down.
-const OPEN_MAX: usize = 64;
+pub(super) const OPEN_MAX: usize = 64;
 
 /// Maximum pending manual run requests per cron job. Users make them one at a time.
 const ASKED_MAX: usize = 32;
@@ -27,11 +27,18 @@ impl Machine {
         if cron_job.holder != Some(decide.session) && !bug!(LeaseNotTakenAway) {
             return Err(CommandError::NotHolder);
         }
-        if cron_job.cursor != decide.cursor && !bug!(CursorIgnored) {
+        // A holder of 0.13.0 names no edition.
+        let edition = cron_job.timeline.as_ref().map(|timeline| timeline.edition);
+        let is_outdated = decide.edition.is_some() && decide.edition != edition;
+        if is_outdated || (cron_job.cursor != decide.cursor && !bug!(CursorIgnored)) {
             return Err(CommandError::Cursor(cron_job.cursor));
         }
         cron_job.check(decide)?;
-        let reply = self.change(entry, &decide.cron_job, |cron_job| cron_job.decide(entry, decide, node));
+        let reply = self.change(entry, &decide.cron_job, |cron_job| {
+            let reply = cron_job.decide(entry, decide, node);
+            cron_job.drop_past_periods();
+            reply
+        });
         let reply = reply.ok_or(CommandError::NoCronJob)?;
         self.news.tell_decision(entry, decide, &reply);
         self.cancel_replaced(entry, &decide.cron_job);
@@ -47,7 +54,7 @@ impl Machine {
         at: Wall,
     ) -> Result<Reply, CommandError> {
         let cron_job = self.cron_job(key)?;
-        if cron_job.retired.is_some() {
+        if cron_job.retired.is_some() || cron_job.is_unassigned {
             return Err(CommandError::NoCronJob);
         }
         let is_waiting = cron_job.asked.iter().any(|asked| asked.request == request);
@@ -80,7 +87,8 @@ impl CronJob {
         }
         let is_sound = match &decide.claim {
             Some(claim) => self.is_sound(claim, last, decide.upto),
-            None => !decide.gaps.is_empty() && decide.upto == last,
+            None if decide.gaps.is_empty() => decide.edition.is_some() && self.ends_period(decide.upto),
+            None => decide.upto == last,
         };
         if is_sound { Ok(()) } else { Err(CommandError::Malformed) }
     }
@@ -100,7 +108,10 @@ impl CronJob {
             self.record_gap(gap.clone());
             self.cursor = gap.last;
         }
-        let Some(claim) = &decide.claim else { return Reply::Done };
+        let Some(claim) = &decide.claim else {
+            self.cursor = decide.upto;
+            return Reply::Done;
+        };
         self.limit_history(claim.history_limit);
         let reply = match self.in_the_way(entry, claim.overlap) {
             Some(open) => self.skip(claim, open),
@@ -114,8 +125,13 @@ impl CronJob {
 
     /// The open run that prevents a new one. Under `replace`, open runs are marked to be stopped and prevent nothing.
     fn in_the_way(&mut self, entry: Entry, overlap: Overlap) -> Option<RunId> {
+        if overlap == Overlap::Skip && self.open.is_empty() {
+            // If a lost run is adopted, its retry would start beside this run.
+            self.lost.iter_mut().for_each(|run| run.attempts_max = run.attempt.saturating_sub(run.reruns));
+        }
         if overlap == Overlap::Replace {
             self.give_up_waiting(entry, RunStatus::Replaced);
+            self.lost.clear();
             for run in &mut self.open {
                 run.is_replaced = true;
             }

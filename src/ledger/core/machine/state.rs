@@ -9,8 +9,10 @@ use narun_core::time::Wall;
 use crate::command::{CronKey, Departure, SessionId};
 use crate::job::{Job, QueueSettings};
 use crate::question::RunRequest;
+use crate::rules::Rules;
 use crate::run::{Fence, Gap, Run};
 use crate::time::{LedgerTime, Slot};
+use crate::timetable::Timeline;
 use crate::workflow_run::WorkflowRun;
 
 /// The history limit of a cron job before its first claim: the default of `historyLimit`.
@@ -44,7 +46,7 @@ pub(super) struct State {
     pub(super) jobs: JobTable,
     #[cbor(n(8), default)]
     pub(super) workflow_runs: WorkflowRunTable,
-    /// Whether [`Command::Upgrade`](crate::command::Command::Upgrade) was applied.
+    /// Whether at least [`Rules::V0_13`] apply.
     #[cbor(n(9), skip_if = "crate::is_default")]
     pub(super) is_upgraded: bool,
     /// Recent departures, each with its time.
@@ -61,6 +63,12 @@ pub(super) struct State {
     /// The last node that was allowed to switch to a new binary.
     #[n(90)]
     pub(super) turn: Option<narun_crdt::upgrade::Turn>,
+    /// The rules of the last [`Command::UpgradeTo`](crate::command::Command::UpgradeTo).
+    #[cbor(n(100), skip_if = "crate::is_default")]
+    pub(super) upgraded_to: Rules,
+    /// Replaces [`ORPHAN_GRACE`](super::ORPHAN_GRACE).
+    #[n(101)]
+    pub(super) grace_seconds: Option<u64>,
 }
 
 /// The workflow runs, including finished runs that are still kept.
@@ -138,6 +146,15 @@ pub(super) struct CronJob {
     /// The last successful run, even if it has left the history.
     #[n(8)]
     pub(super) last_success: Option<RunId>,
+    #[n(9)]
+    pub(super) timeline: Option<Timeline>,
+    /// The attempts that can still be adopted, each as its run was before it was lost. Independent of the history,
+    /// which may be short.
+    #[cbor(n(10), skip_if = "Vec::is_empty")]
+    pub(super) lost: Vec<Run>,
+    /// The cron job has a timetable, but has not had a holder yet. It has no history and accepts no requests.
+    #[cbor(n(11), skip_if = "crate::is_default")]
+    pub(super) is_unassigned: bool,
 }
 
 impl CronJob {
@@ -153,6 +170,9 @@ impl CronJob {
             ended: VecDeque::new(),
             gaps: VecDeque::new(),
             last_success: None,
+            timeline: None,
+            lost: Vec::new(),
+            is_unassigned: true,
         }
     }
 

@@ -10,7 +10,7 @@ use narun_core::ids::ServiceName;
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
 use crate::runner::attempt_of;
-use crate::states::{StateChange, StateConflict, StateLock, StateRow};
+use crate::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
 
 /// Maximum number of states, and of deleted states whose last number is remembered. One response lists them all.
 pub const STATES_MAX: usize = 1_000;
@@ -24,11 +24,19 @@ impl Machine {
     ) -> Result<Reply, CommandError> {
         let mut row = self.state.states.get(name).cloned().unwrap_or_default();
         let was_in_use = self.is_in_use(&row);
+        let holder = row.lock.as_ref().and_then(|lock| lock.step);
         let conflict = self.changed_state(&mut row, change).err();
         if conflict.is_none() {
             let in_use = || self.state.states.values().filter(|row| self.is_in_use(row)).count();
             if !was_in_use && self.is_in_use(&row) && in_use() >= STATES_MAX {
                 return Err(CommandError::Full);
+            }
+            let is_taken = |step: &StepAttempt| {
+                let is_own = matches!(change, StateChange::Release { step: by, .. } if by == step);
+                !is_own && row.lock.as_ref().and_then(|lock| lock.step) != Some(*step)
+            };
+            if let Some(step) = holder.filter(is_taken) {
+                self.supersede_job(entry, &step.job);
             }
             row.changed = entry.index;
             match row.number == 0 && row.lock.is_none() && row.interrupted.is_none() {

@@ -21,6 +21,7 @@ use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
 use crate::job::{Job, Pin};
 use crate::question::Happened;
+use crate::rules::Rules;
 use crate::run::RunStatus;
 use crate::survey::{Limit, Usage};
 use crate::workflow_run::{
@@ -86,6 +87,7 @@ impl Machine {
             joined: 0,
             behind: None,
             superseded_by: None,
+            resumed: 0,
         };
         self.index.workflow_runs.add(&workflow_run);
         self.state.workflow_runs.all.insert(new.id, Arc::new(workflow_run));
@@ -190,8 +192,9 @@ impl Machine {
     /// Applies the leader's decisions. They may be based on stale state, so those that do not apply any more are
     /// skipped.
     pub(super) fn advance(&mut self, entry: Entry, moves: &[WorkflowRunMoves]) -> Reply {
-        for WorkflowRunMoves { workflow_run: id, starts, skips, end } in moves {
-            let Some(workflow_run) = self.workflow_run(id).filter(|run| run.may_move()) else { continue };
+        for WorkflowRunMoves { workflow_run: id, starts, skips, end, resumed } in moves {
+            let is_current = |run: &&WorkflowRun| run.may_move() && run.resumed == *resumed;
+            let Some(workflow_run) = self.workflow_run(id).filter(is_current) else { continue };
             let is_waiting =
                 |number: &&u32| workflow_run.steps.get(**number as usize).is_some_and(WorkflowRunStep::waits);
             // The run may have been cancelled since.
@@ -208,6 +211,10 @@ impl Machine {
             let jobs = starts.iter().filter_map(|number| workflow_run.steps[*number as usize].job.as_deref().cloned());
             let jobs: Vec<_> = jobs.collect();
             let (mut asks, is_upgraded) = (false, self.state.is_upgraded);
+            // If the lost step is adopted, the steps that are skipped now must be able to start.
+            let is_lost = |step: &WorkflowRunStep| step.end.as_ref().is_some_and(|end| end.outcome == Outcome::Lost);
+            let may_resume =
+                !skips.is_empty() && self.rules() >= Rules::V0_14 && workflow_run.steps.iter().any(is_lost);
             let begun_index = if is_upgraded { entry.index } else { 0 };
             // If there is no space for the jobs, the leader retries.
             if !jobs.is_empty() && self.submit(entry, &jobs).is_err() {
@@ -234,7 +241,9 @@ impl Machine {
                 }
                 for number in skips {
                     let step = &mut workflow_run.steps[number as usize];
-                    (step.job, step.end) = (None, Some(StepEnd::new(Outcome::Skipped, entry.wall)));
+                    let index = if may_resume { entry.index } else { 0 };
+                    step.end = Some(StepEnd { index, ..StepEnd::new(Outcome::Skipped, entry.wall) });
+                    step.job.take_if(|_| !may_resume);
                 }
                 if let Some(outcome) = end.filter(|_| workflow_run.steps.iter().all(|step| step.end.is_some())) {
                     workflow_run.finish(entry, outcome);
@@ -290,6 +299,9 @@ impl Machine {
     pub(super) fn cancel_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId) -> Result<Reply, CommandError> {
         let workflow_run = self.workflow_run(id).ok_or(CommandError::NoJob)?;
         if workflow_run.end.is_some() {
+            for job in workflow_run.steps.iter().filter_map(|step| step.run).collect::<Vec<_>>() {
+                self.supersede_job(entry, &job);
+            }
             return Ok(Reply::Done);
         }
         if workflow_run.behind.is_some() {
@@ -548,7 +560,13 @@ impl WorkflowRun {
         let is_cancelled = self.is_cancelled && !bug!(StepsOutliveCancel);
         let Moves { starts, skips, end } = next(&links, &now, is_cancelled, self);
         let is_nothing = starts.is_empty() && skips.is_empty() && end.is_none();
-        (!is_nothing).then_some(WorkflowRunMoves { workflow_run: self.new.id, starts, skips, end })
+        (!is_nothing).then_some(WorkflowRunMoves {
+            workflow_run: self.new.id,
+            starts,
+            skips,
+            end,
+            resumed: self.resumed,
+        })
     }
 }
 

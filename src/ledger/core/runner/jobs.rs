@@ -13,7 +13,7 @@ use narun_core::time::{Mono, Now, Wall};
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::{Archive, Report};
 
-use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged, stopped_for, vanished};
+use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, is_result, judged, stopped_for, vanished};
 use super::session::ASK_AGAIN;
 use super::{Act, Runner, Topic, attempt_of, earlier};
 use crate::command::{Command, SessionId};
@@ -140,6 +140,16 @@ impl JobRunner {
         self.open.is_empty() && self.attempts.is_empty()
     }
 
+    /// See [`Runner::adoptable`].
+    pub(super) fn adoptable(&self) -> impl Iterator<Item = RunId> {
+        let is_adoptable = |attempt: &Attempt| match &attempt.phase {
+            Phase::Running { .. } => true,
+            Phase::Ended(end) => is_result(end),
+            Phase::Launching | Phase::Recorded(_) => false,
+        };
+        self.attempts.iter().filter(move |(_, attempt)| is_adoptable(attempt)).map(|(id, _)| *id)
+    }
+
     pub(super) fn session_opened(&mut self, session: SessionId) {
         self.first_session.get_or_insert(session);
     }
@@ -201,7 +211,7 @@ impl JobRunner {
     }
 
     pub(super) fn started(&mut self, now: Now, attempt: &RunId, at: Wall) {
-        if let Some(known) = self.attempts.get_mut(attempt) {
+        if let Some(known) = self.attempts.get_mut(attempt).filter(|known| !known.has_ended()) {
             known.phase = Phase::Running { since: now.mono, at };
             self.is_dirty = true;
         }
@@ -399,7 +409,8 @@ impl JobRunner {
 impl Runner {
     /// Sets what this node is ready to run. With `None` it accepts no jobs.
     pub fn set_offer(&mut self, offer: Option<Offer>) {
-        let offer = offer.map(|offer| if self.stopped_at.is_some() { Offer { slots: 0, ..offer } } else { offer });
+        let is_withdrawn = self.stopped_at.is_some() || self.is_keeper_silent;
+        let offer = offer.map(|offer| if is_withdrawn { Offer { slots: 0, ..offer } } else { offer });
         if self.jobs.offer == offer {
             return;
         }

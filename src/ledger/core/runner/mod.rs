@@ -9,14 +9,17 @@
 //! has the states of such a claim. This code is not what prevents a second claim from being granted; the state
 //! machine's cursor is.
 //!
+//! `periods` selects the timetable for the next slots, and `strays` supervises attempts whose runs are closed.
 //! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
 //! `triggers` decides the slots of workflows until the ledger is upgraded; it is independent of the [`Runner`].
 
 mod jobs;
+mod periods;
 mod questions;
 mod runs;
 mod session;
 mod slots;
+mod strays;
 pub mod triggers;
 mod under_way;
 mod upcoming;
@@ -30,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
+pub(crate) use self::runs::runs_of_attempt;
 pub use self::runs::{HeldAttempt, Permit, attempt_of};
 pub use self::slots::CronPlan;
 pub use self::upcoming::{EXPECTED_AFTER, EXPECTED_BEFORE};
@@ -39,6 +43,7 @@ use narun_core::time::{Mono, Now, Wall};
 use narun_spec::{Concurrency, OnNodeLoss as LossPolicy};
 
 use self::jobs::JobRunner;
+use self::periods::Stretch;
 use self::questions::{Questions, UnclearDecision};
 use self::runs::{Attempt, Grant};
 use self::session::{ASK_AGAIN, SessionRenewal};
@@ -46,8 +51,10 @@ use self::under_way::UnderWay;
 use crate::command::{Command, CommandError, CronKey, Decide, LeaseKey, Reply};
 use crate::job::Job;
 use crate::question::{Answer, Question, RunRequest};
+use crate::rules::Rules;
 use crate::run::{Fence, OnNodeLoss, Overlap, Run, Trigger};
 use crate::time::{LedgerTime, Slot};
+use crate::timetable::Timeline;
 
 /// The existing cron specs.
 pub trait Specs {
@@ -71,6 +78,8 @@ pub enum Act {
         attempt: RunId,
         /// The run's fence, ID and slot go into the environment.
         run: Box<Run>,
+        /// The attempt's time limit, which later changes of the spec do not affect. 0 means none.
+        timeout_seconds: u64,
     },
     /// Start an attempt of a job.
     LaunchJob {
@@ -99,7 +108,10 @@ pub struct Runner {
     /// All changes up to this log index that concern this node are known.
     known: u64,
     clock_ahead: Option<i64>,
-    is_upgraded: bool,
+    /// `None` until the first renewal.
+    rules: Option<Rules>,
+    /// See [`Runner::set_keeper_silent`].
+    is_keeper_silent: bool,
     /// The renewal from which this process has offered no slots, once it is about to be replaced.
     stopped_at: Option<u64>,
     cron_jobs: BTreeMap<CronKey, CronView>,
@@ -109,6 +121,9 @@ pub struct Runner {
     next_id: u64,
     /// This node's attempts, by the keeper's ID.
     attempts: BTreeMap<RunId, Attempt>,
+    /// The attempts whose runs the ledger has closed, by spec, and when the first of them times out.
+    strays: BTreeSet<(ServiceName, RunId)>,
+    strays_due: Option<Mono>,
     /// False until the keeper has reported its attempts. Until then, no attempt can be reported as lost.
     is_keeper_known: bool,
     /// Whether the ledger may have closed runs whose attempts are still in `attempts`.
@@ -156,6 +171,7 @@ struct CronView {
     cursor: Slot,
     open: Vec<Run>,
     requests: Vec<RunRequest>,
+    timeline: Option<Timeline>,
     /// The log index up to which the fields above are known.
     upto: u64,
     questions: Questions,
@@ -174,13 +190,16 @@ impl Runner {
             session: SessionRenewal::new(boot_id),
             known: 0,
             clock_ahead: None,
-            is_upgraded: false,
+            rules: None,
+            is_keeper_silent: false,
             stopped_at: None,
             cron_jobs: BTreeMap::new(),
             singletons: BTreeMap::new(),
             asked: BTreeMap::new(),
             next_id: 0,
             attempts: BTreeMap::new(),
+            strays: BTreeSet::new(),
+            strays_due: None,
             is_keeper_known: false,
             is_to_sweep: false,
             unsettled: BTreeSet::new(),
@@ -227,9 +246,20 @@ impl Runner {
         held.map(|(key, cron_job)| (&key.name, cron_job.cursor)).next()
     }
 
-    /// Whether the ledger has applied [`Command::Upgrade`], as far as this node knows.
+    /// The rules that the ledger applies. `None` until it has responded to this process.
+    pub fn rules(&self) -> Option<Rules> {
+        self.rules
+    }
+
+    /// Whether the ledger is known to apply at least [`Rules::V0_13`].
     pub fn is_upgraded(&self) -> bool {
-        self.is_upgraded
+        self.rules >= Some(Rules::V0_13)
+    }
+
+    /// Sets whether the keeper has stopped responding. No slot is claimed and no job accepted meanwhile.
+    pub fn set_keeper_silent(&mut self, is_silent: bool) {
+        self.is_keeper_silent = is_silent;
+        self.dirty.extend(self.cron_jobs.keys().cloned());
     }
 
     /// The log index up to which this node has all its updates.
@@ -285,7 +315,7 @@ impl Runner {
     /// When to call [`Runner::settle`] if nothing else happens.
     pub fn next_deadline(&self) -> Option<Mono> {
         let alarm = self.alarms.first().map(|(due, _)| *due);
-        [alarm, self.session.next_deadline(), self.jobs.next_deadline()].into_iter().flatten().min()
+        [alarm, self.strays_due, self.session.next_deadline(), self.jobs.next_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next actions.
@@ -296,6 +326,9 @@ impl Runner {
             self.alarms.remove(&(due, key.clone()));
             self.alarm_of.remove(&key);
             self.dirty.insert(key);
+        }
+        if self.is_to_sweep || self.strays_due.is_some_and(|due| due <= now.mono) {
+            self.settle_strays(now, specs, &mut acts);
         }
         for key in std::mem::take(&mut self.dirty) {
             self.settle_cron_job(now, &key, specs, rng, &mut acts);
@@ -357,12 +390,16 @@ impl Runner {
     ) {
         self.forget_if_dropped(key);
         let spec = specs.cron_job(key);
+        let mut due = self.settle_runs(now, key, spec, rng, acts);
+        // An attempt that is being stopped only delays the next launch.
+        let strays = self.beside(key).map(|(_, attempt)| attempt).filter(|attempt| !attempt.is_stopping());
+        let stray = strays.map(|attempt| (attempt.started_at().unwrap_or(now.wall), attempt.run)).min();
         if let Some(cron_job) = self.cron_jobs.get_mut(key) {
             let attempts = &self.attempts;
-            let ended = |run: &Run| attempts.get(&attempt_of(run.id, run.fence)).and_then(Attempt::ended_at);
-            cron_job.under_way.follow(&cron_job.open, ended, cron_job.cursor, now.wall);
+            let ended = |run: &Run| attempts.get(&attempt_of(run.id, run.fence)).and_then(Attempt::ran_until);
+            cron_job.under_way.follow(self.me, &cron_job.open, ended, cron_job.cursor, now.wall);
+            cron_job.under_way.set_stray(stray);
         }
-        let mut due = self.settle_runs(now, key, spec, rng, acts);
         due = earlier(due, self.settle_slots(now, key, spec, rng, acts));
         due = earlier(due, self.settle_upcoming(now, key, spec));
         let pause =
@@ -386,17 +423,16 @@ impl Runner {
         rng: &mut ChaCha8Rng,
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
+        let is_claiming = self.is_claiming();
         let (session, cron_job, spec) = (self.session.id()?, self.cron_jobs.get_mut(key)?, spec?);
         // Under `skip`, the next run is claimed only once the previous run is known to have finished.
         let is_in_doubt = spec.policy.concurrency == Concurrency::Skip && !cron_job.questions.are_runs_settled();
-        if !cron_job.is_held
-            || is_in_doubt
-            || self.stopped_at.is_some()
-            || !cron_job.questions.may_ask_about_slots(now.mono)
-        {
+        if !cron_job.is_held || is_in_doubt || !is_claiming || !cron_job.questions.may_ask_about_slots(now.mono) {
             return None;
         }
-        let decision = match slots::decision(cron_job.cursor, &cron_job.under_way, &cron_job.requests, spec, now.wall) {
+        let CronView { cursor, timeline, under_way, requests, .. } = &*cron_job;
+        let stretch = Stretch::after(*cursor, key, timeline.as_ref(), spec, now.wall);
+        let decision = match slots::decision(*cursor, &stretch, under_way, requests, spec, now.wall) {
             slots::Verdict::Wait(until) => return until.map(|wall| now.mono + wall.since(now.wall)),
             slots::Verdict::Decide(decision) => decision,
         };
@@ -419,13 +455,14 @@ impl Runner {
             gaps: decision.gaps,
             claim,
             upto: decision.upto,
+            edition: cron_job.timeline.as_ref().map(|timeline| timeline.edition),
         };
         if bug!(StartBeforeClaim)
             && let Some(claim) = &decide.claim
         {
             let run = claim.granted(Fence(cron_job.upto + 1), self.me, LedgerTime::default());
             let attempt = attempt_of(run.id, run.fence);
-            acts.push(Act::Launch { cron_job: key.clone(), attempt, run: Box::new(run) });
+            acts.push(Act::Launch { cron_job: key.clone(), attempt, run: Box::new(run), timeout_seconds: 0 });
         }
         let topic = Topic::Decide(key.clone(), Box::new(decide.clone()), now.mono);
         self.ask_about_slots(key, topic, Command::Decide(decide), acts);

@@ -1,6 +1,7 @@
 //! The runs of this node: launched under a grant, observed, reported to the ledger, and retried. Pure.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -9,6 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::Ended;
 use narun_core::time::{Mono, Now, Wall};
+use narun_spec::Concurrency;
 use narun_spec::workflow::recipe::{Archive, Report};
 
 use super::session::ASK_AGAIN;
@@ -41,8 +43,11 @@ impl Grant {
 /// One attempt of a run on this node.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    /// `None` until the ledger names the cron job. The keeper does not know it.
-    cron_job: Option<CronKey>,
+    /// The keeper knows only the name, so the scope is unknown until the ledger lists the run.
+    pub(super) cron_job: CronKey,
+    pub(super) run: RunId,
+    /// The time limit; 0 means none. `None` if a keeper before 0.14.0 started the attempt, until its spec is found.
+    timeout_seconds: Option<u64>,
     phase: Phase,
     /// Whether the ledger knows that the attempt has started.
     is_reported: bool,
@@ -66,8 +71,45 @@ enum Phase {
 }
 
 impl Attempt {
+    fn new(cron_job: CronKey, run: RunId, timeout_seconds: Option<u64>, phase: Phase) -> Self {
+        Self { cron_job, run, timeout_seconds, phase, is_reported: false, stopping: None, stopped_at: Wall(0) }
+    }
+
+    /// Whether a program is starting or running.
+    pub(super) fn has_program(&self) -> bool {
+        !self.cron_job.is_workflow && !self.is_over()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.is_some()
+    }
+
+    pub(super) fn learn_timeout(&mut self, spec: Option<&CronPlan>) {
+        self.timeout_seconds = self.timeout_seconds.or(spec.map(|spec| spec.policy.timeout_seconds));
+    }
+
+    /// Stops a running program for `reason`, or once it has timed out. Returns when it will time out.
+    pub(super) fn supervise(
+        &mut self,
+        now: Now,
+        id: RunId,
+        reason: Option<RunStatus>,
+        acts: &mut Vec<Act>,
+    ) -> Option<Mono> {
+        let (Phase::Running { since, .. }, None) = (&self.phase, self.stopping) else { return None };
+        let limit = self.timeout_seconds.filter(|seconds| *seconds > 0 && !bug!(TimeoutIgnored));
+        let timeout = limit.map(|seconds| *since + Duration::from_secs(seconds));
+        self.stopping = reason.or(timeout.filter(|due| *due <= now.mono).map(|_| RunStatus::Timeout));
+        if self.stopping.is_none() {
+            return timeout;
+        }
+        self.stopped_at = now.wall;
+        acts.push(Act::Stop { attempt: id });
+        None
+    }
+
     /// The start time, while the attempt is running.
-    fn started_at(&self) -> Option<Wall> {
+    pub(super) fn started_at(&self) -> Option<Wall> {
         match &self.phase {
             Phase::Running { at, .. } => Some(*at),
             Phase::Launching | Phase::Ended(_) | Phase::Delegated => None,
@@ -78,8 +120,10 @@ impl Attempt {
         matches!(self.phase, Phase::Ended(_) | Phase::Delegated)
     }
 
-    pub(super) fn ended_at(&self) -> Option<Wall> {
+    /// Until when the program is known to have run, once the attempt has ended.
+    pub(super) fn ran_until(&self) -> Option<Wall> {
         match &self.phase {
+            Phase::Ended(end) if end.status == RunStatus::Lost => Some(Wall(0)),
             Phase::Ended(end) => Some(end.at),
             Phase::Launching | Phase::Running { .. } | Phase::Delegated => None,
         }
@@ -87,12 +131,15 @@ impl Attempt {
 }
 
 /// An attempt that the keeper holds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct HeldAttempt {
     /// The keeper's ID for the attempt.
     pub attempt: RunId,
-    /// Whether the attempt belongs to a job rather than a cron job.
-    pub is_job: bool,
+    pub run: RunId,
+    /// The name of the spec. `None` if the attempt belongs to a job.
+    pub spec: Option<ServiceName>,
+    /// `None` if a keeper before 0.14.0 started the attempt.
+    pub timeout_seconds: Option<u64>,
     /// The start time.
     pub at: Wall,
     /// Set if the attempt has ended.
@@ -123,6 +170,17 @@ pub fn attempt_of(run: RunId, fence: Fence) -> RunId {
     RunId(bytes)
 }
 
+/// The IDs that the run of an attempt can have.
+pub(crate) fn runs_of_attempt(RunId(attempt): RunId) -> RangeInclusive<RunId> {
+    let filled = |byte| RunId(std::array::from_fn(|at| if at < 12 { attempt[at] } else { byte }));
+    filled(0)..=filled(u8::MAX)
+}
+
+/// Whether the end of an attempt is the result of its program, which the ledger may still want after a loss.
+pub(super) fn is_result(end: &RunEnd) -> bool {
+    end.started.is_some() && !matches!(end.status, RunStatus::Lost | RunStatus::Aborted)
+}
+
 impl Runner {
     /// The open runs of a spec whose current attempt is on this node, as the ledger last described them.
     pub fn open_here(&self, name: &ServiceName) -> impl Iterator<Item = &Run> {
@@ -135,8 +193,8 @@ impl Runner {
         if let Some(permit) = self.jobs.permit(now, attempt) {
             return permit;
         }
-        let cron_job = self.attempts.get(attempt).and_then(|attempt| self.cron_jobs.get(attempt.cron_job.as_ref()?));
-        let is_it = |run: &&Run| attempt_of(run.id, run.fence) == *attempt;
+        let cron_job = self.attempts.get(attempt).and_then(|attempt| self.cron_jobs.get(&attempt.cron_job));
+        let is_it = |run: &&Run| attempt_of(run.id, run.fence) == *attempt && run.node == Some(self.me);
         let run = cron_job.and_then(|cron_job| cron_job.open.iter().find(is_it));
         let granted = cron_job
             .zip(run)
@@ -146,6 +204,16 @@ impl Runner {
             Some(grant) if grant.is_fresh(now) => Permit::Stands,
             Some(_) => Permit::Unconfirmed,
         }
+    }
+
+    /// The attempts that the ledger should adopt if it has given them up.
+    pub(super) fn adoptable(&self) -> impl Iterator<Item = RunId> {
+        let is_adoptable = |attempt: &Attempt| match &attempt.phase {
+            Phase::Running { .. } => true,
+            Phase::Ended(end) => is_result(end),
+            Phase::Launching | Phase::Delegated => false,
+        };
+        self.attempts.iter().filter(move |(_, attempt)| is_adoptable(attempt)).map(|(id, _)| *id)
     }
 
     /// How an attempt of this node ended. `None` once the ledger has recorded the end.
@@ -159,20 +227,16 @@ impl Runner {
     /// Handles the keeper's list of attempts after connecting to it, each with its start and, if finished, its end.
     pub fn holding(&mut self, now: Now, held: impl IntoIterator<Item = HeldAttempt>) {
         self.is_keeper_known = true;
-        let (jobs, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.is_job);
+        let (jobs, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.spec.is_none());
         self.jobs.holding(now, jobs);
-        for HeldAttempt { attempt, at, ended, .. } in held {
+        for HeldAttempt { attempt, run, spec, timeout_seconds, at, ended } in held {
+            let Some(name) = spec else { continue };
             let phase = match ended {
                 None => Phase::Running { since: now.mono - now.wall.since(at), at },
                 Some(ended) => Phase::Ended(end_of(&ended, Some(at), None)),
             };
-            self.attempts.entry(attempt).or_insert(Attempt {
-                cron_job: None,
-                phase,
-                is_reported: false,
-                stopping: None,
-                stopped_at: Wall(0),
-            });
+            let cron_job = CronKey { is_workflow: false, name, node: None };
+            self.attempts.entry(attempt).or_insert_with(|| Attempt::new(cron_job, run, timeout_seconds, phase));
         }
         self.is_to_sweep = true;
         self.dirty.extend(self.cron_jobs.keys().cloned());
@@ -192,8 +256,7 @@ impl Runner {
     pub fn attempts_lost(&mut self, now: Now, is_lost: impl Fn(&RunId) -> bool) {
         self.jobs.attempts_lost(now, &is_lost);
         let lost = self.attempts.iter_mut().filter(|(name, _)| is_lost(name)).map(|(_, attempt)| attempt);
-        let has_program = |attempt: &Attempt| attempt.cron_job.as_ref().is_none_or(|key| !key.is_workflow);
-        for attempt in lost.filter(|attempt| has_program(attempt) && !attempt.is_over()) {
+        for attempt in lost.filter(|attempt| attempt.has_program()) {
             attempt.phase = Phase::Ended(RunEnd {
                 status: RunStatus::Lost,
                 at: now.wall,
@@ -203,13 +266,14 @@ impl Runner {
                 started: attempt.started_at(),
             });
         }
+        self.is_to_sweep = true;
         self.dirty.extend(self.cron_jobs.keys().cloned());
     }
 
     /// The keeper has started an attempt.
     pub fn started(&mut self, now: Now, attempt: RunId, at: Wall) {
         self.jobs.started(now, &attempt, at);
-        if let Some(known) = self.attempts.get_mut(&attempt) {
+        if let Some(known) = self.attempts.get_mut(&attempt).filter(|known| !known.is_over()) {
             known.phase = Phase::Running { since: now.mono, at };
             self.mark(&attempt);
         }
@@ -270,9 +334,10 @@ impl Runner {
 
     fn mark(&mut self, attempt: &RunId) {
         self.is_to_sweep = true;
-        match self.attempts.get(attempt).and_then(|attempt| attempt.cron_job.clone()) {
-            Some(cron_job) => drop(self.dirty.insert(cron_job)),
-            None => self.dirty.extend(self.cron_jobs.keys().cloned()),
+        match self.attempts.get(attempt).map(|attempt| attempt.cron_job.clone()) {
+            Some(cron_job) if cron_job.is_workflow => drop(self.dirty.insert(cron_job)),
+            Some(cron_job) => self.spec_changed(&cron_job.name),
+            None => {}
         }
     }
 
@@ -298,6 +363,17 @@ impl Runner {
             }
         }
         due
+    }
+
+    /// Whether an attempt of a cron job may start beside the other programs of its spec on this node. Under `replace`,
+    /// this stops them.
+    fn clear_the_way(&mut self, now: Now, key: &CronKey, spec: Option<&CronPlan>, acts: &mut Vec<Act>) -> bool {
+        let policy = spec.map(|spec| spec.policy.concurrency).unwrap_or_default();
+        let others: Vec<RunId> = self.beside(key).map(|(id, _)| id).collect();
+        for id in others.iter().filter(|_| policy == Concurrency::Replace) {
+            self.attempts.get_mut(id).and_then(|other| other.supervise(now, *id, Some(RunStatus::Replaced), acts));
+        }
+        others.is_empty() || policy == Concurrency::Allow
     }
 
     /// Lets the keeper forget ended attempts whose runs the ledger has closed.
@@ -411,78 +487,64 @@ impl Runner {
         let id = attempt_of(run.id, run.fence);
         let cron_job = self.cron_jobs.get(key)?;
         let may_ask = cron_job.questions.may_ask_about_run(&run.id, now.mono);
+        let may_be_permitted = cron_job.questions.may_be_permitted(&run.id);
+        let is_too_late = spec.is_some_and(|spec| spec.is_too_late(run, cron_job.timeline.as_ref(), now.wall));
+        let grant = cron_job.grants.get(&run.id).filter(|grant| grant.fence == run.fence).copied();
         let Some(attempt) = self.attempts.get_mut(&id) else {
-            let grant = cron_job.grants.get(&run.id).filter(|grant| grant.fence == run.fence).copied();
             let grant = grant.or(bug!(GrantLaunchedAgain).then_some(Grant { fence: run.fence, at: now.mono }));
             match grant {
+                Some(_) if is_too_late => {
+                    let error = Some("its claim was not confirmed within `startingDeadlineSeconds`".to_owned());
+                    let status = RunStatus::FailureToStart;
+                    let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
+                    self.attempts.insert(id, Attempt::new(key.clone(), run.id, None, Phase::Ended(end)));
+                    return Some(now.mono);
+                }
                 Some(grant) if !grant.is_fresh(now.mono) => {
                     self.session.hurry();
                 }
                 Some(_) if !is_alone && !bug!(ReplacedNotAwaited) => {}
+                Some(_) if !self.clear_the_way(now, key, spec, acts) => {}
                 Some(_) => {
-                    self.attempts.insert(
-                        id,
-                        Attempt {
-                            cron_job: Some(key.clone()),
-                            phase: Phase::Launching,
-                            is_reported: false,
-                            stopping: None,
-                            stopped_at: Wall(0),
-                        },
-                    );
-                    acts.push(Act::Launch { cron_job: key.clone(), attempt: id, run: Box::new(run.clone()) });
+                    let timeout_seconds = spec.map_or(0, |spec| spec.policy.timeout_seconds);
+                    self.attempts
+                        .insert(id, Attempt::new(key.clone(), run.id, Some(timeout_seconds), Phase::Launching));
+                    let run = Box::new(run.clone());
+                    acts.push(Act::Launch { cron_job: key.clone(), attempt: id, run, timeout_seconds });
                 }
                 // This process was not granted the attempt, and no outstanding response could grant it.
-                None if self.is_keeper_known && !cron_job.questions.may_be_permitted(&run.id) => {
+                None if self.is_keeper_known && !may_be_permitted => {
                     let (status, error) = (RunStatus::Lost, Some(vanished(run)));
                     let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
-                    let phase = Phase::Ended(end);
-                    self.attempts.insert(
-                        id,
-                        Attempt {
-                            cron_job: Some(key.clone()),
-                            phase,
-                            is_reported: true,
-                            stopping: None,
-                            stopped_at: Wall(0),
-                        },
-                    );
+                    self.attempts.insert(id, Attempt::new(key.clone(), run.id, None, Phase::Ended(end)));
                     return Some(now.mono);
                 }
                 None => {}
             }
             return None;
         };
-        attempt.cron_job.get_or_insert_with(|| key.clone());
+        attempt.cron_job.node = key.node;
+        attempt.learn_timeout(spec);
+        let reason = match spec {
+            _ if run.is_replaced => Some(RunStatus::Replaced),
+            Some(spec) if spec.cancels(run) => Some(RunStatus::Aborted),
+            _ => None,
+        };
+        let timeout = attempt.supervise(now, id, reason, acts);
         match &attempt.phase {
             Phase::Launching | Phase::Delegated => None,
-            Phase::Running { since, at } => {
-                let limit = spec
-                    .map(|spec| spec.policy.timeout_seconds)
-                    .filter(|seconds| *seconds > 0 && !bug!(TimeoutIgnored));
-                let timeout = limit.map(|seconds| *since + Duration::from_secs(seconds));
-                let status = match timeout {
-                    _ if run.is_replaced => Some(RunStatus::Replaced),
-                    _ if spec.is_some_and(|spec| spec.cancels(run)) => Some(RunStatus::Aborted),
-                    Some(due) if due <= now.mono => Some(RunStatus::Timeout),
-                    _ => None,
-                };
-                if let Some(status) = status.filter(|_| attempt.stopping.is_none()) {
-                    (attempt.stopping, attempt.stopped_at) = (Some(status), now.wall);
-                    acts.push(Act::Stop { attempt: id });
-                }
+            Phase::Running { at, .. } => {
                 if !attempt.is_reported && may_ask {
                     let (cron_job, at) = (key.clone(), *at);
                     let started = Command::Started { cron_job, run: run.id, fence: run.fence, at };
                     let topic = Topic::Started { cron_job: key.clone(), run: run.id, attempt: id };
                     self.ask_about_run(key, run.id, topic, started, acts);
-                    return timeout;
                 }
-                timeout.filter(|_| attempt.stopping.is_none())
+                timeout
             }
             Phase::Ended(end) => {
                 if may_ask && !bug!(EndNotRecorded) {
-                    let end = judged(end, spec.map_or(0, |spec| spec.policy.timeout_seconds));
+                    let end = judged(end, attempt.timeout_seconds.unwrap_or(0));
                     let (cron_job, again) = (key.clone(), end.status == RunStatus::Failure);
                     let ended = Command::Ended { cron_job, run: run.id, fence: run.fence, end, again };
                     self.ask_about_run(key, run.id, Topic::Ended(key.clone(), run.id), ended, acts);
@@ -557,6 +619,7 @@ pub(super) fn stopped_for(stopping: Option<RunStatus>, stopped_at: Wall, ended: 
 pub(super) fn end_of(ended: &Ended, started: Option<Wall>, stopping: Option<RunStatus>) -> RunEnd {
     let status = match (stopping, ended.code) {
         (Some(status), _) => status,
+        (None, _) if ended.is_timed_out => RunStatus::Timeout,
         (None, Some(0)) => RunStatus::Success,
         (None, _) => RunStatus::Failure,
     };

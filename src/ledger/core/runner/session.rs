@@ -123,7 +123,8 @@ impl Runner {
         (self.session.due, self.session.is_hurried) = (None, false);
         match self.session.id {
             None => {
-                let open = Command::Open { node: self.me, boot_id: self.session.boot_id };
+                let attempts = self.adoptable().chain(self.jobs.adoptable()).collect();
+                let open = Command::Open { node: self.me, boot_id: self.session.boot_id, attempts };
                 self.ask(Topic::Open, Question::Propose(open), acts);
             }
             Some(session) => {

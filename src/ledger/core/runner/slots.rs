@@ -1,17 +1,21 @@
 //! Chooses the slots of a cron job to decide: one gets a run, and others are recorded as gaps with a reason. Pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::RunId;
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_spec::schedule::Schedule;
-use narun_spec::{CatchUp, Concurrency, CronPolicy};
+use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec};
 
+use super::periods::Stretch;
 use super::under_way::UnderWay;
+use crate::leader::SESSION_TTL;
 use crate::question::RunRequest;
 use crate::run::{Gap, GapReason, Run, Trigger};
 use crate::time::Slot;
+use crate::timetable::{Timeline, Timetable};
 
 /// Maximum slots counted at once. More slots are decided by several commands, so that none of them stalls the node.
 const COUNT_MAX: u64 = 2_000;
@@ -24,6 +28,10 @@ const SUSPENDED_EVERY: Duration = Duration::from_secs(600);
 /// open a moment ago.
 const LATE_MIN: Duration = Duration::from_secs(2);
 
+/// How long a run on another node must stay open, with that node's session, before it counts as running: the time in
+/// which a session expires and a renewal shows that.
+const CONFIRMED_WITHIN: Duration = SESSION_TTL.saturating_add(Duration::from_secs(1));
+
 /// The parts of a cron spec that its slots and runs depend on.
 #[derive(Clone, Debug)]
 pub struct CronPlan {
@@ -34,13 +42,48 @@ pub struct CronPlan {
     pub revision: RevisionId,
     /// Slots up to this one count as suspended: until then the spec was paused or deleted.
     pub suspended_until: Slot,
-    /// The spec has no slots and runs only on request.
-    pub is_on_demand: bool,
+    /// When the slots last changed. It takes the place of the ledger's boundary while a member is older than 0.14.0.
+    pub edited: Slot,
+    /// What `schedule` and `policy` say about slots. `None` if the spec runs only on request.
+    pub timetable: Option<Arc<Timetable>>,
+    /// Whether each node has a cron job of its own.
+    pub is_per_node: bool,
     /// Runs of revisions with a lower number were cancelled, so they are stopped and not retried.
     pub cancelled_before: u32,
 }
 
 impl CronPlan {
+    /// The plan of a schedule that was never paused or edited. `None` if its expression is invalid.
+    pub fn new(name: &str, cron: &CronSpec, is_paused: bool, revision: RevisionId) -> Option<Self> {
+        let timetable = Timetable::of(cron, is_paused);
+        Some(Self {
+            schedule: cron.slots(name).ok()?,
+            policy: CronPolicy { suspend: timetable.is_suspended, ..cron.policy },
+            revision,
+            suspended_until: Slot(0),
+            edited: Slot(0),
+            timetable: Some(Arc::new(timetable)),
+            is_per_node: cron.scope == CronScope::Node,
+            cancelled_before: 0,
+        })
+    }
+
+    /// Whether the first attempt of a slot has missed its deadline, and `catchUp` forbids a late run. That happens if
+    /// the ledger loses its majority during the claim. Under `replace`, a run may wait for its predecessor to stop.
+    pub(super) fn is_too_late(&self, run: &Run, timeline: Option<&Timeline>, now: Wall) -> bool {
+        let Trigger::Slot(slot) = run.trigger else { return false };
+        let CronPolicy { catch_up, concurrency, starting_deadline_seconds, .. } = self.policy;
+        let is_current =
+            timeline.is_none_or(|it| it.deployed < slot.wall() && it.current.as_ref() == self.timetable.as_deref());
+        let is_late = now.since(slot.wall()) > Duration::from_secs(starting_deadline_seconds) + LATE_MIN;
+        is_late
+            && is_current
+            && run.attempt == 1
+            && catch_up == CatchUp::None
+            && concurrency != Concurrency::Replace
+            && !bug!(DeadlineIgnored)
+    }
+
     pub(super) fn cancels(&self, run: &Run) -> bool {
         run.revision.number < self.cancelled_before
     }
@@ -62,8 +105,15 @@ pub(super) struct Decision {
 }
 
 /// The next decision after `cursor`.
-pub(super) fn decision(cursor: Slot, runs: &UnderWay, asked: &[RunRequest], spec: &CronPlan, now: Wall) -> Verdict {
-    let verdict = if spec.is_on_demand { Verdict::Wait(None) } else { slots(cursor, runs, spec, now) };
+pub(super) fn decision(
+    cursor: Slot,
+    stretch: &Stretch<'_>,
+    runs: &UnderWay,
+    asked: &[RunRequest],
+    spec: &CronPlan,
+    now: Wall,
+) -> Verdict {
+    let verdict = in_stretch(cursor, stretch, runs, now);
     let waits = matches!(verdict, Verdict::Wait(_));
     let may_run = !runs.has_open() || spec.policy.concurrency != Concurrency::Skip;
     match asked.first().filter(|_| waits && may_run) {
@@ -75,16 +125,26 @@ pub(super) fn decision(cursor: Slot, runs: &UnderWay, asked: &[RunRequest], spec
     }
 }
 
-fn slots(cursor: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> Verdict {
-    let next = Verdict::Wait(spec.schedule.next_after(now.max(cursor.wall())));
-    let Some(last) = spec.schedule.last_at_or_before(now).map(Slot::at).filter(|last| *last > cursor) else {
-        return next;
-    };
-    if spec.policy.suspend {
-        let since = spec.schedule.next_after(cursor.wall()).unwrap_or(now);
-        let due = since.plus(SUSPENDED_EVERY);
-        return if due > now { Verdict::Wait(Some(due)) } else { pass(spec, cursor, last, GapReason::Suspended) };
+fn in_stretch(cursor: Slot, Stretch { plan, until }: &Stretch<'_>, runs: &UnderWay, now: Wall) -> Verdict {
+    let end = until.map(Slot::wall);
+    let last = plan.as_ref().and_then(|plan| plan.schedule.last_at_or_before(end.map_or(now, |end| end.min(now))));
+    match (plan, last.map(Slot::at).filter(|last| *last > cursor), *until) {
+        (Some(plan), Some(last), None) if plan.policy.suspend => {
+            let due = plan.schedule.next_after(cursor.wall()).unwrap_or(now).plus(SUSPENDED_EVERY);
+            if due > now { Verdict::Wait(Some(due)) } else { pass(plan, cursor, last, GapReason::Suspended) }
+        }
+        (Some(plan), Some(last), _) if plan.policy.suspend => pass(plan, cursor, last, GapReason::Suspended),
+        (Some(plan), Some(last), _) => due_slots(cursor, last, runs, plan, now),
+        (.., Some(upto)) if upto.wall() <= now => Verdict::Decide(Decision { gaps: Vec::new(), claim: None, upto }),
+        _ => {
+            let next = plan.as_ref().and_then(|plan| plan.schedule.next_after(now.max(cursor.wall())));
+            Verdict::Wait(next.into_iter().chain(end).min())
+        }
     }
+}
+
+/// Decides the first of the slots after `cursor` up to `last`, all of which are due.
+fn due_slots(cursor: Slot, last: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> Verdict {
     if cursor < spec.suspended_until {
         let until = spec.suspended_until.min(last);
         if let passed @ Verdict::Decide(_) = pass(spec, cursor, until, GapReason::Suspended) {
@@ -100,10 +160,11 @@ fn slots(cursor: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> Verdict {
     if is_late && runs.has_open() {
         return Verdict::Wait(None);
     }
-    match conflict(runs, target, spec.policy.concurrency, now) {
+    match conflict(runs, target, &spec.policy, now) {
         _ if is_late => {}
         Conflict::None => {}
         Conflict::Later => return Verdict::Wait(None),
+        Conflict::Unconfirmed(until) => return Verdict::Wait(until),
         Conflict::Then { run, until } => {
             // First record the slots that were too late before that run started.
             return match pass(spec, cursor, Slot(target.0 - 1), why_missed(cursor, runs, spec)) {
@@ -138,19 +199,33 @@ enum Conflict {
     None,
     /// Runs that started later, for earlier slots. This slot waits its turn.
     Later,
-    /// A run that has ended since. All slots up to its end are skipped.
+    /// A run on another node, which may have ended unnoticed. If it is still open at this time, it has not. `None`
+    /// while that node has no session.
+    Unconfirmed(Option<Wall>),
+    /// A run that has ended since, or that the ledger does not know. All slots up to `until` are skipped.
     Then { run: RunId, until: Slot },
 }
 
-fn conflict(runs: &UnderWay, slot: Slot, policy: Concurrency, now: Wall) -> Conflict {
+fn conflict(runs: &UnderWay, slot: Slot, policy: &CronPolicy, now: Wall) -> Conflict {
     let due = slot.wall();
-    match policy {
-        Concurrency::Skip if runs.has_open() && !runs.is_open_since(due) => Conflict::Later,
-        Concurrency::Skip if due.plus(LATE_MIN) < now && !runs.has_open() => match runs.ended_after(due) {
-            Some((run, ended)) => Conflict::Then { run, until: Slot::at(ended) },
-            None => Conflict::None,
-        },
-        Concurrency::Skip | Concurrency::Replace | Concurrency::Allow => Conflict::None,
+    if policy.concurrency != Concurrency::Skip {
+        return Conflict::None;
+    }
+    if let Some((began, run)) = runs.stray() {
+        return if began <= due { Conflict::Then { run, until: Slot::at(now) } } else { Conflict::Later };
+    }
+    if !runs.has_open() {
+        let ended = runs.ended_after(due).filter(|_| due.plus(LATE_MIN) < now);
+        return ended.map_or(Conflict::None, |(run, ended)| Conflict::Then { run, until: Slot::at(ended) });
+    }
+    if !runs.is_open_since(due) {
+        return Conflict::Later;
+    }
+    // The slot must not miss its deadline while it waits.
+    let within = CONFIRMED_WITHIN.min(Duration::from_secs(policy.starting_deadline_seconds) / 2);
+    match runs.confirmed_at(due, within) {
+        Some(at) if at <= now => Conflict::None,
+        at => Conflict::Unconfirmed(at),
     }
 }
 

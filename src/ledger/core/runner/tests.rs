@@ -11,14 +11,15 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::plan::Ended;
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::document::RevisionId;
-use narun_spec::schedule::{Schedule, Zone};
-use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
+use narun_spec::schedule::Zone;
+use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, OnNodeLoss};
 
 use super::{Act, CronPlan, HeldAttempt, Runner, Specs};
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId, Stamped};
-use crate::leader::{Leader, Wanted, Wants};
+use crate::leader::{Leader, Wanted, WantedSlots, Wants};
 use crate::machine::Machine;
 use crate::question::{Answer, CronUpdate, NodeUpdate, Question};
+use crate::rules::Rules;
 use crate::run::{Fence, GapReason, Run, RunEnd, RunStatus, Trigger};
 use crate::time::{LedgerTime, Slot};
 
@@ -37,15 +38,8 @@ fn cron_job() -> CronKey {
 }
 
 fn spec(expression: &str, policy: CronPolicy) -> CronPlan {
-    let schedule = Schedule::parse(expression, Zone::UTC, "job").unwrap();
-    CronPlan {
-        schedule,
-        policy,
-        revision: RevisionId { number: 1, hash: [0; 4] },
-        suspended_until: Slot(0),
-        is_on_demand: false,
-        cancelled_before: 0,
-    }
+    let cron = CronSpec { schedule: expression.to_owned(), timezone: Zone::UTC, scope: CronScope::Cluster, policy };
+    CronPlan::new("job", &cron, false, RevisionId { number: 1, hash: [0; 4] }).unwrap()
 }
 
 struct One(Option<CronPlan>);
@@ -111,9 +105,10 @@ impl World {
     fn new(seed: u64, nodes: u8, spec: CronPlan) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let keys: Vec<NodeKey> = (1..=nodes).map(|at| NodeKey([at; 32])).collect();
-        let wanted = Wanted { nodes: keys.clone(), begin: Slot(BEGIN) };
-        let wants =
-            Wants { may_upgrade: false, version: 1, leases: BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]) };
+        let slots = WantedSlots::By(spec.timetable.clone().unwrap());
+        let wanted = Wanted { nodes: keys.clone(), since: Slot(BEGIN).wall(), slots, ..Wanted::default() };
+        let leases = BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]);
+        let wants = Wants { version: 1, leases, rules: Rules::LATEST, grace: None };
         let node = |key: &NodeKey| Node {
             key: *key,
             runner: Runner::new(*key, rng.random()),
@@ -207,7 +202,7 @@ impl World {
                 }
                 self.nodes[at].mail.push((due, id, answer));
             }
-            Act::Launch { cron_job: of, attempt, run } => {
+            Act::Launch { cron_job: of, attempt, run, .. } => {
                 assert_eq!(of, cron_job());
                 let again = self.launches.iter().any(|launch| launch.run.id == run.id && launch.run.fence == run.fence);
                 assert!(!again, "an attempt was launched twice: {run:?}");
@@ -314,7 +309,9 @@ impl World {
         }
         let held = node.processes.iter().map(|(id, process)| HeldAttempt {
             attempt: *id,
-            is_job: false,
+            run: process.run.id,
+            spec: Some(name()),
+            timeout_seconds: None,
             at: process.started,
             ended: process.ended,
         });
@@ -524,6 +521,9 @@ fn a_suspended_spec_is_not_run_and_its_slots_are_told() {
     assert!(world.launches.is_empty());
     let resumed = Slot::at(world.now().wall);
     world.specs = One(Some(CronPlan { suspended_until: resumed, ..spec("0 * * * * *", CronPolicy::default()) }));
+    let wanted = world.wants.leases.values_mut().next().unwrap();
+    wanted.slots = WantedSlots::By(world.specs.0.as_ref().unwrap().timetable.clone().unwrap());
+    (wanted.since, world.wants.version) = (resumed.wall(), 2);
     world.nodes[0].runner.spec_changed(&name());
     world.run_for(Duration::from_secs(120));
     world.check();
@@ -539,7 +539,15 @@ fn a_claim_of_which_nothing_is_known_is_made_again_for_the_same_run() {
     let (specs, session) = (One(Some(spec)), SessionId(1));
     let now = |mono: u64| Now { mono: Mono(mono), wall: Wall(BEGIN * 1_000 + 60_000 + mono) };
     let (open, asked) = (Vec::new(), Vec::new());
-    let update = CronUpdate { cron_job: cron_job(), is_held: true, cursor: Slot(BEGIN), open, asked };
+    let update = CronUpdate {
+        cron_job: cron_job(),
+        is_held: true,
+        cursor: Slot(BEGIN),
+        open,
+        asked,
+        timeline: None,
+        last_exit: None,
+    };
     let mut claims = Vec::new();
     for step in 0..6 {
         for act in runner.settle(now(step * 500), &specs, &mut rng) {
@@ -577,6 +585,8 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
             cursor: Slot(BEGIN),
             open: Vec::new(),
             asked: Vec::new(),
+            timeline: None,
+            last_exit: None,
         };
         let (mut upto, mut claimed, mut launched) = (2, None, 0);
         for step in 0..8 {
@@ -698,7 +708,15 @@ fn answered_late(answer: Answer) -> Vec<Act> {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut runner = Runner::new(me, 1);
     let at = |ms: u64| Now { mono: Mono(100_000 + ms), wall: Wall(BEGIN * 1_000 + ms) };
-    let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
+    let update = |cursor, open| CronUpdate {
+        cron_job: cron_job(),
+        is_held: true,
+        cursor,
+        open,
+        asked: Vec::new(),
+        timeline: None,
+        last_exit: None,
+    };
     let renewed = |upto, update| {
         let cron_jobs = vec![update];
         Answer::Renewed(Box::new(NodeUpdate { upto, is_whole: true, cron_jobs, ..NodeUpdate::default() }))
@@ -743,7 +761,15 @@ fn a_claim_whose_lease_is_told_to_be_gone_before_it_is_answered_is_carried_out_o
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut runner = Runner::new(me, 1);
         let at = |ms: u64| Now { mono: Mono(100_000 + ms), wall: Wall(BEGIN * 1_000 + ms) };
-        let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
+        let update = |cursor, open| CronUpdate {
+            cron_job: cron_job(),
+            is_held: true,
+            cursor,
+            open,
+            asked: Vec::new(),
+            timeline: None,
+            last_exit: None,
+        };
         let told = |upto, cron_jobs, gone| {
             Answer::Renewed(Box::new(NodeUpdate { upto, cron_jobs, gone, ..NodeUpdate::default() }))
         };

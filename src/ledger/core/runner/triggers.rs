@@ -190,6 +190,7 @@ mod tests {
             by: String::new(),
             is_paused: false,
             scheduled_since: None,
+            resumed_at: None,
         }
     }
 

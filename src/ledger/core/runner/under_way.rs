@@ -1,11 +1,12 @@
 //! When the runs of a cron job started and ended, by this host's wall clock. Pure.
 //!
 //! Slots are decided late after a pause of the host or of the ledger. A slot is then recorded as skipped if a run was
-//! open when it was due. This covers only what this process has seen; without that knowledge, the slot is run.
+//! running when it was due. This covers only what this process has observed; without that knowledge, the slot is run.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use narun_core::ids::RunId;
+use narun_core::ids::{NodeKey, RunId};
 use narun_core::time::Wall;
 
 use crate::run::Run;
@@ -19,6 +20,8 @@ const ENDED_MAX: usize = 64;
 pub(super) struct UnderWay {
     open: BTreeMap<RunId, Span>,
     ended: VecDeque<(RunId, Span)>,
+    /// See [`Self::stray`].
+    stray: Option<(Wall, RunId)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +29,18 @@ struct Span {
     began: Wall,
     /// For a run of this node, set before the ledger has recorded the end.
     ended: Option<Wall>,
+    witness: Witness,
+}
+
+/// How this node knows that a run is in progress.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Witness {
+    /// The program runs here, or the ledger itself continues the run.
+    Direct,
+    /// The program runs on another node, which has had a session since this time.
+    Remote(Wall),
+    /// The program was started on a node that has no session.
+    Absent,
 }
 
 impl Span {
@@ -35,27 +50,69 @@ impl Span {
 }
 
 impl UnderWay {
-    /// Updates the set of open runs. Slots after `cursor` are still undecided. `ended` returns when a run's program
-    /// exited.
-    pub(super) fn follow(&mut self, open: &[Run], ended: impl Fn(&Run) -> Option<Wall>, cursor: Slot, now: Wall) {
+    /// Updates the set of open runs. Slots after `cursor` are still undecided. `ended` returns until when the program
+    /// of a run of this node is known to have run, once it has exited.
+    pub(super) fn follow(
+        &mut self,
+        me: NodeKey,
+        open: &[Run],
+        ended: impl Fn(&Run) -> Option<Wall>,
+        cursor: Slot,
+        now: Wall,
+    ) {
         let is_open = |id: &RunId| open.iter().any(|run| run.id == *id);
-        for (run, span) in self.open.extract_if(.., |id, _| !is_open(id)) {
-            self.ended.push_back((run, Span { ended: span.ended.or(Some(now)), ..span }));
+        let closed = self.open.extract_if(.., |id, _| !is_open(id));
+        for (run, span) in closed.filter(|(_, span)| span.witness == Witness::Direct || span.ended.is_some()) {
+            self.ended.push_back((run, Span { ended: Some(span.ended.map_or(now, |at| at.min(now))), ..span }));
         }
         for run in open {
-            let span =
-                self.open.entry(run.id).or_insert_with(|| Span { began: run.started.unwrap_or(now), ended: None });
+            let new = || Span { began: run.started.unwrap_or(now), ended: None, witness: Witness::Direct };
+            let span = self.open.entry(run.id).or_insert_with(new);
             // The clock may have been stepped backwards.
             span.began = span.began.min(now);
             // A run is also open between two attempts.
             span.ended = ended(run).filter(|_| !run.is_waiting());
+            span.witness = match span.witness {
+                _ if run.is_waiting() || run.node.is_none_or(|node| node == me) => Witness::Direct,
+                _ if run.orphaned.is_some() => Witness::Absent,
+                Witness::Remote(since) => Witness::Remote(since.min(now)),
+                Witness::Direct | Witness::Absent => Witness::Remote(now),
+            };
         }
         self.ended.retain(|(_, span)| span.ended.is_some_and(|ended| ended > cursor.wall()));
         self.ended.drain(..self.ended.len().saturating_sub(ENDED_MAX));
     }
 
+    /// Records when the program of a run on another node has exited, as the ledger reports it.
+    pub(super) fn note_exit(&mut self, exit: Option<(RunId, Wall)>) {
+        let Some((run, at)) = exit else { return };
+        if let Some(span) = self.open.get_mut(&run).filter(|span| span.witness != Witness::Direct) {
+            span.ended = Some(at);
+        }
+    }
+
+    pub(super) fn set_stray(&mut self, stray: Option<(Wall, RunId)>) {
+        self.stray = stray;
+    }
+
+    /// The oldest run of the same spec on this node that is not among the cron job's open runs, with its start.
+    pub(super) fn stray(&self) -> Option<(Wall, RunId)> {
+        self.stray
+    }
+
     pub(super) fn has_open(&self) -> bool {
-        !self.open.is_empty()
+        !self.open.is_empty() || self.stray.is_some()
+    }
+
+    /// From when a run that is still open is known to have been running at `moment`, if the session of another node is
+    /// confirmed `within` that time. `None` if only nodes without a session could tell.
+    pub(super) fn confirmed_at(&self, moment: Wall, within: Duration) -> Option<Wall> {
+        let confirmed = self.open.values().filter(|span| span.has(moment)).filter_map(|span| match span.witness {
+            Witness::Direct => Some(Wall(0)),
+            Witness::Remote(since) => Some(since.max(moment).plus(within)),
+            Witness::Absent => None,
+        });
+        confirmed.min()
     }
 
     /// Whether a currently open run was open at `moment`.

@@ -25,7 +25,7 @@ impl Runner {
     /// Handles the response to a renewal that was sent at `asked`.
     pub(super) fn take_update(&mut self, asked: Mono, update: NodeUpdate) {
         self.clock_ahead = steady(self.clock_ahead, update.clock_ahead_ms);
-        self.is_upgraded = update.is_upgraded;
+        self.rules = Some(update.rules());
         if update.is_whole {
             let named: BTreeSet<&CronKey> = update.cron_jobs.iter().map(|cron_job| &cron_job.cron_job).collect();
             let gone: Vec<CronKey> = self.cron_jobs.keys().filter(|key| !named.contains(key)).cloned().collect();
@@ -89,7 +89,8 @@ impl Runner {
         }
         cron_job.upto = upto;
         (cron_job.is_held, cron_job.cursor) = (update.is_held, update.cursor);
-        (cron_job.open, cron_job.requests) = (update.open, update.asked);
+        (cron_job.open, cron_job.requests, cron_job.timeline) = (update.open, update.asked, update.timeline);
+        cron_job.under_way.note_exit(update.last_exit);
         cron_job.find_grants(self.me);
         if !cron_job.grants.is_empty() {
             self.unsettled.insert(key.clone());

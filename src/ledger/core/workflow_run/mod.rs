@@ -321,6 +321,9 @@ pub struct WorkflowRun {
     /// The later run of the group that cancelled this run.
     #[n(14)]
     pub superseded_by: Option<WorkflowRunId>,
+    /// The log index at which a lost step was last adopted, or 0.
+    #[cbor(n(15), skip_if = "crate::is_default")]
+    pub resumed: u64,
 }
 
 /// A summary of the steps of a workflow run.
@@ -441,6 +444,10 @@ pub struct WorkflowRunMoves {
     /// The outcome, if the run has finished.
     #[n(3)]
     pub end: Option<Outcome>,
+    /// [`WorkflowRun::resumed`] when the moves were computed. Moves that follow from a loss are void after its
+    /// adoption.
+    #[cbor(n(4), skip_if = "crate::is_default")]
+    pub resumed: u64,
 }
 
 /// A user's decision on an approval step.

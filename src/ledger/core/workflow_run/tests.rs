@@ -25,6 +25,7 @@ pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
         by: String::new(),
         is_paused: false,
         scheduled_since: None,
+        resumed_at: None,
     };
     let new = new_run(ID, &ServiceName::new("w").unwrap(), &file, "ann".into(), Wall(1));
     WorkflowRun {
@@ -43,6 +44,7 @@ pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
         joined: 0,
         behind: None,
         superseded_by: None,
+        resumed: 0,
     }
 }
 

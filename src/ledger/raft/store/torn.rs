@@ -96,7 +96,11 @@ fn stamped(number: u64) -> Stamped {
     let mut request = [0; 16];
     request[..8].copy_from_slice(&number.to_be_bytes());
     let command = match number % 3 {
-        0 => Command::Open { node: NodeKey([u8::try_from(number % 200).unwrap(); 32]), boot_id: number },
+        0 => Command::Open {
+            node: NodeKey([u8::try_from(number % 200).unwrap(); 32]),
+            boot_id: number,
+            attempts: Vec::new(),
+        },
         _ => Command::RequestRun { cron_job, request, at: Wall(number) },
     };
     Stamped { at: LedgerTime(number), command, wall: Wall(number) }

@@ -85,7 +85,10 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     let mut took = Vec::new();
     for boot_id in 1..=100 {
         let began = Instant::now();
-        let answer = outside.ledger.ask(Question::Propose(Command::Open { node: outside.key, boot_id })).await;
+        let answer = outside
+            .ledger
+            .ask(Question::Propose(Command::Open { node: outside.key, boot_id, attempts: Vec::new() }))
+            .await;
         assert!(matches!(answer, Answer::Applied { reply: Reply::Opened(_), .. }), "{answer:?}");
         took.push(began.elapsed());
     }
@@ -101,7 +104,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     let began = Instant::now();
     let asker = &nodes[0];
     let answer = loop {
-        let open = Command::Open { node: asker.key, boot_id: 500 };
+        let open = Command::Open { node: asker.key, boot_id: 500, attempts: Vec::new() };
         match asker.ledger.ask(Question::Propose(open)).await {
             // The request reached the leader just as it stopped.
             Answer::Unknown | Answer::NotLeader { .. } if began.elapsed() < PATIENCE => {}

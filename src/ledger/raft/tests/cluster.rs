@@ -208,7 +208,7 @@ impl TestCluster {
         let host = &mut self.hosts[number];
         host.disk.cut();
         let process = host.process.as_mut().expect("it runs");
-        let open = Command::Open { node: node(number), boot_id: 99 };
+        let open = Command::Open { node: node(number), boot_id: 99, attempts: Vec::new() };
         let answer = process.ledger.ask(Question::Propose(open)).await;
         assert!(matches!(answer, Answer::Unknown | Answer::NotLeader { .. }), "{answer:?}");
         process.running.ended().await
@@ -319,7 +319,7 @@ impl TestCluster {
     /// Opens a session and keeps it alive.
     pub(super) async fn open(&mut self, number: usize) -> SessionId {
         let (ledger, boot_id) = (self.ledger(number).clone(), self.hosts[number].starts);
-        let command = Command::Open { node: node(number), boot_id };
+        let command = Command::Open { node: node(number), boot_id, attempts: Vec::new() };
         let session = match ledger.ask(Question::Propose(command)).await {
             Answer::Applied { reply: Reply::Opened(session), .. } => session,
             other => panic!("node {number} gets no session: {other:?}"),
@@ -365,9 +365,9 @@ impl TestCluster {
     pub(super) fn want(&self, version: u64, cron_jobs: std::ops::Range<usize>, order: impl Fn(usize) -> Vec<usize>) {
         let lease = |number: usize| {
             let nodes = order(number).into_iter().map(node).collect();
-            (LeaseKey::Cron(cron_job(number)), Wanted { nodes, begin: Slot::at(EPOCH) })
+            (LeaseKey::Cron(cron_job(number)), Wanted { nodes, since: EPOCH, ..Wanted::default() })
         };
-        let wants = Arc::new(Wants { may_upgrade: false, version, leases: cron_jobs.map(lease).collect() });
+        let wants = Arc::new(Wants { version, leases: cron_jobs.map(lease).collect(), ..Wants::default() });
         for ledger in self.fabric.ledgers() {
             ledger.wants(wants.clone());
         }
@@ -446,6 +446,7 @@ pub(super) fn claim(of: usize, session: SessionId, number: u64, by: u8) -> Quest
         gaps: Vec::new(),
         claim: Some(claim),
         upto: slot(number),
+        edition: None,
     }))
 }
 

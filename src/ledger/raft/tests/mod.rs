@@ -362,7 +362,8 @@ async fn a_leader_that_lost_what_it_had_sent_gives_its_name_to_nothing_else() {
             let (follower, away) = ((leader + 1) % 3, (leader + 2) % 3);
             cluster.crash(away).await;
             let term = cluster.status(leader).term;
-            let open = move |boot_id| Question::Propose(Command::Open { node: node(leader), boot_id });
+            let open =
+                move |boot_id| Question::Propose(Command::Open { node: node(leader), boot_id, attempts: Vec::new() });
             let ledger = cluster.ledger(leader).clone();
             let asked = tokio::spawn(seeded(seed, async move { ledger.ask(open(1)).await }));
             // Crash somewhere between the send, the follower's write and the leader's own write.
@@ -390,7 +391,7 @@ async fn a_voter_that_was_away_is_sent_a_snapshot() {
         let away = (leader + 1) % 3;
         cluster.cut_off(&[away]);
         for boot_id in 0..300 {
-            let command = Command::Open { node: node(leader), boot_id };
+            let command = Command::Open { node: node(leader), boot_id, attempts: Vec::new() };
             let answer = cluster.ledger(leader).ask(Question::Propose(command)).await;
             assert!(matches!(answer, Answer::Applied { reply: Reply::Opened(_), .. }), "{answer:?}");
         }
@@ -492,7 +493,7 @@ async fn nobody_speaks_for_another() {
         let mut cluster = TestCluster::new(3, 9).await;
         cluster.until_voters(3).await;
         let session = cluster.open(1).await;
-        let other = Command::Open { node: node(1), boot_id: 99 };
+        let other = Command::Open { node: node(1), boot_id: 99, attempts: Vec::new() };
         assert_eq!(cluster.ledger(2).ask(Question::Propose(other)).await, Answer::NotAllowed);
         assert_eq!(cluster.ledger(2).ask(Question::Propose(Command::Close { session })).await, Answer::NotAllowed);
         assert_eq!(cluster.ledger(2).ask(Question::Propose(Command::Tick)).await, Answer::NotAllowed);

@@ -15,7 +15,7 @@ const ADAPTED_WITHIN: Duration = Duration::from_secs(40);
 async fn open(cluster: &TestCluster, number: usize) -> SessionId {
     let began = Instant::now();
     for boot_id in 100.. {
-        let open = Question::Propose(Command::Open { node: node(number), boot_id });
+        let open = Question::Propose(Command::Open { node: node(number), boot_id, attempts: Vec::new() });
         match cluster.ledger(number).ask(open).await {
             Answer::Applied { reply: Reply::Opened(session), .. } => return session,
             other => assert!(began.elapsed() < ADAPTED_WITHIN, "node {number} gets no session: {other:?}"),
@@ -132,7 +132,7 @@ async fn starved_voters_commit_most_proposals() {
         cluster.pass(ADAPTED_WITHIN).await;
         let (term, mut applied) = (cluster.status(0).term, 0);
         for boot_id in 1..=20 {
-            let open = Question::Propose(Command::Open { node: node(0), boot_id });
+            let open = Question::Propose(Command::Open { node: node(0), boot_id, attempts: Vec::new() });
             applied += usize::from(matches!(cluster.ledger(0).ask(open).await, Answer::Applied { .. }));
         }
         let elections = cluster.status(0).term - term;
@@ -142,8 +142,8 @@ async fn starved_voters_commit_most_proposals() {
     .await;
 }
 
-/// Singletons rely on this: a successor may be elected [`ELECTION_MAX`] after the last message, by voters whose timeouts
-/// are not stretched.
+/// Singletons rely on this: a successor may be elected [`ELECTION_MAX`] after the last message, by voters whose
+/// timeouts are not stretched.
 #[tokio::test(start_paused = true)]
 async fn a_slow_leader_renews_no_session_beyond_the_shortest_lease() {
     seeded(4, async {

@@ -11,7 +11,7 @@ use super::calm::sound_majority;
 use super::{Case, Verdict, due};
 use crate::VIEW_LAG;
 use crate::catalog::slot_of;
-use crate::history::Moment;
+use crate::history::{Affected, Moment, Start};
 
 /// How far the ledger may be behind after the faults are over.
 const BEHIND: Moment = 42_000;
@@ -179,9 +179,21 @@ fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut Verdi
         return;
     }
     verdict.promised += u64::from(slot.0.is_multiple_of(10));
-    if is_missed {
+    if is_missed && !follows_unobserved_overlap(case, slot, deadline) {
         violations.push(format!("{slot} was missed ({record:?}), while {sound:?} were up"));
     }
+}
+
+/// Whether a slot may have waited for late runs, because a wrong clock made an earlier run seem to have ended before
+/// the slots that it overlapped.
+fn follows_unobserved_overlap(case: &Case<'_>, slot: Slot, deadline: Moment) -> bool {
+    let is_late = |start: &&Start| {
+        matches!(start.run.trigger, Trigger::Slot(earlier) if earlier < slot)
+            && (due(slot)..deadline).contains(&start.at)
+    };
+    let mut incidents = case.evidence.history.incidents.iter();
+    case.starts.iter().any(is_late)
+        && incidents.any(|it| matches!(it.of, Affected::Clock) && it.is_in(due(slot), deadline))
 }
 
 /// A deleted spec has no slots.
@@ -194,7 +206,8 @@ fn check_deletions(case: &Case<'_>, violations: &mut Vec<String>) {
         let back = periods[number..].iter().find(|later| later.spec.is_some());
         let until = back.map_or(case.evidence.end, |back| back.from);
         let from = slot_of(period.from + VIEW_LAG);
-        let is_in = |start: &&&super::Start| matches!(start.run.trigger, Trigger::Slot(slot) if slot > from && slot < slot_of(until));
+        let is_in =
+            |start: &&&Start| matches!(start.run.trigger, Trigger::Slot(slot) if slot > from && slot < slot_of(until));
         // Otherwise the ledger may not have learned of the deletion.
         let sound = sound_majority(case.evidence, period.from + VIEW_LAG, period.from + DELETED_FOR);
         if until > period.from + DELETED_FOR

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::RunId;
+use narun_ledger::machine::ORPHAN_GRACE;
 use narun_ledger::run::{Fence, OnNodeLoss, Overlap, RunStatus, Trigger};
 use narun_spec::{CatchUp, Concurrency, CronPolicy};
 
@@ -71,6 +72,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
             Some(_) => {}
         }
         check_time(case, start, violations);
+        check_edits(case, start, violations);
         check_place(case, start, violations);
         check_timeout(case, start, violations);
         check_others(case, start, violations);
@@ -97,9 +99,16 @@ fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     if start.at + EARLY < due && !is_leader_troubled(history, led, start.at) {
         violations.push(format!("{slot} was started {} ms too early, on host {}", due - start.at, start.host));
     }
-    let deadline = due + policy.starting_deadline_seconds * 1_000;
+    // The deadline and `catchUp` of the slot's time apply. A node or the ledger may learn of a change late.
+    let periods = &case.cron_job.periods;
+    let first = periods.iter().rposition(|period| period.from + VIEW_LAG + LATE < due).unwrap_or(0);
+    let of_slot = periods[first..].iter().filter(|period| period.from <= due).filter_map(|period| period.spec.as_ref());
+    let policies: Vec<CronPolicy> = of_slot.map(|spec| spec.policy).chain([policy]).collect();
+    let deadline = due + policies.iter().map(|it| it.starting_deadline_seconds).max().unwrap_or(0) * 1_000;
     let had_incident = is_host_troubled(history, start.host, start.at.saturating_sub(5_000), start.at);
-    let waits = policy.catch_up != CatchUp::None || policy.concurrency == Concurrency::Replace || run.attempt > 1;
+    let waits = policies.iter().any(|it| it.catch_up != CatchUp::None)
+        || policy.concurrency == Concurrency::Replace
+        || run.attempt > 1;
     if start.at > deadline + LATE && !waits && !had_incident {
         violations.push(format!("{slot} was started {} ms after its deadline", start.at - deadline));
     }
@@ -111,6 +120,19 @@ fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
         if start.at > at + GIVEN_UP_WITHIN && !is_clock_wrong(start.at.saturating_sub(120_000), start.at + 120_000) {
             violations.push(format!("{slot} was started {} ms after it was recorded as lost", start.at - at));
         }
+    }
+}
+
+/// A slot has a run only if a schedule that was deployed before the slot contains it.
+fn check_edits(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
+    let Trigger::Slot(slot) = start.run.trigger else { return };
+    let earlier = case.cron_job.periods.iter().filter(|period| period.from < due(slot));
+    let mut schedules = earlier.filter_map(|period| Some(&period.spec.as_ref()?.schedule));
+    let is_scheduled = schedules.any(|schedule| schedule.last_at_or_before(slot.wall()) == Some(slot.wall()));
+    // The clocks of the voters decide where an edit takes effect.
+    let mut incidents = case.evidence.history.incidents.iter();
+    if !is_scheduled && !incidents.any(|it| matches!(it.of, Affected::Clock) && it.is_in(due(slot), start.at)) {
+        violations.push(format!("{slot} was started at {}, but only a later edit has that slot", start.at));
     }
 }
 
@@ -164,7 +186,14 @@ fn check_others(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
                 || record.reruns > 0
                 || record.end.as_ref().is_some_and(|end| end.status == RunStatus::Lost)
         });
-        if is_running && !is_given_up {
+        // The record of an adopted run does not show that it was lost. A run whose start was not reported has no grace.
+        let is_graceless = u128::from(start.at - other.at) < ORPHAN_GRACE.as_millis();
+        let until = if is_graceless { other.at + LATE } else { start.at };
+        let was_away = other.host != start.host && is_host_troubled(case.evidence.history, other.host, other.at, until);
+        // A later run may have joined this one after a change of the policy.
+        let has_joined =
+            other.run.scheduled > start.run.scheduled && policy(case, other).concurrency == Concurrency::Allow;
+        if is_running && !is_given_up && !was_away && !has_joined {
             let overlap = match policy(case, start).concurrency {
                 Concurrency::Skip => Overlap::Skip,
                 _ => Overlap::Replace,
@@ -192,7 +221,8 @@ fn check_attempts(case: &Case<'_>, violations: &mut Vec<String>) {
         for pair in starts.windows(2) {
             let (one, next) = (pair[0], pair[1]);
             if next.run.fence < one.run.fence {
-                violations.push(format!("a later attempt of {:?} has a lower fence", run.trigger));
+                let [one, next] = [one, next].map(|start| (start.at, start.host, start.run.fence));
+                violations.push(format!("a later attempt of {:?} has a lower fence: {one:?}, {next:?}", run.trigger));
             }
             if run.on_node_loss == OnNodeLoss::Rerun {
                 continue;

@@ -89,7 +89,7 @@ impl SimCluster {
             host
         };
         let hosts = (0..=setup.members).map(host).collect();
-        let catalog = Catalog::new(setup.cron_jobs, setup.members + 1, &mut random);
+        let catalog = Catalog::new(setup.cron_jobs, setup.members + 1, setup.seed % 3 == 2, &mut random);
         let mut cluster = Self {
             setup,
             hosts,

@@ -16,6 +16,7 @@ impl View {
             services,
             apps,
             instances,
+            leftover_runs,
             routes,
             certificates,
             files,
@@ -39,7 +40,7 @@ impl View {
             departed: _,
             settings: _,
             is_ledger_upgraded: _,
-            are_members_upgraded: _,
+            awaits_upgrade: _,
             overlooked: _,
         } = self;
         let grant = &apps.widened(grant);
@@ -49,6 +50,7 @@ impl View {
         Self {
             services: covered(services, grant, |service| service.name.as_str()),
             instances: covered(instances, grant, |instance| instance.service.as_str()),
+            leftover_runs: only(leftover_runs, |run| grant.covers(run.schedule.as_str())),
             routes: only(routes, |route| route.service.as_ref().is_some_and(|name| grant.covers(name.as_str()))),
             certificates: Arc::new(certificates_within(certificates, grant)),
             files: covered(files, grant, |file| file.name.as_str()),

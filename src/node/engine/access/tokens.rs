@@ -56,7 +56,7 @@ impl Engine {
             self.affected_by(request, id, survey.unwrap_or(&Survey::default())),
         )?;
         let knows_jobs = survey.is_some_and(|survey| survey.unstarted.len() < UNSTARTED_MAX);
-        if request.changes_secret() && self.runs.runner().is_upgraded() && !knows_jobs {
+        if request.changes_secret() && (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !knows_jobs {
             let why = if survey.is_some() { "too many kinds of jobs are queued" } else { "the ledger is unavailable" };
             let text = format!("cannot check which queued jobs use the secret: {why}");
             return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again, or use the role `admin`"));
@@ -211,7 +211,7 @@ mod tests {
         for fields in [
             "user: '00'",
             "user: '+0'",
-            "user: app, mounts: [{source: {file: f}, path: f, owner: '00'}]",
+            "user: app, mounts: [{source: {objectStore: f}, path: f, owner: '00'}]",
             // This is no ID, so the image can define it as a name.
             "user: '4294967296', image: alpine",
         ] {

@@ -154,6 +154,7 @@ impl Engine {
         }
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
         notes.extend(self.freeze_note(&spec, &new.images));
         notes.extend(

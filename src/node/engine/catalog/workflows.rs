@@ -105,14 +105,16 @@ impl Engine {
         if outline.triggers.webhook.as_ref().is_some_and(|webhook| webhook.is_for_forges()) {
             self.all_know("the secret, filters, `commit` and `status` of `on.webhook`", Feature::ForgeWebhooks)?;
         }
-        // A slot that is due during a deploy is not lost, unless the deploy changes the schedule.
-        let scheduled_since = before.filter(|before| !before.file.is_paused).and_then(|before| {
-            let cron = before.outline.as_ref()?.triggers.cron.as_ref()?;
-            (parsed?.triggers.cron? == *cron).then(|| before.scheduled_since())
+        let cron = parsed.and_then(|parsed| parsed.triggers.cron);
+        let firing = before.filter(|before| !before.file.is_paused).and_then(|before| {
+            Some((before, before.outline.as_ref()?.triggers.cron.as_ref().filter(|cron| !cron.policy.suspend)?))
         });
+        let scheduled_since = firing.filter(|(_, was)| cron.as_ref() == Some(was)).map(|(it, _)| it.scheduled_since());
+        let resumed_at = firing.map(|(before, _)| before.resumed_at()).filter(|at| Some(*at) != scheduled_since);
         let (key, at) = (DocKey::workflow(name), self.now.wall);
-        let file =
-            |number| WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images }.encode();
+        let file = |number| {
+            WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at }.encode()
+        };
         let (id, delta) = self.catalog.put_revision(&key, self.actor(), file);
         self.document_changed(&key, out);
         self.spread_document(delta, out);
@@ -172,17 +174,14 @@ impl Engine {
 /// The plan of a workflow's schedule, if it has one.
 fn plan_of(workflow: &WorkflowView, now: Wall) -> Option<CronPlan> {
     let cron = workflow.outline.as_ref()?.triggers.cron.as_ref()?;
+    let revision = RevisionId { number: workflow.file.number, hash: [0; 4] };
+    let plan = CronPlan::new(workflow.name.as_str(), cron, workflow.file.is_paused, revision)?;
     Some(CronPlan {
-        schedule: cron.slots(workflow.name.as_str()).ok()?,
-        policy: CronPolicy {
-            suspend: cron.policy.suspend || workflow.file.is_paused,
-            // The ledger accepts one workflow run per slot, so another node can safely try again.
-            on_node_loss: OnNodeLoss::Rerun,
-            ..cron.policy
-        },
-        revision: RevisionId { number: workflow.file.number, hash: [0; 4] },
-        suspended_until: Slot::at(workflow.scheduled_since().min(now)),
-        is_on_demand: false,
-        cancelled_before: 0,
+        // The ledger accepts one workflow run per slot, so another node can safely try again.
+        policy: CronPolicy { on_node_loss: OnNodeLoss::Rerun, ..plan.policy },
+        suspended_until: Slot::at(workflow.resumed_at().min(now)),
+        edited: Slot::at(workflow.scheduled_since().min(now)),
+        is_per_node: false,
+        ..plan
     })
 }

@@ -205,6 +205,8 @@ impl Start<'_> {
             may_deploy: false,
             root: None,
             network: names::own_network(self.rev, self.id),
+            timeout_seconds: None,
+            start_by: None,
         };
         if let Program::Image(Image { release: Some(_), .. }) = self.program {
             let (program, args) = spec.words_in_folder().unwrap_or_default();

@@ -273,7 +273,7 @@ impl Instances {
                 Concerns::One(service)
             }
             // Only jobs have reports.
-            ProcessEvent::Reported { .. } => Concerns::Nobody,
+            ProcessEvent::Reported { .. } | ProcessEvent::KeeperSilent(_) => Concerns::Nobody,
             ProcessEvent::Lost { run } => {
                 self.refreshes.ended(&run);
                 let Some((service, one)) = self.of_run(run) else { return Concerns::Nobody };

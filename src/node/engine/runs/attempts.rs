@@ -1,5 +1,7 @@
 //! The attempts of runs on this node: waiting for their binary, running, or being stopped. Pure.
 
+mod deadlines;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use crate::out::Out;
 use crate::services::Rev;
 use crate::services::failures::Process;
 use crate::services::pre_deploy::permits;
+use deadlines::{Handed, LAUNCHED_WITHIN};
 
 /// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during
 /// which a transfer is in progress does not count; the blob store ends a transfer that stalls.
@@ -45,6 +48,8 @@ struct Attempt {
     /// `None` if the attempt was adopted from the keeper.
     revision: Option<RevisionId>,
     stop: Stop,
+    /// The time limit that the keeper is to enforce; 0 means none.
+    timeout_seconds: u64,
     phase: Phase,
     /// What the attempt runs if it belongs to a job, since jobs are not in the catalog.
     job: Option<Arc<Rev>>,
@@ -66,8 +71,8 @@ struct Attempt {
 enum Phase {
     /// Waiting for its binary until the given time.
     Waiting(Box<Run>, Mono),
-    /// Handed to the keeper. If the attempt was asked to stop, holds the time at which it is killed.
-    Handed(Option<Mono>),
+    /// Handed to the keeper.
+    Handed(Handed),
     /// Finished, but not yet recorded in the ledger.
     Ended,
 }
@@ -82,7 +87,8 @@ enum Verdict {
 }
 
 impl Attempts {
-    pub(super) fn begin(&mut self, now: Mono, service: ServiceName, name: RunId, run: Box<Run>) {
+    /// Adds an attempt of a run, with its time limit in seconds.
+    pub(super) fn begin(&mut self, now: Mono, service: ServiceName, name: RunId, run: (Box<Run>, u64)) {
         let of_service =
             self.all.values().filter(|one| one.id.service == service && !matches!(one.phase, Phase::Ended));
         let taken: BTreeSet<u32> = of_service.map(|one| one.id.index).collect();
@@ -95,7 +101,7 @@ impl Attempts {
         &mut self,
         now: Mono,
         named: (InstanceId, RunId),
-        run: Box<Run>,
+        run: (Box<Run>, u64),
         (rev, given): (Arc<Rev>, Option<Given>),
     ) {
         self.wait(now, named, run, (Some(rev), given));
@@ -105,7 +111,7 @@ impl Attempts {
         &mut self,
         now: Mono,
         (id, name): (InstanceId, RunId),
-        run: Box<Run>,
+        (run, timeout_seconds): (Box<Run>, u64),
         (job, given): (Option<Arc<Rev>>, Option<Given>),
     ) {
         self.has_new = true;
@@ -117,6 +123,7 @@ impl Attempts {
                 id,
                 revision,
                 stop,
+                timeout_seconds,
                 phase,
                 job,
                 given,
@@ -166,28 +173,6 @@ impl Attempts {
         std::mem::take(&mut self.has_new) && self.waiting().next().is_some()
     }
 
-    /// Sends an attempt the stop signal from its specification.
-    pub(super) fn stop(&mut self, now: Mono, name: RunId, out: &mut Out) {
-        let Some(attempt) = self.all.get_mut(&name) else { return };
-        if let Phase::Handed(kill_at @ None) = &mut attempt.phase {
-            *kill_at = Some(now + Duration::from_millis(attempt.stop.grace_ms));
-            out.act(Effect::Signal { run: name, signal: attempt.stop.signal, why: None });
-        }
-    }
-
-    /// Kills the attempts that did not stop in time.
-    pub(super) fn kill_overdue(&mut self, now: Mono, out: &mut Out) {
-        for (name, attempt) in &mut self.all {
-            if let Phase::Handed(Some(at)) = attempt.phase
-                && at <= now
-            {
-                // Repeat after the same interval, in case the keeper missed the command.
-                attempt.phase = Phase::Handed(Some(now + Duration::from_millis(attempt.stop.grace_ms.max(1_000))));
-                out.act(Effect::Kill { run: *name });
-            }
-        }
-    }
-
     /// Forgets an attempt and returns its working directory.
     pub(super) fn forget(&mut self, name: RunId) -> Option<PathBuf> {
         self.all.remove(&name).map(|attempt| attempt.work_dir)
@@ -206,7 +191,7 @@ impl Attempts {
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         let due = |attempt: &Attempt| match attempt.phase {
             Phase::Waiting(_, until) => Some(until),
-            Phase::Handed(kill_at) => kill_at,
+            Phase::Handed(handed) => handed.next_deadline(),
             Phase::Ended => None,
         };
         self.all.values().filter_map(due).min()
@@ -223,9 +208,16 @@ impl Attempts {
         self.all.get_mut(&name).map(|attempt| attempt.phase = phase).is_some()
     }
 
-    fn take_over(&mut self, kept: &[Kept]) {
-        for Kept { plan, ended, .. } in kept {
-            let phase = if ended.is_some() { Phase::Ended } else { Phase::Handed(None) };
+    /// The error of an attempt that was killed because it did not start in time.
+    fn overdue(&self, name: &RunId) -> Option<String> {
+        let Phase::Handed(handed) = &self.all.get(name)?.phase else { return None };
+        handed.overdue()
+    }
+
+    fn take_over(&mut self, now: Mono, kept: &[Kept]) {
+        for Kept { plan, ended, is_starting, .. } in kept {
+            let handed = if *is_starting { Handed::launching(now, plan) } else { Handed::default() };
+            let phase = if ended.is_some() { Phase::Ended } else { Phase::Handed(handed) };
             match self.all.get_mut(&plan.run) {
                 Some(known) if ended.is_some() => known.phase = phase,
                 Some(_) => {}
@@ -237,6 +229,7 @@ impl Attempts {
                             revision: None,
                             id,
                             stop,
+                            timeout_seconds: plan.timeout_seconds.unwrap_or(0),
                             phase,
                             job: None,
                             given: None,
@@ -272,11 +265,18 @@ impl Engine {
     pub(crate) fn apply_attempt(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
         let now = self.now;
         let runs = &mut self.runs;
-        match event {
+        let overdue = match &event {
+            ProcessEvent::LaunchFailed { run, .. } | ProcessEvent::Exited { run, ended: Ended { code: None, .. } } => {
+                runs.attempts.overdue(run).map(|error| ProcessEvent::LaunchFailed { run: *run, error })
+            }
+            _ => None,
+        };
+        match overdue.unwrap_or(event) {
+            ProcessEvent::KeeperSilent(is_silent) => self.set_keeper_silent(is_silent),
             ProcessEvent::Holding(kept) => {
                 let (attempts, rest): (Vec<Kept>, Vec<Kept>) =
                     kept.into_iter().partition(|kept| kept.plan.is_ledger_run);
-                runs.attempts.take_over(&attempts);
+                runs.attempts.take_over(now.mono, &attempts);
                 for kept in rest.iter().filter(|kept| kept.plan.lease_until.is_some() && kept.ended.is_none()) {
                     self.singletons.found(kept.plan.run);
                     out.act(Effect::Kill { run: kept.plan.run });
@@ -286,7 +286,9 @@ impl Engine {
                 let leaves_archive = |kept: &Kept| is_built(kept) || runs.runner.unstored(&kept.plan.run).is_some();
                 let held = attempts.iter().map(|kept| HeldAttempt {
                     attempt: kept.plan.run,
-                    is_job: is_job(kept),
+                    run: kept.plan.known_run(),
+                    spec: (!is_job(kept)).then(|| kept.plan.instance.service.clone()),
+                    timeout_seconds: kept.plan.timeout_seconds,
                     at: kept.started_at,
                     // An attempt that leaves an archive is finished only once the archive is stored.
                     ended: kept.ended.filter(|_| !leaves_archive(kept)),
@@ -314,6 +316,9 @@ impl Engine {
                 runs.own.ended(&run, &runs.runner);
             }
             ProcessEvent::Launched { run, at, .. } if runs.attempts.all.contains_key(&run) => {
+                if let Some(Attempt { phase: Phase::Handed(handed), .. }) = runs.attempts.all.get_mut(&run) {
+                    handed.launched();
+                }
                 runs.runner.started(now, run, at);
                 runs.own.started(&run, at);
                 // Jobs start by the thousand, and most have no volumes.
@@ -400,7 +405,10 @@ impl Engine {
                         attempt.token = StepToken::of(&plan);
                         attempt.work_dir.clone_from(&plan.work_dir);
                         attempt.process = Some(process_of(&plan));
-                        (attempt.stop, attempt.phase) = (plan.stop, Phase::Handed(None));
+                        plan.timeout_seconds = Some(attempt.timeout_seconds);
+                        plan.start_by = Some(self.now.mono + LAUNCHED_WITHIN);
+                        attempt.stop = plan.stop;
+                        attempt.phase = Phase::Handed(Handed::launching(self.now.mono, &plan));
                     }
                     out.act(Effect::Launch(plan));
                 }
@@ -463,7 +471,8 @@ impl Engine {
             return Verdict::Fail(hold.to_string());
         }
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
-            return Verdict::Wait;
+            let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
+            return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
         }
         let Some(program) = program_for(rev, &self.config) else {
             return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.config.platform));

@@ -183,7 +183,7 @@ impl Engine {
             },
             None => None,
         };
-        self.runs.attempts.begin_job(now.mono, (id, attempt), run, (Arc::new(rev), given));
+        self.runs.attempts.begin_job(now.mono, (id, attempt), (run, job.new.timeout_seconds), (Arc::new(rev), given));
     }
 
     /// Requests the secrets that waiting jobs need and this node cannot decrypt yet.

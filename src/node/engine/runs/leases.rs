@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName};
-use narun_core::time::{Mono, Wall};
+use narun_core::time::Mono;
+use narun_crdt::roster::Facts;
 use narun_ledger_core::command::{CronKey, LeaseKey};
-use narun_ledger_core::leader::{Wanted, Wants};
-use narun_ledger_core::time::Slot;
+use narun_ledger_core::leader::{Wanted, WantedSlots, Wants};
+use narun_ledger_core::rules::Rules;
+use narun_ledger_core::timetable::Timetable;
 use narun_ledger_core::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
@@ -25,6 +27,7 @@ use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::Service;
 use crate::services::placement::Drain;
+use crate::settings::Setting;
 
 /// The maximum number of candidates per lease. The first with a session gets the lease, and the order is recomputed
 /// when one dies.
@@ -37,6 +40,9 @@ const READY_MAX: usize = 2;
 /// thousand full lists.
 const TELL_EVERY: Duration = Duration::from_millis(100);
 
+/// The upgrades of the ledger's rules, newest first, each with the feature that every member needs.
+const RULES: [(Rules, Feature); 2] = [(Rules::V0_14, Feature::Adoption), (Rules::V0_13, Feature::UpgradedLedger)];
+
 /// The computed preferences, and what was sent to the ledger.
 #[derive(Debug)]
 pub(crate) struct Leases {
@@ -44,8 +50,9 @@ pub(crate) struct Leases {
     /// The version of the last update sent, or 0 if none was.
     version: u64,
     is_changed: bool,
-    /// See [`Wants::may_upgrade`].
-    may_upgrade: bool,
+    /// See [`Wants::rules`] and [`Wants::grace`].
+    rules: Rules,
+    grace: Option<Duration>,
     /// Whether this node was among the first [`READY_MAX`] candidates of any lease in the last update.
     pub(super) is_next_in_line: bool,
     /// The earliest time for the next update.
@@ -74,7 +81,8 @@ impl Default for Leases {
             wanted: BTreeMap::new(),
             version: 0,
             is_changed: false,
-            may_upgrade: false,
+            rules: Rules::default(),
+            grace: None,
             is_next_in_line: true,
             pause: Mono(0),
             candidates: Vec::new(),
@@ -153,7 +161,10 @@ impl Engine {
     }
 
     fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
-        let begin = Slot::at(service.deployed_first());
+        let (mut earlier, scoped_since) = (service.timetables(), service.scoped_since());
+        let current = earlier.pop().map(|(since, timetable)| (since, WantedSlots::By(timetable)));
+        let (since, slots) = current.unwrap_or((scoped_since, WantedSlots::None));
+        let wanted = |nodes| Wanted { nodes, since, slots: slots.clone(), scoped_since, earlier: earlier.clone() };
         let RunMode::Cron(cron) = &service.current.spec.mode else {
             let spec = &service.current.spec;
             let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
@@ -165,18 +176,16 @@ impl Engine {
                 return BTreeMap::new();
             }
             let nodes: Vec<NodeKey> = self.eligible(service).into_iter().take(NODES_MAX).collect();
-            return leases.into_iter().map(|lease| (lease, Wanted { nodes: nodes.clone(), begin })).collect();
+            return leases.into_iter().map(|lease| (lease, wanted(nodes.clone()))).collect();
         };
         let eligible = self.eligible(service);
         let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
         match cron.scope {
             CronScope::Cluster => {
                 let nodes = eligible.into_iter().take(NODES_MAX).collect();
-                [(cron_job(None), Wanted { nodes, begin })].into()
+                [(cron_job(None), wanted(nodes))].into()
             }
-            CronScope::Node => {
-                eligible.into_iter().map(|node| (cron_job(Some(node)), Wanted { nodes: vec![node], begin })).collect()
-            }
+            CronScope::Node => eligible.into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
         }
     }
 
@@ -189,7 +198,7 @@ impl Engine {
     fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
         let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));
         nodes.truncate(NODES_MAX);
-        let wanted = Some(Wanted { nodes, begin: Slot::at(Wall(0)) }).filter(|wanted| !wanted.nodes.is_empty());
+        let wanted = Some(Wanted { nodes, ..Wanted::default() }).filter(|wanted| !wanted.nodes.is_empty());
         wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
     }
 
@@ -198,8 +207,9 @@ impl Engine {
         let members = self.cluster.members().iter();
         let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
         // A singleton stays where it is: a move would stop it.
-        let avoids_full = matches!(service.current.spec.mode, RunMode::Cron(_));
-        let is_avoided = |key: &NodeKey| avoids_full && self.known.facts(key).is_some_and(|facts| facts.is_disk_full);
+        let is_schedule = matches!(service.current.spec.mode, RunMode::Cron(_));
+        let is_impaired = |facts: &Facts| facts.is_disk_full || facts.is_keeper_silent;
+        let is_avoided = |key: &NodeKey| is_schedule && self.known.facts(key).is_some_and(is_impaired);
         self.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
     }
 
@@ -216,17 +226,18 @@ impl Engine {
     pub(crate) fn settle_workflow_lease(&mut self, name: &ServiceName) {
         let lease = LeaseKey::Cron(CronKey::of_workflow(name));
         let wanted = self.workflows.get(name).and_then(|workflow| {
-            let begin = Slot::at(workflow.scheduled_since());
+            let since = workflow.scheduled_since();
             // This version cannot read the workflow, but it exists, so the ledger must keep its state.
-            let Some(outline) = &workflow.outline else { return Some(Wanted { nodes: Vec::new(), begin }) };
-            outline.triggers.cron.as_ref()?;
+            let Some(outline) = &workflow.outline else { return Some(Wanted { since, ..Wanted::default() }) };
+            let timetable = Timetable::of(outline.triggers.cron.as_ref()?, workflow.file.is_paused);
+            let slots = WantedSlots::By(Arc::new(timetable));
             let members = self
                 .cluster
                 .members()
                 .iter()
                 .filter(|(key, member)| member.role.carries_work() && self.supports(key, Feature::UpgradedLedger));
             let nodes = self.ranked(name, members.map(|(key, _)| (*key, false)));
-            Some(Wanted { nodes: nodes.into_iter().take(NODES_MAX).collect(), begin })
+            Some(Wanted { nodes: nodes.into_iter().take(NODES_MAX).collect(), since, slots, ..Wanted::default() })
         });
         let before = match &wanted {
             Some(wanted) => self.leases.wanted.insert(lease, wanted.clone()),
@@ -251,8 +262,11 @@ impl Engine {
         self.members_changed_for_certificates();
         self.members_changed_for_notifications();
         self.apply_settings();
-        let may_upgrade = self.all_support(Feature::UpgradedLedger);
-        self.leases.is_changed |= std::mem::replace(&mut self.leases.may_upgrade, may_upgrade) != may_upgrade;
+        let supported = RULES.into_iter().find(|(_, feature)| self.all_support(*feature));
+        let rules = supported.map_or(Rules::V0_12, |(rules, _)| rules);
+        let grace = self.values().duration(Setting::LostAfter);
+        self.leases.is_changed |= (rules, grace) != (self.leases.rules, self.leases.grace);
+        (self.leases.rules, self.leases.grace) = (rules, grace);
         for name in self.workflows.keys().cloned().collect::<Vec<_>>() {
             self.settle_workflow_lease(&name);
         }
@@ -272,8 +286,8 @@ impl Engine {
         self.leases.pause = now + TELL_EVERY;
         let mut first_candidates = self.leases.wanted.values().flat_map(|wanted| wanted.nodes.iter().take(READY_MAX));
         self.leases.is_next_in_line = first_candidates.any(|node| *node == self.me);
-        let Leases { version, may_upgrade, .. } = self.leases;
-        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.leases.wanted.clone(), may_upgrade })));
+        let Leases { version, rules, grace, .. } = self.leases;
+        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.leases.wanted.clone(), rules, grace })));
     }
 
     fn tell_candidates(&mut self, out: &mut Out) {
@@ -305,10 +319,15 @@ impl Engine {
         self.leases.candidates = candidates;
     }
 
+    /// What a member needs in order to read the ledger's log.
+    pub(crate) fn feature_of_voters(&self) -> Feature {
+        let applied = RULES.into_iter().find(|(rules, _)| self.runs.runner().rules() >= Some(*rules));
+        applied.map_or(Feature::Ledger, |(_, feature)| feature)
+    }
+
     /// Whether a member can vote: it runs workloads, so it is expected to stay up, and it can read the ledger's log.
     pub(crate) fn can_vote(&self, node: &NodeKey) -> bool {
-        let is_upgraded = self.runs.runner().is_upgraded();
-        let has_ledger = self.supports(node, if is_upgraded { Feature::UpgradedLedger } else { Feature::Ledger });
+        let has_ledger = self.supports(node, self.feature_of_voters());
         let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
         has_ledger && carries_work
     }

@@ -8,6 +8,7 @@
 mod attempts;
 mod builds;
 mod firing;
+mod health;
 mod jobs;
 pub(crate) mod leases;
 mod own;
@@ -33,7 +34,7 @@ use narun_ledger_core::question::LedgerStatus;
 use narun_ledger_core::runner::{Act, CronPlan, Runner, Specs};
 use narun_ledger_core::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
-use narun_spec::{CronPolicy, RunMode};
+use narun_spec::{Concurrency, CronPolicy, RunMode, ServiceSpec};
 
 use crate::Engine;
 use crate::data::leftovers::JOBS_QUESTION;
@@ -45,6 +46,7 @@ use crate::services::pre_deploy::PreDeploys;
 use crate::view::OwnRun;
 use attempts::Attempts;
 use firing::Firing;
+use health::Health;
 use jobs::Jobs;
 use own::Own;
 use silence::Silence;
@@ -67,6 +69,7 @@ pub(crate) struct Runs {
     /// See [`LedgerEvent::RolledBack`].
     is_rolled_back: bool,
     firing: Firing,
+    pub(crate) health: Health,
     silence: Silence,
     jobs: Jobs,
     storing: Storing,
@@ -83,7 +86,7 @@ struct Table {
 
 impl Table {
     fn has_schedules(&self) -> bool {
-        !self.workflows.is_empty() || self.services.values().any(|spec| !spec.is_on_demand)
+        !self.workflows.is_empty() || self.services.values().any(|spec| spec.timetable.is_some())
     }
 }
 
@@ -116,6 +119,7 @@ impl Runs {
             standing: LedgerStatus::default(),
             is_rolled_back: false,
             firing: Firing::new(now),
+            health: Health::default(),
             silence: Silence::new(now),
             jobs: Jobs::default(),
             storing: Storing::default(),
@@ -225,6 +229,7 @@ impl Runs {
             self.silence.look(now.mono);
             for spec in self.specs.services.values_mut().chain(self.specs.workflows.values_mut()) {
                 spec.suspended_until = spec.suspended_until.min(Slot::at(now.wall));
+                spec.edited = spec.edited.min(Slot::at(now.wall));
             }
         }
     }
@@ -234,13 +239,19 @@ impl Runs {
 fn spec_of(service: &Service, now: Wall) -> Option<CronPlan> {
     let RunMode::Cron(cron) = &service.current.spec.mode else { return pre_deploy_of(service) };
     // Every part of a stored specification was validated when it was read.
-    let schedule = cron.slots(service.name.as_str()).ok()?;
-    let mut policy = cron.policy;
-    policy.suspend = service.current.is_suspended();
-    // The spec is already resumed, even if the clock of the node that resumed it was ahead.
-    let suspended_until = service.resumed_at().map_or(Slot(0), |at| Slot::at(at.min(now)));
-    let (revision, cancelled_before) = (service.current.id, service.cancelled_before());
-    Some(CronPlan { schedule, policy, revision, suspended_until, is_on_demand: false, cancelled_before })
+    let plan = CronPlan::new(service.name.as_str(), cron, service.current.revision.stopped, service.current.id)?;
+    // The change has already happened, even if the clock of the node that made it was ahead.
+    let slot = |at: Option<Wall>| at.map_or(Slot(0), |at| Slot::at(at.min(now)));
+    let (suspended_until, edited) = (slot(service.resumed_at()), slot(service.edited_at()));
+    Some(CronPlan { suspended_until, edited, cancelled_before: service.cancelled_before(), ..plan })
+}
+
+/// A note for a schedule whose overlapping runs do not see each other's volumes.
+pub(crate) fn overlap_note(spec: &ServiceSpec) -> Option<String> {
+    let overlaps = matches!(&spec.mode, RunMode::Cron(cron) if cron.policy.concurrency == Concurrency::Allow);
+    (overlaps && spec.has_volumes()).then(|| {
+        format!("`{}` allows overlapping runs: each further run gets volumes of its own, which start empty", spec.name)
+    })
 }
 
 /// The plan of the `preDeploy` command, which runs before a service is updated.
@@ -254,7 +265,9 @@ fn pre_deploy_of(service: &Service) -> Option<CronPlan> {
         policy: CronPolicy { history_limit: PRE_DEPLOYS_KEPT, ..CronPolicy::default() },
         revision: service.current.id,
         suspended_until: Slot(0),
-        is_on_demand: true,
+        edited: Slot(0),
+        timetable: None,
+        is_per_node: false,
         cancelled_before: 0,
     })
 }
@@ -271,9 +284,9 @@ impl Engine {
             LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
             LedgerEvent::Answered { id, answer } => {
                 self.runs.firing.heard(self.now, &answer);
-                let (before, was_upgraded) = (self.runs.clock_ahead(), self.runs.runner.is_upgraded());
+                let (before, rules) = (self.runs.clock_ahead(), self.runs.runner.rules());
                 self.runs.runner.answered(self.now, id, answer);
-                self.dirty.cluster |= self.runs.runner.is_upgraded() != was_upgraded;
+                self.dirty.cluster |= self.runs.runner.rules() != rules;
                 // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
@@ -309,6 +322,7 @@ impl Engine {
         // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks.
         let is_needed = self.leases.is_next_in_line || self.runs.voters().contains(&self.me);
         self.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
+        self.kill_overdue_attempts(out);
         for _ in 0..ROUNDS_MAX {
             let acts = self.runs.runner.settle(self.now, &self.runs.specs, &mut self.rng);
             for act in acts {
@@ -323,7 +337,8 @@ impl Engine {
             self.dirty.mark_blobs([]);
         }
         self.ask_for_secrets(out);
-        self.runs.attempts.kill_overdue(self.now.mono, out);
+        // A stop without a grace period is due at once.
+        self.kill_overdue_attempts(out);
     }
 
     /// Releases a lease.
@@ -343,12 +358,12 @@ impl Engine {
     fn carry_out(&mut self, act: Act, out: &mut Out) {
         match act {
             Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
-            Act::Launch { cron_job, attempt, run } if cron_job.is_workflow => {
+            Act::Launch { cron_job, attempt, run, .. } if cron_job.is_workflow => {
                 self.start_slot(&cron_job.name, attempt, &run, out);
             }
-            Act::Launch { cron_job, attempt, run } => {
+            Act::Launch { cron_job, attempt, run, timeout_seconds } => {
                 self.runs.own.begun(cron_job.name.clone(), attempt, &run);
-                self.runs.attempts.begin(self.now.mono, cron_job.name, attempt, run);
+                self.runs.attempts.begin(self.now.mono, cron_job.name, attempt, (run, timeout_seconds));
             }
             Act::LaunchJob { attempt, job } => self.begin_job(attempt, *job),
             Act::Stop { attempt } => self.runs.attempts.stop(self.now.mono, attempt, out),

@@ -125,6 +125,7 @@ impl Engine {
         let start =
             Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.secrets.given(&rev.spec) };
         let mut plan = self.traced(start.plan(&self.config), &rev.spec, run);
+        plan.timeout_seconds = Some(self.runs.specs.cron_job(key)?.policy.timeout_seconds);
         if self.values().flag(Setting::NatsValues) {
             super::own::count_attempts_from_zero(&mut plan);
         }

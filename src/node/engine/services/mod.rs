@@ -16,6 +16,7 @@ pub mod rebalance;
 pub mod releases;
 pub mod reservations;
 pub mod rollbacks;
+mod schedules;
 pub(crate) mod singletons;
 pub(crate) mod undelete;
 
@@ -23,7 +24,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use narun_core::ids::{BlobHash, FileName, SecretName, ServiceName};
-use narun_core::time::Wall;
 use narun_crdt::document::{Content, Outlived, RevisionId};
 use narun_crdt::revision::{Observed, Revision};
 use narun_crdt::shared_file::Pinned;
@@ -32,6 +32,8 @@ use narun_spec::{RunMode, ServiceSpec, inherit};
 use crate::data::files::Files;
 use crate::data::secrets::Secrets;
 use crate::view::RevisionStatus;
+
+pub(crate) use schedules::CANCEL;
 
 /// A revision with its parsed specification.
 #[derive(Clone, PartialEq, Debug)]
@@ -85,14 +87,6 @@ impl Rev {
     /// Whether the revision only scales the service or follows its volumes. A rollback keeps such a placement.
     pub(crate) fn changes_placement(&self) -> bool {
         ["scale", crate::data::transfers::MOVE].contains(&self.revision.cause.as_str())
-    }
-
-    /// Whether this is a cron spec that is suspended or stopped.
-    pub fn is_suspended(&self) -> bool {
-        match &self.spec.mode {
-            RunMode::Cron(cron) => cron.policy.suspend || self.revision.stopped,
-            RunMode::Service | RunMode::Job(_) => false,
-        }
     }
 }
 
@@ -151,31 +145,7 @@ impl Service {
         };
         std::iter::successors(Some(&self.current), parent)
     }
-
-    /// When the service was first deployed since its last deletion, as far as the retained revisions show.
-    pub fn deployed_first(&self) -> Wall {
-        self.line().last().map_or(self.current.revision.at, |rev| rev.revision.at)
-    }
-
-    /// The number of the last revision that cancelled the schedule's runs in progress, or 0.
-    pub(crate) fn cancelled_before(&self) -> u32 {
-        self.line().find(|rev| rev.revision.cause == CANCEL).map_or(0, |rev| rev.id.number)
-    }
-
-    /// When the schedule was last resumed after being suspended, deleted or a plain service. Earlier slots count as
-    /// suspended.
-    pub fn resumed_at(&self) -> Option<Wall> {
-        let line: Vec<&Rev> = self.line().collect();
-        let fires = |rev: &Rev| rev.spec.mode != RunMode::Service && !rev.is_suspended();
-        let is_resumed = |pair: &&[&Rev]| fires(pair[0]) && !fires(pair[1]);
-        let was_deleted = |first: &&&Rev| first.revision.parent.is_none() && first.id.number > 1;
-        let resumed = line.windows(2).find(is_resumed).map(|pair| pair[0]);
-        resumed.or_else(|| line.last().filter(was_deleted).copied()).map(|rev| rev.revision.at)
-    }
 }
-
-/// The cause of a revision that stops a schedule and its runs in progress.
-pub(crate) const CANCEL: &str = "cancel";
 
 /// What a service uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

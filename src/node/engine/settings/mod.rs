@@ -173,6 +173,9 @@ impl Engine {
                 if setting == Setting::CompatRelease {
                     self.all_know("`compat.release`", Feature::CompatRelease)?;
                 }
+                if setting == Setting::LostAfter {
+                    self.all_know(&format!("`{name}`"), Feature::Adoption)?;
+                }
                 self.check_program_setting(setting, &value)?;
                 let before = self.run_settings.view.assigned.get(&(setting, node));
                 if before.is_some_and(|before| before.value.as_ref() == Some(&value)) {

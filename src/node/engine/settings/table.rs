@@ -48,6 +48,8 @@ settings! {
         "The level of the node's own log, such as `debug` or `info,narun_ledger=debug`";
     Slots "jobs.slots" Node Count(0, SLOTS_MAX), StartOption("--slots"),
         "The maximum number of concurrent jobs on a node";
+    LostAfter "jobs.lost-after" Cluster Seconds(2, 24 * HOUR), Fixed("10s"),
+        "How long a node may be unreachable before its jobs, steps and runs are lost";
     StoreLimit "store.limit" Node Size, StartOption("--store-limit"),
         "The disk space for binaries and files";
     UploadLimit "store.upload-limit" Node Rate, StartOption("--upload-limit"),

@@ -235,6 +235,15 @@ impl Engine {
         self.proxy_changed();
     }
 
+    /// Kills a run that hangs. Its exit is handled like a crash, and the problem lasts until its successor responds.
+    pub(crate) fn apply_proxy_silence(&mut self, id: RunId, out: &mut Out) {
+        let Some(run) = self.proxies.runs.get(&id) else { return };
+        if !run.is_retiring {
+            self.set_proxy_failure(Some(Failure::Silent));
+        }
+        out.act(Effect::Kill { run: id });
+    }
+
     fn proxy_changed(&mut self) {
         // The problem's message depends on the runs.
         self.dirty.cluster |= self.proxies.failure.is_some();

@@ -109,5 +109,7 @@ pub(super) fn plan(config: &EngineConfig, run: RunId, launch_hash: BlobHash, soc
         may_deploy: false,
         root: None,
         network: None,
+        start_by: None,
+        timeout_seconds: None,
     }
 }

@@ -17,6 +17,7 @@ use narun_crdt::access::Grant;
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_ledger_core::command::{Command, CommandError, Reply};
 use narun_ledger_core::question::{Answer, Question};
+use narun_ledger_core::rules::Rules;
 use narun_ledger_core::run::Run;
 use narun_ledger_core::runner::Permit;
 use narun_ledger_core::workflow_run::retry::{check_retry, retry_of, reusable_steps};
@@ -55,6 +56,8 @@ pub(crate) struct Starts {
     queued: VecDeque<(Start, Option<Preparation>)>,
     /// The starts that wait for the upgrade of the ledger, and until when.
     held: VecDeque<(Mono, Start)>,
+    /// What was known about the rules when those starts were last examined.
+    rules: (Option<Rules>, bool),
     sending: BTreeMap<u64, Sending>,
     count: u64,
 }
@@ -188,6 +191,7 @@ impl Engine {
             by,
             is_paused: false,
             scheduled_since: None,
+            resumed_at: None,
             deployer: None,
             images: Vec::new(),
         };
@@ -236,7 +240,7 @@ impl Engine {
         {
             let preparation = preparation.map_or_else(|| self.begin_preparation(&mut start), Ok);
             budget -= 1;
-            if preparation.as_ref().is_ok_and(|preparation| self.awaits_upgrade(&start, preparation)) {
+            if preparation.as_ref().is_ok_and(|preparation| self.is_held(&start, preparation)) {
                 self.starts.held.push_back((self.now.mono + UPGRADE_WAIT, start));
                 continue;
             }
@@ -289,25 +293,33 @@ impl Engine {
         Ok(Preparation { rest, steps: Vec::new(), images: BTreeMap::new() })
     }
 
-    /// Whether a run has a group, `fail-fast` or approvers, and the ledger is not known to have their rules.
-    fn awaits_upgrade(&self, start: &Start, preparation: &Preparation) -> bool {
+    /// Whether a run waits for the upgrade of the ledger: because the upgrade is imminent, or because the run has a
+    /// group, `fail-fast` or approvers.
+    fn is_held(&self, start: &Start, preparation: &Preparation) -> bool {
         let has_rule = |work: &Work| matches!(work, Work::Approval(approval) if approval.rule.is_some());
         let mut steps = preparation.rest.iter().map(|(step, ..)| step);
         !self.runs.runner().is_upgraded()
             && !matches!(start.client, Client::Check(_))
-            && (start.new.group.is_some() || steps.any(|step| step.link.is_fail_fast || has_rule(&step.work)))
+            && (self.awaits_upgrade()
+                || start.new.group.is_some()
+                || steps.any(|step| step.link.is_fail_fast || has_rule(&step.work)))
     }
 
-    /// Continues the held starts if the ledger is upgraded, and refuses those that have waited too long.
+    /// Continues the held starts if the ledger's rules have changed, and refuses those that have waited too long.
     fn release_starts(&mut self, out: &mut Out) {
-        if self.runs.runner().is_upgraded() {
+        // A start that still has to wait is held again, so this must not repeat in every turn.
+        let rules = (self.runs.runner().rules(), self.awaits_upgrade());
+        if std::mem::replace(&mut self.starts.rules, rules) != rules {
             while let Some((_, start)) = self.starts.held.pop_back() {
                 self.starts.queued.push_front((start, None));
             }
         }
         let now = self.now.mono;
         while let Some((_, start)) = self.starts.held.pop_front_if(|(until, _)| *until <= now) {
-            let text = "`concurrency`, `fail-fast` and approval rules need a ledger that all members have upgraded";
+            let text = match self.awaits_upgrade() {
+                true => "the run was not started: the ledger does not respond",
+                false => "`concurrency`, `fail-fast` and approval rules need a ledger that all members have upgraded",
+            };
             let refusal = Refusal::new(RefusalCode::Unavailable, text).hint("`narun status` shows the ledger's state");
             self.cannot_start(start, refusal, out);
         }

@@ -17,6 +17,16 @@ const END_WITHIN: Duration = Duration::from_secs(120);
 /// Submits a job at a host, retrying until a leader accepts it.
 pub(super) async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNodeLoss) -> RunId {
     let program = Program::Ends { code: 0, after_ms: 100 + number * 977 % 6_000 };
+    submit_program(world, host, number, program, on_node_loss).await
+}
+
+pub(super) async fn submit_program(
+    world: &mut World,
+    host: usize,
+    number: u64,
+    program: Program,
+    on_node_loss: OnNodeLoss,
+) -> RunId {
     let deployment = Deployment::new("job", &format!("job-{number}"), anywhere(1)).program(program);
     let spec = JobSpec {
         queue: service_name(QUEUE_DEFAULT),

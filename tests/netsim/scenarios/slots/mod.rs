@@ -6,10 +6,13 @@ mod large;
 mod members;
 mod notifications;
 mod outages;
+mod plans;
 mod policies;
 mod prepared;
 mod restores;
+mod returns;
 mod takeovers;
+mod time_limits;
 mod upgrades;
 
 use std::collections::BTreeSet;

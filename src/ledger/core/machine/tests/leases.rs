@@ -115,7 +115,7 @@ fn a_node_speaks_for_itself_alone() {
     let session = log.holder(1, &cron_job);
     let fence = log.start(&cron_job, session, claim(101, 1));
     let own = [
-        Command::Open { node: node(1), boot_id: 2 },
+        Command::Open { node: node(1), boot_id: 2, attempts: Vec::new() },
         Command::Close { session },
         Command::Release { lease: LeaseKey::Cron(cron_job.clone()), session },
         Command::Attempt { cron_job: cron_job.clone(), run: run_id(1), fence, session },

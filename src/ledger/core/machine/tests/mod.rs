@@ -1,5 +1,6 @@
 //! A state machine with a log that tests write directly.
 
+mod adoption;
 mod attempts;
 mod commit_status;
 mod generations;
@@ -101,7 +102,7 @@ impl Log {
     }
 
     fn open_boot(&mut self, number: u8, boot_id: u64) -> SessionId {
-        match self.give(Command::Open { node: node(number), boot_id }) {
+        match self.give(Command::Open { node: node(number), boot_id, attempts: Vec::new() }) {
             Reply::Opened(session) => session,
             other => panic!("not opened: {other:?}"),
         }
@@ -130,7 +131,15 @@ impl Log {
             Some(Trigger::Slot(slot)) => slot,
             _ => last,
         };
-        self.give(Command::Decide(Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim, upto }))
+        self.give(Command::Decide(Decide {
+            cron_job: cron_job.clone(),
+            session,
+            cursor,
+            gaps,
+            claim,
+            upto,
+            edition: None,
+        }))
     }
 
     fn claim(&mut self, cron_job: &CronKey, session: SessionId, claim: Claim) -> Fence {

@@ -50,7 +50,7 @@ fn wild() -> impl Strategy<Value = Command> {
         ..ended_as(status)
     });
     prop_oneof![
-        (0..9_u8, 0..3_u64).prop_map(|(who, boot_id)| Command::Open { node: node(who), boot_id }),
+        (0..9_u8, 0..3_u64).prop_map(|(who, boot_id)| Command::Open { node: node(who), boot_id, attempts: Vec::new() }),
         session().prop_map(|session| Command::Close { session }),
         (lease(), proptest::option::of(session()), number()).prop_map(|(lease, to, begin)| Command::Grant {
             lease,
@@ -60,7 +60,15 @@ fn wild() -> impl Strategy<Value = Command> {
         (lease(), session()).prop_map(|(lease, session)| Command::Release { lease, session }),
         (key(), session(), number(), proptest::collection::vec(gap, 0..3), proptest::option::of(claim), number())
             .prop_map(|(cron_job, session, cursor, gaps, claim, upto)| {
-                Command::Decide(Decide { cron_job, session, cursor: Slot(cursor), gaps, claim, upto: Slot(upto) })
+                Command::Decide(Decide {
+                    cron_job,
+                    session,
+                    cursor: Slot(cursor),
+                    gaps,
+                    claim,
+                    upto: Slot(upto),
+                    edition: None,
+                })
             }),
         (key(), run(), fence()).prop_map(|(cron_job, run, fence)| Command::Started {
             cron_job,

@@ -9,7 +9,7 @@ fn a_slot_is_claimed_once() {
     let decide = |run: u8| {
         let claim = Some(Claim { overlap: Overlap::Allow, ..claim(101, run) });
         let (gaps, cursor, upto) = (Vec::new(), BEGIN, Slot(101));
-        Command::Decide(Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim, upto })
+        Command::Decide(Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim, upto, edition: None })
     };
     assert!(matches!(log.give(decide(1)), Reply::Granted(_)));
     assert_eq!(log.give(decide(2)), Reply::Refused(CommandError::Cursor(Slot(101))));
@@ -61,6 +61,7 @@ fn what_contradicts_itself_is_refused_and_changes_nothing() {
         gaps: vec![missed(101, 105)],
         claim: Some(claim(110, 1)),
         upto: Slot(110),
+        edition: None,
     };
     let gap = |first, last, count| vec![Gap { count, ..missed_unchecked(first, last) }];
     let bad = [

@@ -134,6 +134,7 @@ fn claim_slot(log: &mut Log, session: SessionId, slot: u64, number: u8) -> Reply
         gaps: Vec::new(),
         claim,
         upto: Slot(slot),
+        edition: None,
     }))
 }
 

@@ -94,7 +94,7 @@ impl World {
         let actor = self.actor(who);
         actor.boot_id += u64::from(is_new_boot);
         let boot_id = actor.boot_id;
-        let reply = self.give(Command::Open { node: node(who), boot_id });
+        let reply = self.give(Command::Open { node: node(who), boot_id, attempts: Vec::new() });
         let session = match self.record.sessions.get(&who) {
             Some((session, of)) if *of == boot_id => *session,
             before => {
@@ -225,7 +225,8 @@ impl World {
             Claim { run: self.draw(), overlap, on_node_loss, attempts_max, history_limit: 1_000, ..one }
         });
         let upto = if claim.is_some() { Slot(last + 1) } else { Slot(last) };
-        let decide = Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim: claim.clone(), upto };
+        let decide =
+            Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim: claim.clone(), upto, edition: None };
         let open = self.log.machine.account(cron_job).map(|account| account.runs).unwrap_or_default();
         let in_the_way = open.iter().rev().find(|run| run.end.is_none()).map(|run| run.id);
         let reply = self.give(Command::Decide(decide));
@@ -288,6 +289,7 @@ impl World {
             gaps: Vec::new(),
             claim: Some(claim.clone()),
             upto: cursor,
+            edition: None,
         };
         let reply = self.give(Command::Decide(decide));
         match self.refusal(cron_job, session, cursor) {

@@ -1,0 +1,19 @@
+//! The versions of the ledger's rules. Pure.
+//!
+//! All voters must compute the same state from the same log, so the rules of a release apply only from a log entry on.
+//! The leader proposes that entry once every member runs the release.
+
+/// The rules of a release. A number rather than an enum, so that a node can read the rules of later releases.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
+#[cbor(transparent)]
+pub struct Rules(#[n(0)] u32);
+
+impl Rules {
+    /// The rules of 0.12.1, which every log starts with.
+    pub const V0_12: Self = Self(0);
+    /// Adds the cron jobs of workflows, surveys, states and the current rules for plans and approvals.
+    pub const V0_13: Self = Self(1);
+    /// Adds timetables, the adoption of attempts, and the setting for the grace period.
+    pub const V0_14: Self = Self(2);
+    pub const LATEST: Self = Self::V0_14;
+}

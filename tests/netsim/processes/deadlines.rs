@@ -1,0 +1,52 @@
+//! The time limits that the fake keeper enforces, and those that the node's client enforces on the keeper.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use narun_core::ids::RunId;
+use narun_core::plan::ProcessEvent;
+use narun_engine::input::Input;
+
+use super::{Keeper, SIGKILL, SIGTERM};
+
+/// How long after a keeper has stopped responding the client reports that, and kills the keeper.
+const SILENT_AFTER: Duration = Duration::from_secs(10);
+const KILLED_AFTER: Duration = Duration::from_secs(40);
+
+impl Keeper {
+    /// Stops a run after `seconds`, whatever has happened to the node. 0 means never.
+    pub(super) fn enforce_timeout(&self, run: RunId, seconds: u64) {
+        if seconds == 0 {
+            return;
+        }
+        let keeper = self.clone();
+        tokio::spawn(async move {
+            sleep(Duration::from_secs(seconds)).await;
+            let grace = keeper.lock().runs.get_mut(&run).filter(|held| held.lives()).map(|held| {
+                held.is_timed_out = true;
+                Duration::from_millis(held.kept.plan.stop.grace_ms)
+            });
+            let Some(grace) = grace else { return };
+            keeper.signal(run, SIGTERM);
+            sleep(grace).await;
+            keeper.signal(run, SIGKILL);
+        });
+    }
+
+    /// Makes the keeper hang until the node's client replaces it.
+    pub(crate) fn hang(&self) {
+        self.lock().is_hung = true;
+        let keeper = self.clone();
+        let report = |keeper: &Self, is_silent| {
+            keeper.lock().node.iter().for_each(|node| node.put(Input::Process(ProcessEvent::KeeperSilent(is_silent))));
+        };
+        tokio::spawn(async move {
+            sleep(SILENT_AFTER).await;
+            report(&keeper, true);
+            sleep(KILLED_AFTER - SILENT_AFTER).await;
+            report(&keeper, false);
+            keeper.die(true);
+        });
+    }
+}

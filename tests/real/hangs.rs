@@ -1,0 +1,31 @@
+//! Time limits while a node's process is down, and a keeper that stops responding.
+
+use crate::cluster::{Cluster, eventually, text};
+use crate::host::{hang, lives};
+
+#[test]
+fn the_keeper_stops_a_job_at_its_timeout_while_the_node_is_down() {
+    let mut cluster = Cluster::start(1);
+    let spec = "{name: slow, tag: v1, runMode: job, command: /bin/sh, args: [-c, 'echo $$; exec sleep 600'], \
+                jobTimeoutSeconds: 5}";
+    let job = text(&cluster[0].json(&["job", "submit", "--config", &cluster.file("job.yaml", spec)])["job_id"]);
+    let pid: i32 = eventually("the job to start", || cluster[0].run(&["job", "logs", &job]).stdout.trim().parse().ok());
+    cluster[0].crash();
+    eventually("the program to be stopped", || (!lives(pid)).then_some(()));
+    cluster[0].start();
+    eventually("its result", || (cluster[0].json(&["job", "info", &job])["state"] == "timed-out").then_some(()));
+}
+
+#[test]
+fn a_keeper_that_hangs_is_reported_and_replaced() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    node.ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);
+    let (keeper, program) = (node.keeper_pid().unwrap(), node.running("web", 1)[0].pid());
+    hang(keeper);
+    eventually("a problem", || (node.json(&["status"])["problems"][0]["code"] == "host").then_some(()));
+    eventually("the keeper and its program to be killed", || (!lives(keeper) && !lives(program)).then_some(()));
+    eventually("a new instance", || node.instances("web").iter().find(|it| it.runs() && it.pid() != program).map(drop));
+    assert_eq!(node.ok(&["job", "run", "--", "/bin/echo", "again"]), "again\n");
+    eventually("no problem", || (node.run(&["status", "--check"]).code == 0).then_some(()));
+}
