@@ -254,10 +254,12 @@ impl Keeper {
         [kill, orphaned, self.ending_by, recheck, lease, echo, freeze, prepared, self.notified_at, self.retell_at]
             .into_iter()
             .flatten()
+            .chain(self.setup.networks.next_deadline())
             .min()
     }
 
     fn act_on_time(&mut self, now: Instant) {
+        self.setup.networks.check(now);
         if self.alone_since.is_some_and(|since| now >= since + self.setup.options.orphan_grace) {
             self.alone_since = None;
             self.stop_replaceable(now);

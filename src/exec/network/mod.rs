@@ -16,6 +16,7 @@
 //! handle.
 
 mod handle;
+mod watchdog;
 mod worker;
 
 mod gateway;
@@ -31,6 +32,7 @@ mod kernel;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::sys::wait::waitpid;
@@ -42,6 +44,7 @@ use narun_sys::cause::{Cause, why};
 
 use crate::keeper::socket::Socket;
 pub(crate) use handle::NetworkHandle;
+use watchdog::Watchdog;
 
 /// The subdirectory of a keeper's directory for the hosts and resolver files of runs. The worker holds a lock on it.
 const FILES_NAME: &str = "networks";
@@ -104,7 +107,7 @@ fn failed<E: Into<Cause>>(step: &'static str) -> impl FnOnce(E) -> NetworkError 
 pub(crate) struct Networks {
     keeper_dir: PathBuf,
     /// The worker's PID, and the socket on which it receives handles.
-    worker: Option<(Pid, Socket)>,
+    worker: Option<(Pid, Socket, Watchdog)>,
 }
 
 impl Networks {
@@ -124,23 +127,35 @@ impl Networks {
             Some(worker) => worker,
             None => start_worker(&dir).map_err(failed)?,
         };
-        let (_, control) = self.worker.insert(worker);
+        let (_, control, _) = self.worker.insert(worker);
         NetworkHandle::request(control, &dir, plan, network).map(Some).map_err(failed)
     }
 
     /// The worker's PID, until it is reaped.
     pub(crate) fn worker(&self) -> Option<Pid> {
-        self.worker.as_ref().map(|(pid, _)| *pid)
+        self.worker.as_ref().map(|(pid, ..)| *pid)
+    }
+
+    /// When to call [`Self::check`].
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.worker.as_ref().map(|(.., watchdog)| watchdog.due)
+    }
+
+    /// Kills the worker if it hangs.
+    pub(crate) fn check(&mut self, now: Instant) {
+        if let Some((pid, control, watchdog)) = &mut self.worker {
+            watchdog.check(now, *pid, control);
+        }
     }
 
     /// Records that a child was reaped. Returns whether it was the worker, whose handles are then void.
     pub(crate) fn reaped(&mut self, child: Pid) -> bool {
-        self.worker.take_if(|(pid, _)| *pid == child).is_some()
+        self.worker.take_if(|(pid, ..)| *pid == child).is_some()
     }
 
     /// Stops the worker, and waits until it has restored the host's settings.
     pub(crate) fn close(&mut self) {
-        if let Some((pid, control)) = self.worker.take() {
+        if let Some((pid, control, _)) = self.worker.take() {
             control.shut_down();
             while waitpid(pid, None) == Err(Errno::EINTR) {}
         }
@@ -148,12 +163,12 @@ impl Networks {
     }
 }
 
-fn start_worker(dir: &Path) -> io::Result<(Pid, Socket)> {
+fn start_worker(dir: &Path) -> io::Result<(Pid, Socket, Watchdog)> {
     let (near, far) = Socket::pair()?;
     // SAFETY: the keeper has one thread, so the child may call any function.
     match unsafe { unistd::fork() }? {
         ForkResult::Child => worker::run(far, dir),
-        ForkResult::Parent { child } => Ok((child, near)),
+        ForkResult::Parent { child } => Ok((child, near, Watchdog::new(Instant::now()))),
     }
 }
 

@@ -99,10 +99,12 @@ impl Worker<'_> {
         }
     }
 
-    /// Receives new handles. Returns false if the keeper is gone.
+    /// Receives new handles, and responds to checks. Returns false if the keeper is gone.
     fn accept(&mut self) -> bool {
         loop {
             match self.control.receive_with::<()>() {
+                // If the response cannot be sent, the keeper has an earlier one to read.
+                Ok(Some(((), given))) if given.is_empty() => drop(self.control.send(&())),
                 Ok(Some(((), given))) => given.into_iter().for_each(|socket| self.add(socket)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
                 Ok(None) => return false,

@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::fixture::{Layer, TestImage};
 use crate::cluster::{Answer, Cluster, Node, WAIT_MAX, eventually, free_port, text};
-use crate::host::{again_unprivileged, is_root, kill};
+use crate::host::{again_unprivileged, hang, is_root, kill};
 use crate::netns::{Namespace, Network};
 use crate::skip::skip;
 use crate::traffic::fixture::Ingress;
@@ -277,9 +277,9 @@ fn a_published_port_survives_updates_and_failures() {
             |pid: &&str| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it == "narun-network\n");
         children.split_whitespace().find(is_worker).unwrap().parse::<i32>().unwrap()
     };
-    for victim in [&worker as &dyn Fn() -> i32, &|| node.keeper_pid().unwrap()] {
+    for fault in [&|| kill(worker()), &|| hang(worker()), &|| kill(node.keeper_pid().unwrap())] as [&dyn Fn(); 3] {
         let old = node.running("web", 1).remove(0).run;
-        kill(victim());
+        fault();
         eventually("another run", || node.instances("web").iter().find(|one| one.runs() && one.run != old).map(drop));
         serves(&host, port, "v2");
         assert_eq!(tables(&host).matches("narun-").count(), 1);
