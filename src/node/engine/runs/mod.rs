@@ -7,6 +7,8 @@
 
 mod attempts;
 mod builds;
+#[cfg(test)]
+mod edit_tests;
 mod firing;
 mod health;
 mod jobs;

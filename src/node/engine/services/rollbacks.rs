@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_spec::RunMode;
+use narun_spec::{RunMode, ServiceSpec};
 
 use super::{Rev, Service};
 use crate::Engine;
@@ -16,7 +16,7 @@ use crate::blobs::references::released;
 use crate::compat::Feature;
 use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
-use crate::requests::{Answer, Draft, reloads, unchanged};
+use crate::requests::{Answer, Draft, PAUSE, RESUME, reloads, unchanged};
 use crate::view::{RevisionHealth, RevisionStatus};
 
 /// The cause recorded in the revision of a rollback.
@@ -26,7 +26,7 @@ pub const ROLLBACK: &str = "rollback";
 pub(crate) const REASON_LEN_MAX: usize = 512;
 
 impl Engine {
-    /// Rolls a service back to an earlier revision, by default the newest healthy one that ran something different.
+    /// Rolls a service back to an earlier revision, by default the newest healthy one before the last deploy.
     pub(crate) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         let service = self.existing(name)?;
         self.check_standalone(name)?;
@@ -43,7 +43,7 @@ impl Engine {
     }
 
     /// Refuses a specification with a field that some member cannot read.
-    pub(crate) fn check_fields_known(&self, spec: &narun_spec::ServiceSpec) -> Result<(), Refusal> {
+    pub(crate) fn check_fields_known(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         spec.gated_fields()
             .try_for_each(|(field, since)| self.all_know(&format!("`{field}`"), Feature::SpecField(since)))
     }
@@ -81,11 +81,11 @@ impl Engine {
         Ok(earlier)
     }
 
-    /// The newest earlier revision that ran something different and has been healthy. If there is none, the newest one
-    /// whose health is unknown.
+    /// The newest earlier revision that has been healthy and to which a rollback would change anything. If there is
+    /// none, the newest such revision whose health is unknown.
     fn last_that_worked<'a>(&self, service: &'a Service) -> Option<&'a Rev> {
         let outcomes = self.outcomes(service);
-        let others = || before(service).filter(|rev| !rev.is_released && !runs_the_same(rev, &service.current));
+        let others = || before(service).filter(|rev| !rev.is_released && would_change(service, rev));
         let has_worked = |rev: &&Rev| {
             // A schedule has no instances that could be healthy.
             let is_schedule = rev.spec.mode != RunMode::Service;
@@ -112,15 +112,9 @@ impl Engine {
     }
 
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
-        let mut spec = (*earlier.spec).clone();
-        if let Some(service) = self.services.get(&spec.name) {
-            // Keep any manual scaling and any move of volumes since that revision.
-            let since = before(service).chain([&service.current]);
-            let mut since = since.filter(|rev| rev.revision.number > earlier.revision.number);
-            if since.any(|rev| rev.changes_placement()) {
-                spec.placement = service.current.spec.placement.clone();
-            }
-        }
+        // A revision that differs only by a pause can only have been named in order to undo the pause.
+        let service = self.services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
+        let spec = service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier));
         for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }
@@ -178,6 +172,28 @@ fn before(service: &Service) -> impl Iterator<Item = &Rev> {
             && rev.revision.number < current.number
             && rev.revision.origin == current.origin
     })
+}
+
+/// The specification after a rollback to `earlier`. A rollback undoes deploys, so it keeps any manual scaling, move of
+/// volumes, pause and resumption since that revision.
+fn spec_after(service: &Service, earlier: &Rev) -> ServiceSpec {
+    let mut spec = (*earlier.spec).clone();
+    let since =
+        || before(service).chain([&service.current]).filter(|rev| rev.revision.number > earlier.revision.number);
+    if since().any(Rev::changes_placement) {
+        spec.placement = service.current.spec.placement.clone();
+    }
+    if let (RunMode::Cron(cron), Some(current)) = (&mut spec.mode, service.current.cron())
+        && since().any(|rev| [PAUSE, RESUME].contains(&rev.revision.cause.as_str()))
+    {
+        cron.policy.suspend = current.policy.suspend;
+    }
+    spec
+}
+
+/// Whether a rollback to `earlier` would change anything.
+fn would_change(service: &Service, earlier: &Rev) -> bool {
+    !runs_the_same(earlier, &service.current) || spec_after(service, earlier) != *service.current.spec
 }
 
 /// Whether two revisions run the same thing, ignoring restarts.
