@@ -10,7 +10,7 @@ import { mark, may, mayAffect, mayOpen, waiting } from "./parts.js";
 import { list as scheduleList, schedules } from "./schedules.js";
 import { list as serviceList, services, sorted } from "./services.js";
 import { watchStatus } from "./status.js";
-import { clock, count, exact } from "./words.js";
+import { clock, count, exact, short } from "./words.js";
 
 /** @typedef {import("./types").Status} Status */
 
@@ -130,6 +130,16 @@ export function page() {
             h("h2", null, "Schedules"),
             due.value ? scheduleList(due.value.slice(0, SHOWN), true) : waiting(due),
             more(due.value?.length ?? 0, "schedules"),
+          ],
+          all.leftover_runs.length > 0 && [
+            h("h2.next", null, "Still running, although lost or deleted"),
+            h(
+              "ul.panel",
+              null,
+              ...all.leftover_runs.map(({ service, run_id, node }) =>
+                h("li", { key: run_id }, `${service}: run ${short(run_id)} on ${node}`),
+              ),
+            ),
           ],
           may("events.read") && [
             h("h2", { class: may("service.read") ? "next" : null }, "Latest changes"),

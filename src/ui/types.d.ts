@@ -135,6 +135,7 @@ export interface Status {
   version: string;
   nodes: ClusterNode[];
   services: ServiceCount[];
+  leftover_runs: { service: string; run_id: string; node: string }[];
   problems: Problem[];
   ledger: Ledger;
 }

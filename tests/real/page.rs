@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::api::Beside;
-use crate::cluster::{Cluster, free_port, program};
+use crate::cluster::{Cluster, eventually, free_port, program};
 use crate::skip::skip;
 use crate::traffic::fixture::deploy_backend;
 
@@ -113,6 +113,15 @@ fn routes_are_shown_and_put_into_maintenance_on_the_page() {
     let mut cluster = Cluster::start_with(1, &["--ingress-http", address, "--ingress-https", "off"]);
     deploy_backend(&cluster, "web", "routes: [{host: shop.test, tls: off}, {host: secure.test}]").done();
     drive(&mut cluster, "routes.mjs", json!({ "port": port }));
+}
+
+#[test]
+fn a_run_of_a_deleted_schedule_is_shown_on_the_page() {
+    let mut cluster = Cluster::start(1);
+    cluster[0].ok(&["deploy", "--name", "sync", "--tag", "v1", "--cron-schedule", "* * * * * *", &cluster.sleeper()]);
+    eventually("a run", || cluster[0].ok(&["cron", "history", "sync"]).contains("running").then_some(()));
+    cluster[0].ok(&["service", "delete", "sync", "--yes"]);
+    drive(&mut cluster, "leftovers.mjs", json!({}));
 }
 
 #[test]
