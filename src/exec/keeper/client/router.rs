@@ -38,7 +38,7 @@ pub(super) struct Router {
     events: Vec<ProcessEvent>,
     /// Whether the engine was told that all keepers are gone, and waits for the table of the next one.
     is_table_due: bool,
-    /// Whether the engine was told that a keeper does not respond.
+    /// Whether a silent keeper was reported to the engine.
     is_silent: bool,
     /// The callers that wait for a shutdown to finish.
     waiters: Vec<oneshot::Sender<()>>,

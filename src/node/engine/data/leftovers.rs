@@ -39,7 +39,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
 /// The scan interval while there are workspaces, which may be large.
 const LOOK_FOR_WORKSPACES_EVERY: Duration = Duration::from_secs(60);
 
-/// A node also scans when it has begun this many jobs since its last scan, or this share of the jobs whose logs it
+/// A node also scans once it has started this many jobs since its last scan, or this share of the jobs whose logs it
 /// stores if that is more. So the logs of forgotten jobs are a few percent of all, and a job's share of the cost of
 /// scans is constant.
 const LOOK_AFTER_JOBS_MIN: usize = 64;
@@ -83,7 +83,7 @@ pub(crate) struct Leftovers {
     has_workspace: bool,
     /// The number of jobs and workflow runs whose data the last scan has found.
     jobs_found: usize,
-    /// The number of jobs that have begun since.
+    /// The number of jobs that have started since.
     jobs_begun: usize,
     /// The first job that the last request had no room for.
     next_job: u64,
