@@ -5,6 +5,7 @@
 
 use narun_core::image::Image;
 use narun_core::time::Wall;
+use narun_spec::timetable::Timetable;
 
 use crate::access::Grant;
 use crate::document::Content;
@@ -40,6 +41,10 @@ pub struct WorkflowFile {
     /// Since when the workflow has had any schedule without a pause, if that was before its schedule last changed.
     #[n(8)]
     pub resumed_at: Option<Wall>,
+    /// The last timetables before the current one, oldest first, each with the time of its deploy. The ledger needs
+    /// them if it had no majority when they were deployed.
+    #[cbor(n(9), default, skip_if = "Vec::is_empty")]
+    pub earlier: Vec<(Wall, Timetable)>,
 }
 
 /// The token that deployed a workflow. The record outlives the token.

@@ -28,6 +28,7 @@ pub mod inherit;
 pub mod platform;
 pub mod queue_labels;
 pub mod schedule;
+pub mod timetable;
 pub mod traffic;
 pub mod workflow;
 

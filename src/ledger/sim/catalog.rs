@@ -9,14 +9,12 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use narun_core::ids::ServiceName;
-use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_ledger::command::{CronKey, LeaseKey};
-use narun_ledger::leader::{Wanted, WantedSlots, Wants};
+use narun_ledger::leader::{Deployed, Wanted, WantedSlots, Wants};
 use narun_ledger::rules::Rules;
 use narun_ledger::runner::{CronPlan, Specs};
 use narun_ledger::time::Slot;
-use narun_ledger::timetable::Timetable;
 use narun_spec::schedule::Zone;
 use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, OnNodeLoss};
 
@@ -74,13 +72,14 @@ impl CronJob {
     }
 
     /// The timetables since the last deletion, oldest first, each with the time of its deploy.
-    fn timetables(&self) -> Vec<(Wall, Arc<Timetable>)> {
+    fn timetables(&self) -> Vec<Deployed> {
         let of_period = |period: &Period| {
-            Some((EPOCH.plus(Duration::from_millis(period.from)), period.spec.as_ref()?.timetable.clone()?))
+            let at = EPOCH.plus(Duration::from_millis(period.from));
+            Some(Deployed { at, timetable: period.spec.as_ref()?.timetable.clone()?, is_per_node: false })
         };
         let mut timetables: Vec<_> = self.periods.iter().rev().map_while(of_period).collect();
         timetables.reverse();
-        timetables.dedup_by(|later, earlier| later.1 == earlier.1);
+        timetables.dedup_by(|later, earlier| later.timetable == earlier.timetable);
         timetables
     }
 
@@ -202,7 +201,7 @@ impl Catalog {
                 view.specs.insert(cron_job.key.name.clone(), spec.clone());
                 let nodes = nodes.iter().map(|host| super::node(*host)).collect();
                 let mut earlier = cron_job.timetables();
-                let (since, timetable) = earlier.pop().expect("it is deployed");
+                let Deployed { at: since, timetable, .. } = earlier.pop().expect("it is deployed");
                 let wanted = Wanted { nodes, since, slots: WantedSlots::By(timetable), scoped_since: EPOCH, earlier };
                 wants.leases.insert(LeaseKey::Cron(cron_job.key.clone()), wanted);
             }

@@ -21,6 +21,7 @@ use narun_crdt::shared_file::Content;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_ledger_core::run::Run;
 use narun_spec::ServiceSpec;
+use narun_spec::timetable::Timetable;
 use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::triggers::status::StatusTarget;
 
@@ -548,6 +549,11 @@ impl WorkflowView {
     /// Where the workflow's runs report their state.
     pub fn status_target(&self) -> Option<&StatusTarget> {
         self.outline.as_ref()?.triggers.webhook.as_ref()?.status.as_ref()
+    }
+
+    /// `None` unless the workflow has a schedule.
+    pub(crate) fn timetable(&self) -> Option<Timetable> {
+        Some(Timetable::of(self.outline.as_ref()?.triggers.cron.as_ref()?, self.file.is_paused))
     }
 
     /// Since when the workflow has had any schedule without a pause. Earlier slots get no run.

@@ -13,7 +13,7 @@ use narun_core::time::{Mono, Wall};
 
 use super::assignment::{ABSENT_FOR, GRANTS_MAX};
 use super::clocks::Clocks;
-use super::{EARLY_MAX, Wanted, WantedSlots, Wants, is_to_propose};
+use super::{Deployed, EARLY_MAX, Wanted, WantedSlots, Wants, is_to_propose};
 use crate::command::{Command, CronKey, LeaseKey};
 use crate::machine::Machine;
 use crate::rules::Rules;
@@ -119,8 +119,13 @@ fn missed(
     machine: &Machine,
 ) -> Vec<(Wall, Arc<Timetable>)> {
     let is_known = |at: &Wall| machine.timeline(key).is_some_and(|timeline| *at <= timeline.deployed);
-    let first = wanted.earlier.iter().rposition(|(at, _)| is_known(at)).map_or(0, |known| known + 1);
-    wanted.earlier[first..].iter().filter(|(at, _)| within.contains(at)).cloned().collect()
+    let first = wanted.earlier.iter().rposition(|earlier| is_known(&earlier.at)).map_or(0, |known| known + 1);
+    // A scope that began and ended without the ledger has no cron jobs, and its slots must not run in another scope.
+    let in_scope = |Deployed { at, timetable, is_per_node }: &Deployed| match *is_per_node == key.node.is_some() {
+        true => (*at, timetable.clone()),
+        false => (*at, Arc::new(timetable.missed())),
+    };
+    wanted.earlier[first..].iter().filter(|earlier| within.contains(&earlier.at)).map(in_scope).collect()
 }
 
 /// The end of an unwanted cron job. If its schedule has other cron jobs, it ends where they begin.

@@ -86,9 +86,18 @@ pub struct Wanted {
     pub slots: WantedSlots,
     /// When the spec got its scope, and with `cronScope: node` its nodes.
     pub scoped_since: Wall,
-    /// The timetables that the spec had before, oldest first, each with the time of its deploy. A leader misses some of
-    /// them if the spec is edited repeatedly while there is no majority.
-    pub earlier: Vec<(Wall, Arc<Timetable>)>,
+    /// The timetables that the spec had before, oldest first. A leader misses some of them if the spec is edited
+    /// repeatedly while there is no majority.
+    pub earlier: Vec<Deployed>,
+}
+
+/// A timetable that a spec has had.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Deployed {
+    pub at: Wall,
+    pub timetable: Arc<Timetable>,
+    /// Whether the spec had `cronScope: node`.
+    pub is_per_node: bool,
 }
 
 /// The slots of a lease's cron job.

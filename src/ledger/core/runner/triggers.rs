@@ -191,6 +191,7 @@ mod tests {
             is_paused: false,
             scheduled_since: None,
             resumed_at: None,
+            earlier: Vec::new(),
         }
     }
 

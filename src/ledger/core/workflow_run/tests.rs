@@ -26,6 +26,7 @@ pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
         is_paused: false,
         scheduled_since: None,
         resumed_at: None,
+        earlier: Vec::new(),
     };
     let new = new_run(ID, &ServiceName::new("w").unwrap(), &file, "ann".into(), Wall(1));
     WorkflowRun {

@@ -8,11 +8,12 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::document::RevisionId;
+use narun_crdt::document::{REVISIONS_MAX, RevisionId};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_ledger_core::runner::CronPlan;
 use narun_ledger_core::time::Slot;
 use narun_ledger_core::workflow_run::TEXT_LEN_MAX;
+use narun_spec::timetable::Timetable;
 use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
@@ -111,9 +112,11 @@ impl Engine {
         });
         let scheduled_since = firing.filter(|(_, was)| cron.as_ref() == Some(was)).map(|(it, _)| it.scheduled_since());
         let resumed_at = firing.map(|(before, _)| before.resumed_at()).filter(|at| Some(*at) != scheduled_since);
-        let (key, at) = (DocKey::workflow(name), self.now.wall);
+        let earlier = before.filter(|_| cron.is_some()).map(|before| timetables(before, scheduled_since.is_none()));
+        let (key, at, earlier) = (DocKey::workflow(name), self.now.wall, earlier.unwrap_or_default());
         let file = |number| {
-            WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at }.encode()
+            WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at, earlier }
+                .encode()
         };
         let (id, delta) = self.catalog.put_revision(&key, self.actor(), file);
         self.document_changed(&key, out);
@@ -169,6 +172,16 @@ impl Engine {
     pub(crate) fn outlines(&self) -> impl Iterator<Item = (&ServiceName, &Outline)> {
         self.workflows.iter().filter_map(|(name, workflow)| Some((name, workflow.outline.as_deref()?)))
     }
+}
+
+/// The earlier timetables of the revision that follows `before`. As many are kept as a schedule has revisions.
+fn timetables(before: &WorkflowView, is_edited: bool) -> Vec<(Wall, Timetable)> {
+    let Some(last) = before.timetable() else { return Vec::new() };
+    let mut earlier = before.file.earlier.clone();
+    if is_edited {
+        earlier.push((before.scheduled_since(), last));
+    }
+    earlier.split_off(earlier.len().saturating_sub(REVISIONS_MAX))
 }
 
 /// The plan of a workflow's schedule, if it has one.

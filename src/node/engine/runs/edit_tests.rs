@@ -207,6 +207,57 @@ fn each_field_can_change_while_slots_are_undecided() {
     }
 }
 
+#[test]
+fn slots_of_a_scope_that_began_and_ended_in_an_outage_run_in_no_other_scope() {
+    for (outer, inner) in [("node", "cluster"), ("cluster", "node")] {
+        let mut story = Story::new();
+        let scope = |scope: &str| Change::Set("cronScope".into(), json!(scope));
+        for change in [Change::Set("startingDeadlineSeconds".into(), json!(90)), scope(outer), Change::Outage(true)] {
+            story.change(change);
+            story.pass(2);
+        }
+        story.change(scope(inner));
+        let before = story.due.clone();
+        story.pass(11);
+        let between = &story.due - &before;
+        story.change(scope(outer));
+        story.pass(1);
+        story.change(Change::Outage(false));
+        story.pass(15);
+        assert!(!between.is_empty() && between.is_subset(&story.recorded));
+        assert!(story.started.iter().all(|slot| !between.contains(slot)), "{outer}: {:?}", story.started);
+        story.check();
+    }
+}
+
+#[test]
+fn each_schedule_that_a_workflow_had_during_an_outage_keeps_its_slots() {
+    let mut solo = SoloCluster::new(crate::tests::Node::founder());
+    let mut due = BTreeSet::new();
+    solo.wait(SECOND * 3 / 2);
+    for (every, is_dark) in [(5, false), (7, true), (3, true), (11, true), (11, false)] {
+        solo.is_dark = is_dark;
+        let text = format!("{{name: w, on: {{cron: '*/{every} * * * * *'}}, steps: [{{run: x}}]}}");
+        let (by, images) = (String::new(), Vec::new());
+        let put = Request::PutWorkflow { name: name("w"), text, by, images, is_paused: None, imported: None };
+        solo.node.request(put).unwrap();
+        let first = Slot::at(solo.node.now.wall).0 + 1;
+        due.extend((first..first + 8).filter(|second| second % 60 % every == 0).map(Slot));
+        solo.wait(SECOND * 8);
+    }
+    solo.wait(SECOND / 4);
+    let account = solo.machine.account(&CronKey::of_workflow(&name("w"))).unwrap();
+    let gaps = account.gaps.iter().flat_map(|gap| [gap.first, gap.last]);
+    let runs = account.runs.iter().filter_map(|run| match run.trigger {
+        Trigger::Slot(slot) => Some(slot),
+        _ => None,
+    });
+    let recorded = gaps.chain(runs.clone()).filter(|slot| Some(slot) <= due.last());
+    assert!(recorded.clone().all(|slot| due.contains(&slot)), "{:?} {due:?}", recorded.collect::<Vec<_>>());
+    let count = account.gaps.iter().map(|gap| gap.count).sum::<u64>() + runs.filter(|s| due.contains(s)).count() as u64;
+    assert_eq!(count, due.len() as u64);
+}
+
 /// A case takes a quarter of a second. `PROPTEST_CASES` overrides the number.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").map_or(24, |cases| cases.parse().unwrap())

@@ -13,9 +13,8 @@ use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::Mono;
 use narun_crdt::roster::Facts;
 use narun_ledger_core::command::{CronKey, LeaseKey};
-use narun_ledger_core::leader::{Wanted, WantedSlots, Wants};
+use narun_ledger_core::leader::{Deployed, Wanted, WantedSlots, Wants};
 use narun_ledger_core::rules::Rules;
-use narun_ledger_core::timetable::Timetable;
 use narun_ledger_core::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
@@ -162,7 +161,7 @@ impl Engine {
 
     fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
         let (mut earlier, scoped_since) = (service.timetables(), service.scoped_since());
-        let current = earlier.pop().map(|(since, timetable)| (since, WantedSlots::By(timetable)));
+        let current = earlier.pop().map(|current| (current.at, WantedSlots::By(current.timetable)));
         let (since, slots) = current.unwrap_or((scoped_since, WantedSlots::None));
         let wanted = |nodes| Wanted { nodes, since, slots: slots.clone(), scoped_since, earlier: earlier.clone() };
         let RunMode::Cron(cron) = &service.current.spec.mode else {
@@ -228,16 +227,20 @@ impl Engine {
         let wanted = self.workflows.get(name).and_then(|workflow| {
             let since = workflow.scheduled_since();
             // This version cannot read the workflow, but it exists, so the ledger must keep its state.
-            let Some(outline) = &workflow.outline else { return Some(Wanted { since, ..Wanted::default() }) };
-            let timetable = Timetable::of(outline.triggers.cron.as_ref()?, workflow.file.is_paused);
-            let slots = WantedSlots::By(Arc::new(timetable));
+            if workflow.outline.is_none() {
+                return Some(Wanted { since, ..Wanted::default() });
+            }
+            let slots = WantedSlots::By(Arc::new(workflow.timetable()?));
+            let earlier = workflow.file.earlier.iter().cloned();
+            let earlier =
+                earlier.map(|(at, it)| Deployed { at, timetable: Arc::new(it), is_per_node: false }).collect();
             let members = self
                 .cluster
                 .members()
                 .iter()
                 .filter(|(key, member)| member.role.carries_work() && self.supports(key, Feature::UpgradedLedger));
-            let nodes = self.ranked(name, members.map(|(key, _)| (*key, false)));
-            Some(Wanted { nodes: nodes.into_iter().take(NODES_MAX).collect(), since, slots, ..Wanted::default() })
+            let nodes = self.ranked(name, members.map(|(key, _)| (*key, false))).into_iter().take(NODES_MAX).collect();
+            Some(Wanted { nodes, since, slots, earlier, ..Wanted::default() })
         });
         let before = match &wanted {
             Some(wanted) => self.leases.wanted.insert(lease, wanted.clone()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use narun_core::time::Wall;
+use narun_ledger_core::leader::Deployed;
 use narun_ledger_core::timetable::Timetable;
 use narun_spec::{CronScope, CronSpec, RunMode};
 
@@ -45,14 +46,19 @@ impl Rev {
 }
 
 impl Service {
-    /// The timetables that the schedule has had, oldest first, each with the time of its deploy. A change of the cron
-    /// jobs repeats the timetable. Only retained revisions count.
-    pub(crate) fn timetables(&self) -> Vec<(Wall, Arc<Timetable>)> {
+    /// The timetables that the schedule has had, oldest first. A change of the cron jobs repeats the
+    /// timetable. Only retained revisions count.
+    pub(crate) fn timetables(&self) -> Vec<Deployed> {
         let mut revisions: Vec<(&Rev, Timetable)> =
             self.line().map_while(|rev| Some((rev, rev.timetable()?))).collect();
         revisions.reverse();
         revisions.dedup_by(|later, earlier| later.1 == earlier.1 && later.0.has_cron_jobs_of(earlier.0));
-        revisions.into_iter().map(|(rev, timetable)| (rev.revision.at, Arc::new(timetable))).collect()
+        let deployed = |(rev, timetable): (&Rev, _)| Deployed {
+            at: rev.revision.at,
+            timetable: Arc::new(timetable),
+            is_per_node: rev.cron().is_some_and(|cron| cron.scope == CronScope::Node),
+        };
+        revisions.into_iter().map(deployed).collect()
     }
 
     /// Since when the service has had its cron jobs, or none, as far as the retained revisions show.

@@ -194,6 +194,7 @@ impl Engine {
             resumed_at: None,
             deployer: None,
             images: Vec::new(),
+            earlier: Vec::new(),
         };
         let grant = deployer.map(|deployer| deployer.grant);
         let new = assembly::new_run(WorkflowRunId([0; 16]), &name, &file, String::new(), at);
