@@ -9,7 +9,7 @@ use std::time::Duration;
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::time::Wall;
 
-use crate::run::Run;
+use crate::run::{Run, Trigger};
 use crate::time::Slot;
 
 /// Maximum finished runs remembered. Pending slots are decided one by one, and each run may block the slots that follow
@@ -66,7 +66,12 @@ impl UnderWay {
             self.ended.push_back((run, Span { ended: Some(span.ended.map_or(now, |at| at.min(now))), ..span }));
         }
         for run in open {
-            let new = || Span { began: run.started.unwrap_or(now), ended: None, witness: Witness::Direct };
+            // A run that has waited for its predecessor follows it without a gap. Otherwise every slot in such a gap
+            // would run too, and the schedule would stay behind.
+            let last_end = self.ended.back().and_then(|(_, span)| span.ended);
+            let waited = last_end.filter(|end| matches!(run.trigger, Trigger::Slot(slot) if slot.wall() < *end));
+            let began = waited.into_iter().fold(run.started.unwrap_or(now), Wall::min);
+            let new = || Span { began, ended: None, witness: Witness::Direct };
             let span = self.open.entry(run.id).or_insert_with(new);
             // The clock may have been stepped backwards.
             span.began = span.began.min(now);
