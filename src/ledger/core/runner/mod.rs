@@ -479,7 +479,7 @@ impl Runner {
         match answer {
             Answer::Applied { index, reply: Reply::Granted(fence) } if is_unseen(index, cron_job) => {
                 let Some(claim) = decide.claim.as_ref() else { return };
-                cron_job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
+                cron_job.grants.insert(claim.run, Grant { fence: *fence, at: self.session.confirmed(asked) });
                 cron_job.cursor = decide.upto;
                 cron_job.upto = *index;
                 cron_job.requests.retain(|request| claim.trigger != Trigger::Asked(request.request));
@@ -497,7 +497,7 @@ impl Runner {
             Answer::Applied { reply: reply @ (Reply::Granted(_) | Reply::Done | Reply::Skipped(_)), .. } => {
                 let mut is_known = cron_job.cursor >= decide.upto;
                 if let (Reply::Granted(fence), Some(claim)) = (reply, decide.claim.as_ref()) {
-                    cron_job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
+                    cron_job.grants.insert(claim.run, Grant { fence: *fence, at: self.session.confirmed(asked) });
                     is_known &= cron_job.open.iter().any(|open| open.id == claim.run);
                 }
                 // `upto` may come from a response about another run, which did not cover this run.

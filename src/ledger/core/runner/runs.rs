@@ -457,7 +457,7 @@ impl Runner {
         self.dirty.insert(key.clone());
         let Some(cron_job) = self.cron_jobs.get_mut(key) else { return };
         cron_job.questions.run(run).settle();
-        cron_job.grants.insert(run, Grant { fence: *fence, at: asked });
+        cron_job.grants.insert(run, Grant { fence: *fence, at: self.session.confirmed(asked) });
         cron_job.retries.remove(&run);
         // A renewal may have shown this grant already, or `upto` may come from a response about another run, which did
         // not show it.

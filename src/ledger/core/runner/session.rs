@@ -99,6 +99,12 @@ impl SessionRenewal {
         self.id.and(self.renewed).map(|asked| asked + SURE_FOR)
     }
 
+    /// The last moment at which the session is known to have been renewed, for a grant requested at `asked`. A claim
+    /// does not renew the session, so it may expire less than its TTL after the claim.
+    pub(super) fn confirmed(&self, asked: Mono) -> Mono {
+        self.renewed.map_or(Mono(0), |renewed| renewed.min(asked))
+    }
+
     /// Handles the ledger's report that the session has ended.
     pub(super) fn lose(&mut self) {
         self.id = None;
