@@ -1,0 +1,1 @@
+"""A random test of real narun binaries, from the outside. README.md describes its structure."""

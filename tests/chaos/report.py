@@ -1,0 +1,78 @@
+"""Prints failures as they occur, and the counts at the end."""
+
+import shutil
+import textwrap
+from collections import Counter
+from collections.abc import Collection
+from pathlib import Path
+
+from .checks import CHECKS
+from .faults import FAULTS
+from .known import identify
+from .operations import OPERATIONS
+from .world import World
+
+TIMELINE_LINES = 30
+KINDS: dict[str, Collection[str]] = {"operation": OPERATIONS, "fault": FAULTS, "check": CHECKS}
+HEADINGS = {
+    "operation": "operations that had their intended outcome",
+    "fault": "faults",
+    "check": "checks that had something to check",
+}
+
+
+class Report:
+    def __init__(self, logs: Path | None) -> None:
+        self.logs = logs
+        self.coverage: Counter[str] = Counter()
+        self.known: Counter[str] = Counter()
+        self.failures: list[str] = []
+        self.clusters = 0
+        self.steps = 0
+
+    def add_step(self, world: World, seed: int) -> None:
+        step = world.step
+        self.steps += 1
+        command = f"tests/chaos/run --seed {seed} --steps {step.number}"
+        unknown = [finding for finding in step.findings if not identify(finding)]
+        for finding in step.findings:
+            if known := identify(finding):
+                self.known[known[0].name] += 1
+                print(f"    known failure `{known[0].name}` (seed {seed}, step {step.number}): {finding.symptom}")
+        for finding in unknown:
+            self.failures.append(f"{command}  # {finding.check}: {finding.symptom[:200]}")
+            print(f"\nFAILED: {CHECKS.get(finding.check, finding.check)}\n  {finding.symptom}")
+        if unknown:
+            print(f"  repeat with: {command}")
+            print(*(f"  {line}" for line in world.timeline.excerpt(step.start, TIMELINE_LINES)), "", sep="\n")
+            self.save_logs(world, f"seed-{seed}-step-{step.number}")
+
+    def save_logs(self, world: World, name: str) -> None:
+        if not self.logs:
+            return
+        folder = self.logs / name
+        shutil.copytree(world.app.evidence, folder, dirs_exist_ok=True)
+        (folder / "timeline").write_text(world.timeline.full())
+        for log in world.directory.glob("*.log"):
+            shutil.copy(log, folder)
+        for host in world.cluster.hosts:
+            for log in host.data.glob("keeper*.log"):
+                shutil.copy(log, folder / f"{host}-{log.name}")
+        print(f"  logs: {folder}\n")
+
+    def uncovered(self) -> list[str]:
+        return [
+            f"{kind} {name}" for kind, names in KINDS.items() for name in names if not self.coverage[f"{kind} {name}"]
+        ]
+
+    def print_summary(self) -> None:
+        print(f"\n{self.steps} steps on {self.clusters} clusters")
+        for kind, names in KINDS.items():
+            print_counts(HEADINGS[kind], {name: self.coverage[f"{kind} {name}"] for name in names})
+        print_counts("known failures", dict(sorted(self.known.items())))
+        print(f"unknown failures: {len(self.failures)}", *self.failures, sep="\n  ")
+
+
+def print_counts(heading: str, counts: dict[str, int]) -> None:
+    text = ", ".join(f"{name}={count}" for name, count in counts.items()) or "none"
+    print(textwrap.fill(f"{heading}: {text}", 120, subsequent_indent="  ", break_on_hyphens=False))
