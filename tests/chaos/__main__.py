@@ -75,7 +75,7 @@ class Run:
                 number += 1
         finally:
             world.close()
-            for folder in (world.directory, *(g.directory / world.directory.name for g in self.gateways.values())):
+            for folder in (world.directory, *map(world.bucket_folder, world.buckets)):
                 shutil.rmtree(folder, ignore_errors=True)
 
     def create_world(self, plan: Plan) -> World:

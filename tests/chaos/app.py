@@ -46,6 +46,7 @@ class Revision:
     release: int = 1
     # One of the defects that the programs in `shop/` implement, or `specification`.
     defect: str | None = None
+    migration_seconds: int = 0
     key: str = "valid-key-0"
     password: str = DATABASE_PASSWORD
     banner: str = "banner-0"
@@ -62,7 +63,12 @@ class App:
     def write(self, revision: Revision, folder: Path) -> None:
         shutil.rmtree(folder, ignore_errors=True)
         shutil.copytree(Path(__file__).parent / "shop", folder / "shop", ignore=shutil.ignore_patterns("__pycache__"))
-        release = {"number": revision.release, "defect": revision.defect, "asset_bytes": self.settings.asset_bytes}
+        release = {
+            "number": revision.release,
+            "defect": revision.defect,
+            "migration_seconds": revision.migration_seconds,
+            "asset_bytes": self.settings.asset_bytes,
+        }
         files = {
             "release.json": json.dumps(release),
             "narun.yaml": json.dumps(self.app_file(revision), indent=2),
@@ -125,14 +131,15 @@ class App:
 
     def database(self, revision: Revision) -> dict[str, Any]:
         # A snapshot contains the PID file of a server that may still be running on another host.
-        prepare = f"test -d data/db || {{ cp -a {self.empty_database} data/new && mv -T data/new data/db; }}"
+        prepare = f"test -d data/db || {{ cp -aT {self.empty_database} data/new && mv -T data/new data/db; }}"
+        record = '''printf '{"time": %s, "key": "%s"}\\n' "$(date +%s.%N)" "$API_KEY" >>"$EVIDENCE/database"'''
         backup = {"schedule": f"*/{SNAPSHOT_SECONDS} * * * * *", "keep": 4, "to": list(self.settings.backup_to)}
         part: dict[str, Any] = {
             "source": "none",
             "command": str(self.postgres),
             "env": {"PGDATA": "data/db", "PGPORT": "${NARUN_PORT_SQL}"},
             "ports": [{"name": "sql"}],
-            "preStart": ["sh", "-ec", f"{prepare}; rm -f data/db/postmaster.pid"],
+            "preStart": ["sh", "-ec", f"{prepare}; rm -f data/db/postmaster.pid; {record}"],
             "health": {"exec": {"command": ["grep", "-q", "^ready", "data/db/postmaster.pid"]}, "timeoutSeconds": 10},
             "stopSignal": "SIGINT",
             "volumes": [{"name": revision.names.volume, "path": "data", "backup": backup}],

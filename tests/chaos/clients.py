@@ -16,7 +16,7 @@ from .cluster import Cluster
 from .hosts import INGRESS_PORT, Host
 from .system import repeat, spawn
 
-REQUEST_INTERVAL = 0.2
+REQUEST_INTERVAL = 0.25
 # The kinds of requests take turns in this order.
 MIX = ("read", "write", "read", "write", "read", "write", "slow write")
 # More than a request waits for an instance, plus the slowest request.
@@ -136,4 +136,7 @@ class Clients:
             self.rows[row] = request
         if error and request.end - self._last_failure > 5:
             self._last_failure = request.end
-            self.cluster.timeline.add(f"client: a {request.kind} through {request.host} fails: {error}")
+            seconds = request.end - request.start
+            self.cluster.timeline.add(
+                f"client: a {request.kind} through {request.host} fails in {seconds:.1f} s: {error}"
+            )

@@ -123,9 +123,8 @@ def respond_wrongly(target: Target, response: str) -> AbstractContextManager[Non
 @contextmanager
 def lose_objects(target: Target) -> Iterator[None]:
     """The bucket loses the data of the snapshots, and possibly their labels too."""
-    prefix = target.world.gateways[target.bucket].directory / target.world.directory.name
     for kind in target.random.choice((["packs"], ["packs", "snapshots"])):
-        shutil.rmtree(prefix / kind, ignore_errors=True)
+        shutil.rmtree(target.world.bucket_folder(target.bucket) / kind, ignore_errors=True)
     yield
 
 

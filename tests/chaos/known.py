@@ -1,46 +1,315 @@
-"""The faults of narun that the test finds and that are not fixed yet. Any other failure fails the run."""
+"""The faults of narun that the test finds and that are not fixed yet. Any other failure fails the run.
 
-import re
-from collections.abc import Callable
-from dataclasses import dataclass
+Remove an entry with the fix of its fault. Keep each match so narrow that it cannot hide another fault.
+"""
 
-from .settings import Settings
+from .matching import ANY, KnownFailure, Match, errors, failed_requests, still_failing, unreported
 from .world import Finding
 
+UP = "deploy.*|broken-.*|change-.*|rename-.*|wrong-.*|rollback"
+REPLACES_WEB = "deploy.*|broken-worker|change-.*|rename-.*|rollback|restart|rotate-secret"
+EMPTY_DATABASE = r"\d+ of \d+ rows are missing, including the oldest"
+FAILOVER_LOSS = r"a failover has dropped \d+ rows, and no notification has the time of its snapshot"
+NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
+UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
+WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
+UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
+HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
-@dataclass(frozen=True)
-class Match:
-    check: str
-    # A regular expression for the whole symptom.
-    symptom: str
-    # Regular expressions for an operation and for a fault of the step. An empty one matches a step that has none.
-    operation: str = ""
-    fault: str = ""
-    settings: Callable[[Settings], object] = lambda _: True
-    # Whether the cluster remains usable. Otherwise the run continues with a new one.
-    is_transient: bool = False
+DATA = (
+    KnownFailure(
+        "scaled-singleton-disappears",
+        "`service scale` of a singleton stores a revision that no node can read, and the service stops.",
+        Match(
+            "recovery", still_failing(NO_DATABASE), "scale-database", settings=lambda settings: settings.has_failover
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "abandoned-lock-stalls-backups",
+        "A pruning lock that a fault has left in the bucket delays all snapshots of its volume for 10 minutes.",
+        Match(
+            "backups", "scheduled snapshots have stopped, and a bucket has a pruning lock", ANY, ANY, is_transient=True
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "empty-volume-after-unmounted-disk",
+        "If `volumes/` is empty after a reboot, the database starts on an empty volume.",
+        Match("rows", EMPTY_DATABASE, ANY, "unmounted-disk"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "renamed-volume-starts-empty",
+        "A deploy that renames a volume and keeps its path starts on a new, empty one.",
+        Match("rows", EMPTY_DATABASE, "rename-volume"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "renamed-part-starts-empty",
+        "`up --yes` migrates an empty database after its part was renamed.",
+        Match("rows", EMPTY_DATABASE, "rename-database"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "scaled-volume-splits-data",
+        "`service scale` starts a second, empty database without a warning.",
+        Match("rows", EMPTY_DATABASE, "scale-database"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "failover-loss-is-not-notified",
+        "No notification reports the writes that a failover has dropped.",
+        Match("rows", FAILOVER_LOSS, ANY, ".+", is_transient=True),
+        Match("rows", FAILOVER_LOSS, "replace-lost-host", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "clean-stop-drops-writes",
+        "`narun stop` takes no last snapshot, so the failover that follows drops writes.",
+        Match("rows", FAILOVER_LOSS, "stop-host", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "first-bucket-blocks-second",
+        "While the first bucket of `backup.to` fails, the second gets no snapshot either.",
+        Match(
+            "targets",
+            r"while `first` fails, `second` has had no snapshot for \d+ s",
+            ANY,
+            "bucket-.*",
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "damaged-backup-is-no-problem",
+        "Snapshots whose objects the bucket has lost stay listed, and are no problem even after a check.",
+        Match(
+            "backups",
+            "a listed snapshot cannot be restored, and `status` has no problem: .*",
+            ANY,
+            "bucket-loses-objects",
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "rehearsal-writes-stale-snapshots",
+        "A cluster that was restored with `--stopped` uploads its stale copy into the original's series.",
+        Match("backups", r"the snapshot \w+ of node spare lacks rows that were acknowledged before it", "rehearse"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "rebuild-repeats-migration",
+        "`restore --target` runs a `preDeploy` again that had succeeded.",
+        Match("migrations", r"the migration of release \d+ ran again", "rebuild", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "rebuild-omits-configuration",
+        "A rebuilt cluster lacks its notification targets, backup schedule and settings, and no command says so.",
+        Match("rebuild", "neither restored nor named: notification, schedule, setting", "rebuild", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "rebuild-loses-adopted-snapshot",
+        "`restore --target` on several nodes sometimes loses the record of a snapshot that it has adopted.",
+        Match("progress", ".*no node that has the snapshot is up.*", "rebuild"),
+        seed=0,
+        steps=0,
+    ),
+)
 
-    def covers(self, finding: Finding) -> bool:
-        return bool(
-            finding.check == self.check
-            and re.fullmatch(self.symptom, finding.symptom)
-            and any(re.fullmatch(self.operation, name) for name in finding.operations or [""])
-            and any(re.fullmatch(self.fault, name) for name in finding.faults or [""])
-            and self.settings(finding.settings)
-        )
+DEPLOYS = (
+    KnownFailure(
+        "failed-deploy-keeps-new-secret",
+        "The secrets of a failed deploy stay in force, so that its rollback fails too.",
+        Match("recovery", r"(the part (web|worker)\d* is failed|requests fail): .*app-failed.*", "wrong-key"),
+        Match("version", r"(\w+ has key valid-key-\d+ instead of valid-key-\d+(; )?)+", "change-secret", ".+"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "new-secret-skips-migration",
+        "`preDeploy` does not run if only a secret has changed, so a wrong password is deployed successfully.",
+        Match("recovery", still_failing(WRONG_PASSWORD), "wrong-password"),
+        Match("outages", unreported(f"{WRONG_PASSWORD}|{UNREACHABLE}"), "wrong-password"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "up-reverts-rotated-secret",
+        "`up` from a checkout with the earlier value undoes a `secret set` without saying so.",
+        Match("version", r"(\w+ has key valid-key-\d+ instead of valid-rotated-\d+(; )?)+", UP, ANY),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "any-secret-restarts-database",
+        "All parts get all secrets, so a change of any secret restarts the database.",
+        Match("restarts", "the database has restarted with another API_KEY", UP, is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "failed-deploy-undoes-running-release",
+        "A failed deploy returns to the last completed revision, and not to the one that is running.",
+        Match("version", r"(\w+ has (release|banner) \S+ instead of \S+(; )?)+", "broken-.*", ".+"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "broken-release-takes-site-down",
+        "By default, the only replica stops before its broken replacement has become ready.",
+        Match(
+            "requests",
+            failed_requests("status 50[23]", replicas="1"),
+            "broken-(crash|hang|unhealthy)",
+            settings=lambda settings: not settings.order,
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "renamed-part-stops-at-once",
+        "A renamed part with a route is deleted before its successor is ready.",
+        Match("requests", failed_requests("status 503"), "rename-web", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "variable-causes-no-build",
+        "A changed variable causes no build, so a value that the build embeds stays old.",
+        Match(
+            "effect", r"the build embeds banner-\d+ instead of banner-\d+", "change-variable", ANY, is_transient=True
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "other-environment-is-uploaded",
+        "A private, git-ignored file with the secrets of another environment becomes part of the release.",
+        Match("secrets", "the staging key is in plain text in bin, blobs", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "files-uploads-secrets-file",
+        "`files` uploads the app's own `secretsFile` in plain text.",
+        Match(
+            "secrets",
+            "a secret of the app is in plain text in ((bin|blobs|instances)(, )?)+",
+            settings=lambda settings: settings.mounts_config and settings.secrets_file.startswith("config/"),
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "rolled-back-part-stays-a-problem",
+        "`update-rolled-back` of a part outlives a successful `up` that does not change that part.",
+        Match("problems", r"update-rolled-back [^;]*", UP, ANY),
+        seed=0,
+        steps=0,
+    ),
+)
 
+TRAFFIC = (
+    KnownFailure(
+        "new-ingress-has-no-routes",
+        "An ingress node that has just joined passes its health check before it has the routes.",
+        Match("ingress", UNANNOUNCED + errors("status 404"), "replace-running-host", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "blocked-tunnel-is-no-problem",
+        "While a firewall drops the tunnel port, requests fail and `status` has no problem.",
+        Match("outages", unreported(UNREACHABLE), ANY, "blocked-tunnel-port", is_transient=True),
+        Match("ingress", HEALTHY_BUT_FAILING, ANY, "blocked-tunnel-port", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "ipv6-listener-is-ready-but-unreachable",
+        "A release that listens on `::1` passes its health check, but the proxy connects only to 127.0.0.1.",
+        Match("recovery", still_failing("status 502"), "broken-other-address", ANY),
+        Match("outages", unreported("status 502"), "broken-other-address", ANY),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "stale-ingress-stays-healthy",
+        "An ingress node that is cut off or has no node process fails every request, and passes its health check.",
+        Match(
+            "ingress", HEALTHY_BUT_FAILING, ANY, "partition|blocked-cluster-port|node-down|hung-node", is_transient=True
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "stopping-ingress-cuts-requests",
+        "An ingress node that stops or leaves passes its health check to the end, and then cuts open requests.",
+        Match(
+            "ingress",
+            UNANNOUNCED + errors("connection closed|status 50[23]"),
+            "stop-host|replace-running-host",
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "dead-proxy-keeps-accepting",
+        "A proxy that dies while its node is down is not restarted, and its ports keep accepting connections.",
+        Match(
+            "ingress",
+            r"\w+ accepts connections and does not respond",
+            ANY,
+            "node-down|hung-node",
+            "kill-proxy",
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "packet-loss-fails-requests",
+        "The tunnel gives up open requests after 1.5 s of packet loss.",
+        Match("requests", failed_requests(f"status 502|{NO_DATABASE}"), fault="packet-loss", is_transient=True),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "default-update-cuts-requests",
+        "By default, the only replica is replaced stop-first, which cuts the requests that last over 5 s.",
+        Match(
+            "requests",
+            failed_requests("status 502", "slow write", replicas="1"),
+            REPLACES_WEB,
+            settings=lambda settings: not settings.order,
+            is_transient=True,
+        ),
+        seed=0,
+        steps=0,
+    ),
+)
 
-@dataclass(frozen=True)
-class KnownFailure:
-    name: str
-    description: str
-    # The arguments of `run` that have found it.
-    seed: int
-    steps: int
-    matches: tuple[Match, ...]
-
-
-KNOWN: tuple[KnownFailure, ...] = ()
+KNOWN = (*DATA, *DEPLOYS, *TRAFFIC)
 
 
 def identify(finding: Finding) -> tuple[KnownFailure, Match] | None:

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import random
 import threading
 import time
 from dataclasses import dataclass
@@ -46,12 +47,16 @@ def problems_in(status: dict[str, Any]) -> list[Problem]:
 class Monitor:
     """Queries the nodes in turn."""
 
-    def __init__(self, cluster: Cluster, stop: threading.Event) -> None:
+    def __init__(self, cluster: Cluster, has_failover: bool, stop: threading.Event) -> None:
         self.cluster = cluster
         self.samples: list[tuple[float, list[Problem]]] = []
+        # `narun volume transfers` shows only the latest transfer, so the monitor collects the failovers, by ID.
+        self.failovers: dict[str, dict[str, Any]] = {}
         self._turns = itertools.count()
         self._last_seen: dict[tuple[str, str], float] = {}
         repeat(lambda: spawn(self._sample), STATUS_INTERVAL, stop)
+        if has_failover:
+            repeat(lambda: spawn(self._collect_failovers), 2 * STATUS_INTERVAL, stop)
 
     def between(self, start: float, end: float) -> list[list[Problem]]:
         return [problems for at, problems in self.samples if start <= at <= end]
@@ -71,6 +76,14 @@ class Monitor:
             if now - self._last_seen.get((problem.code, problem.subject), 0) > 10:
                 self.cluster.timeline.add(f"status on {status['node']}: {problem}\nhint: {problem.hint}")
             self._last_seen[problem.code, problem.subject] = now
+
+    def _collect_failovers(self) -> None:
+        hosts = self.cluster.hosts
+        transfers = query(random.choice(hosts), "volume", "transfers") if hosts else None
+        for transfer in transfers or []:
+            if transfer["kind"] == "failover" and transfer["state"] == "done" and transfer["id"] not in self.failovers:
+                self.cluster.timeline.add(f"failover from {transfer['from']} to {transfer['to']}\n{transfer}")
+                self.failovers[transfer["id"]] = transfer
 
 
 class Webhook(ThreadingTCPServer):

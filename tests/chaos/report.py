@@ -1,11 +1,13 @@
 """Prints failures as they occur, and the counts at the end."""
 
+import json
 import shutil
 import textwrap
 from collections import Counter
 from collections.abc import Collection
 from pathlib import Path
 
+from .app import APP
 from .checks import CHECKS
 from .faults import FAULTS
 from .known import identify
@@ -13,6 +15,7 @@ from .operations import OPERATIONS
 from .world import World
 
 TIMELINE_LINES = 30
+STATE_COMMANDS = (("status",), ("app", "info", APP), ("volume", "transfers"), ("volume", "snapshots", "list"))
 KINDS: dict[str, Collection[str]] = {"operation": OPERATIONS, "fault": FAULTS, "check": CHECKS}
 HEADINGS = {
     "operation": "operations that had their intended outcome",
@@ -45,6 +48,7 @@ class Report:
         if unknown:
             print(f"  repeat with: {command}")
             print(*(f"  {line}" for line in world.timeline.excerpt(step.start, TIMELINE_LINES)), "", sep="\n")
+        if step.findings:
             self.save_logs(world, f"seed-{seed}-step-{step.number}")
 
     def save_logs(self, world: World, name: str) -> None:
@@ -55,10 +59,12 @@ class Report:
         (folder / "timeline").write_text(world.timeline.full())
         for log in world.directory.glob("*.log"):
             shutil.copy(log, folder)
+        state = {" ".join(command): world.query(*command) for command in STATE_COMMANDS}
+        (folder / "state.json").write_text(json.dumps(state, indent=2))
         for host in world.cluster.hosts:
             for log in host.data.glob("keeper*.log"):
                 shutil.copy(log, folder / f"{host}-{log.name}")
-        print(f"  logs: {folder}\n")
+        print(f"    logs: {folder}")
 
     def uncovered(self) -> list[str]:
         return [

@@ -23,6 +23,7 @@ def run_step(world: World, plan: Plan, number: int) -> None:
     """Leaves its results in `world.step`."""
     planned = plan.step(number)
     step = world.step = Step(number, plan.random("operations", number), planned.operations, planned.faults)
+    step.replicas = world.count_replicas()
     world.timeline.add(f"step {number}: {planned}")
     if step.faults:
         is_survivable = not step.operations and all(FAULTS[name].is_survivable for name in step.faults)
@@ -107,10 +108,14 @@ def check_step(world: World) -> None:
     checks: list[Callable[[World], None]] = [rows.check_rows, rows.close_losses, recovery.check_version]
     if not step.may_fail_requests:
         checks.append(traffic.check_requests)
-    checks += [runs.check_migrations, runs.check_slots, secrets.check_secrets]
+    checks += [runs.check_migrations, runs.check_slots]
+    if step.has_deployed:
+        checks.append(secrets.check_secrets)
     if step.broken_buckets:
         checks.append(backups.check_backups)
     if not is_permanent(step):
+        if step.faults or step.changed_hosts:
+            checks.append(backups.check_schedule)
         checks.append(recovery.check_problems)
     for check in checks:
         if can_continue(step.findings):

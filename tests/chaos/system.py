@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-POLL_SECONDS = 0.25
+POLL_SECONDS = 0.5
 # The programs of the app run as this user, because PostgreSQL refuses to run as root.
 APP_USER = "nobody"
 

@@ -44,9 +44,13 @@ class Step:
     # The hosts and the buckets that have a fault.
     victims: list[Host] = field(default_factory=list)
     broken_buckets: set[str] = field(default_factory=set)
+    # The ready instances of the routed part before the step.
+    replicas: int = 0
     may_fail_requests: bool = False
     is_maintenance: bool = False
     has_deployed: bool = False
+    # The hosts that the operator adds or takes out of service.
+    changed_hosts: list[Host] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
 
 
@@ -82,7 +86,7 @@ class World:
         self.timeline: Timeline = cluster.timeline
         self.stop = threading.Event()
         self.clients = Clients(cluster, self.settings.slow_request_seconds, self.stop)
-        self.monitor = Monitor(cluster, self.stop)
+        self.monitor = Monitor(cluster, self.settings.has_failover, self.stop)
         self.webhook = Webhook()
         first = Revision(self.settings.replicas)
         self.expected = Expectation(first, [first])
@@ -129,6 +133,9 @@ class World:
         names = {row["node"] for row in rows if row["service"] == service and row["running"]}
         return [host for host in self.cluster.hosts if host.name in names]
 
+    def count_replicas(self) -> int:
+        return len(self.query("service", "endpoints", self.expected.checkout.names.service("web")) or [])
+
     def pick_host(self, random: Random) -> Host:
         """Chooses a host by its role, so that a seed repeats wherever narun has placed the parts."""
         role, fraction = random.choice(("web", "database", "worker", "ingress", "any")), random.random()
@@ -147,6 +154,10 @@ class World:
         """The URL of this cluster's prefix in a bucket, and the options that open it."""
         url = f"s3://{bucket}/{self.directory.name}"
         return [url, "--endpoint", self.gateways[bucket].endpoint, "--passphrase-file", self.directory / "passphrase"]
+
+    def bucket_folder(self, bucket: str) -> Path:
+        """Where MinIO stores this cluster's objects."""
+        return self.gateways[bucket].directory / self.directory.name
 
     @property
     def buckets(self) -> list[str]:

@@ -1,12 +1,12 @@
 """Checks of the snapshots in the buckets."""
 
-import re
 import shutil
 import time
 from pathlib import Path
 from typing import Any
 
 from ..app import SNAPSHOT_SECONDS
+from ..cluster import Result
 from ..system import wait_until
 from ..timeline import parse_time
 from ..world import World
@@ -16,49 +16,47 @@ PROBLEM_SECONDS = 35
 # The check looks for this many of the last rows before a snapshot. A page boundary of the WAL may split one of them.
 LAST_ROWS = 3
 
+Snapshot = dict[str, Any]
+
 
 def check_backups(world: World) -> None:
-    """Reads the oldest snapshot that the cluster lists, and the newest ones that each bucket lists."""
-    names = world.expected.checkout.names
-    volume = f"{names.database_instance}/{names.volume}"
+    """Restores the oldest and the newest snapshot that the cluster lists, and the newest that only a bucket lists."""
+    names, folder = world.expected.checkout.names, world.directory / "restored"
     for bucket in world.buckets:
         world.narun("backup-target", "check", bucket)
-        stored = [entry for entry in stored_in(world, bucket) if entry["volume"] == volume]
-        snapshots = {entry["id"]: entry for entry in [*listed(world, bucket)[:1], *stored[-3:]]}
-        for snapshot in snapshots.values():
-            symptom = defect(world, bucket, snapshot)
-            world.check("backups", symptom)
-            if symptom:
-                return
+    own = listed(world)
+    readers: list[tuple[Snapshot, list[str | Path]]] = [
+        (snapshot, ["volume", "restore", names.database_instance]) for snapshot in own[:1] + own[1:][-1:]
+    ]
+    bucket, volume = world.buckets[0], f"{names.database_instance}/{names.volume}"
+    stored = [entry for entry in world.query("backup-target", "snapshots", bucket) or [] if entry["volume"] == volume]
+    known_ids, oldest = {snapshot["id"] for snapshot in own + listed(world)}, own[0]["taken_at"] if own else ""
+    if foreign := [entry for entry in stored if entry["id"] not in known_ids and entry["taken_at"] > oldest]:
+        newest = max(foreign, key=lambda entry: parse_time(entry["taken_at"]))
+        readers.append((newest, ["backup-target", "extract", *world.bucket_options(bucket)]))
+    for snapshot, command in readers:
+        shutil.rmtree(folder, ignore_errors=True)
+        result = world.narun(*command, "--snapshot", snapshot["id"], "--to", folder)
+        symptom = outdated_content(world, folder, snapshot) if result.succeeded else damage(world, snapshot, result)
+        world.check("backups", symptom)
+        if symptom:
+            return
 
 
-def listed(world: World, bucket: str) -> list[dict[str, Any]]:
-    snapshots = world.query("volume", "snapshots", "list", world.expected.checkout.names.database_instance) or []
-    return [snapshot for snapshot in snapshots if bucket in snapshot["targets"]]
+def listed(world: World) -> list[Snapshot]:
+    return world.query("volume", "snapshots", "list", world.expected.checkout.names.database_instance) or []
 
 
-def stored_in(world: World, bucket: str) -> list[dict[str, Any]]:
-    return sorted(world.query("backup-target", "snapshots", bucket) or [], key=lambda entry: entry["taken_at"])
-
-
-def defect(world: World, bucket: str, snapshot: dict[str, Any]) -> str | None:
-    folder = world.directory / "extracted"
-    shutil.rmtree(folder, ignore_errors=True)
-    options = [*world.bucket_options(bucket), "--snapshot", snapshot["id"], "--to", folder]
-    result = world.narun("backup-target", "extract", *options)
-    if result.succeeded:
-        return outdated_content(world, folder, snapshot)
-
-    def is_deleted_or_reported() -> bool:
-        is_reported = any(problem.kind in ("volume", "backup") for problem in world.monitor.recent())
-        return is_reported or all(entry["id"] != snapshot["id"] for entry in listed(world, bucket))
-
-    if wait_until(is_deleted_or_reported, PROBLEM_SECONDS):
+def damage(world: World, snapshot: Snapshot, result: Result) -> str | None:
+    """Judges a failed restore. Retention may have deleted the snapshot meanwhile."""
+    if all(entry["id"] != snapshot["id"] for entry in listed(world)):
         return None
-    return f"a listed snapshot cannot be read, and `status` has no problem: {result.error}"
+    if wait_until(lambda: any(p.kind in ("volume", "backup") for p in world.monitor.recent()), PROBLEM_SECONDS):
+        return None
+    return f"a listed snapshot cannot be restored, and `status` has no problem: {result.error}"
 
 
-def outdated_content(world: World, folder: Path, snapshot: dict[str, Any]) -> str | None:
+def outdated_content(world: World, folder: Path, snapshot: Snapshot) -> str | None:
     """Searches PostgreSQL's files for the last rows that were acknowledged before the snapshot."""
     taken_at, losses = parse_time(snapshot["taken_at"]), world.expected.losses
     rows = dict(world.clients.rows)
@@ -66,8 +64,8 @@ def outdated_content(world: World, folder: Path, snapshot: dict[str, Any]) -> st
     last = {row for row in earlier[-LAST_ROWS:] if not any(overlaps(rows[row], *loss) for loss in losses)}
     if len(last) < LAST_ROWS:
         return None
-    pattern = re.compile("|".join(last).encode())
-    if any(pattern.search(path.read_bytes()) for path in folder.rglob("*") if path.is_file()):
+    contents = (path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    if any(row.encode() in content for content in contents for row in last):
         return None
     return f"the snapshot {snapshot['id']} of node {snapshot['node']} lacks rows that were acknowledged before it"
 
@@ -89,3 +87,19 @@ def check_targets(world: World) -> None:
     broken, seconds = min(world.step.broken_buckets), time.time() - since
     symptom = f"while `{broken}` fails, `{min(others)}` has had no snapshot for {seconds:.0f} s"
     world.check("targets", None if is_served else symptom)
+
+
+def check_schedule(world: World) -> None:
+    """Checks that scheduled snapshots continue once the cluster has recovered."""
+    since = time.time() - SNAPSHOT_SECONDS / 2
+
+    def has_snapshot() -> bool:
+        return any(entry["cause"] == "schedule" and parse_time(entry["taken_at"]) > since for entry in listed(world))
+
+    if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS):
+        world.check("backups", None)
+        return
+    locks = [lock for bucket in world.buckets for lock in world.bucket_folder(bucket).glob("locks/*/*.prune")]
+    world.check("backups", "scheduled snapshots have stopped" + (", and a bucket has a pruning lock" if locks else ""))
+    for lock in locks:
+        shutil.rmtree(lock, ignore_errors=True)

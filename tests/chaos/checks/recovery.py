@@ -27,7 +27,7 @@ def persisting(symptom: Callable[[], str | None], seconds: float) -> str | None:
     """Polls until there is no symptom. Returns the last one if the time expires."""
     deadline = time.monotonic() + seconds
     while (found := symptom()) and time.monotonic() < deadline:
-        time.sleep(0.5)
+        time.sleep(1)
     return found
 
 

@@ -11,7 +11,7 @@ from ..world import World
 READS = 6
 # The time of a snapshot is exact to within this margin.
 MARGIN_SECONDS = 1
-NOTIFICATION_SECONDS = 20
+NOTIFICATION_SECONDS = 10
 
 
 def check_rows(world: World) -> None:
@@ -27,7 +27,7 @@ def check_rows(world: World) -> None:
         del clients.rows[row]
     lost = [r for r in missing.values() if not any(overlaps(r, start, end) for start, end in world.expected.losses)]
     if lost:
-        lost = check_failover(world, lost)
+        lost = check_failovers(world, lost)
     oldest = min(acknowledged.values(), key=lambda request: request.start, default=None)
     extent = "including the oldest" if oldest in lost else "but not the oldest"
     world.check("rows", f"{len(lost)} of {len(acknowledged)} rows are missing, {extent}" if lost else None)
@@ -37,20 +37,19 @@ def overlaps(request: Request, start: float, end: float) -> bool:
     return request.start <= end and (request.end or end) >= start - MARGIN_SECONDS
 
 
-def check_failover(world: World, lost: list[Request]) -> list[Request]:
-    """Checks that a failover has announced its loss. Returns the rows that no failover explains."""
-    for transfer in world.query("volume", "transfers") or []:
-        started_at = parse_time(transfer["started_at"])
-        if transfer["kind"] != "failover" or not transfer["volumes"]:
+def check_failovers(world: World, lost: list[Request]) -> list[Request]:
+    """Checks that each failover has announced its loss. Returns the rows that no failover explains."""
+    transfers = [*world.monitor.failovers.values(), *(world.query("volume", "transfers") or [])]
+    for transfer in transfers:
+        if transfer["kind"] != "failover" or transfer["state"] != "done":
             continue
-        snapshot = transfer["volumes"][0]
-        interval = (parse_time(snapshot["taken_at"]), started_at)
+        taken_at, started_at = transfer["volumes"][0]["taken_at"], parse_time(transfer["started_at"])
+        interval = (parse_time(taken_at), started_at)
         if dropped := sum(overlaps(request, *interval) for request in lost):
-            is_notified = await_notice(world, snapshot["taken_at"][:19], started_at)
             symptom = f"a failover has dropped {dropped} rows, and no notification has the time of its snapshot"
-            world.check("rows", None if is_notified else symptom)
+            world.check("rows", None if await_notice(world, taken_at[:19], started_at) else symptom)
             world.expected.losses.append(interval)
-            return [request for request in lost if not overlaps(request, *interval)]
+            lost = [request for request in lost if not overlaps(request, *interval)]
     return lost
 
 

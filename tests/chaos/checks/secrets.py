@@ -2,12 +2,17 @@
 
 import contextlib
 import json
-import re
 from collections.abc import Iterator
 
+from ..app import STAGING_KEY
+from ..programs import DATABASE_PASSWORD
 from ..world import World
 
-SECRET = re.compile(rb"(valid|wrong)-(key|rotated|staging|password|database)\b")
+# Every value of each secret starts with one of these.
+PREFIXES = {
+    "the staging key": [STAGING_KEY],
+    "a secret of the app": ["valid-key-", "valid-rotated-", DATABASE_PASSWORD],
+}
 # Larger files are binaries, assets and parts of the database.
 FILE_BYTES_MAX = 4_000_000
 
@@ -16,12 +21,13 @@ def check_secrets(world: World) -> None:
     """Reports each kind of secret once for each cluster."""
     leaks: dict[str, set[str]] = {}
     for place, content in contents(world):
-        for match in SECRET.finditer(content):
-            leaks.setdefault("the staging key" if match[2] == b"staging" else "the app's secrets", set()).add(place)
+        for secret, prefixes in PREFIXES.items():
+            if any(prefix.encode() in content for prefix in prefixes):
+                leaks.setdefault(secret, set()).add(place)
     new = [secret for secret in leaks if secret not in world.expected.reported_leaks]
     world.expected.reported_leaks.update(new)
     for secret in new:
-        world.check("secrets", f"{secret} in plain text: {', '.join(sorted(leaks[secret]))}")
+        world.check("secrets", f"{secret} is in plain text in {', '.join(sorted(leaks[secret]))}")
     if not new:
         world.check("secrets", None)
 

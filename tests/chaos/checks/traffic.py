@@ -32,11 +32,26 @@ def check_requests(world: World) -> None:
     for request in requests:
         request.is_judged = True
     failures = [request for request in requests if request.error]
-    replicas = min(len({r.page["instance"] for r in half if r.page}) for half in (requests[:12], requests[-12:]))
-    symptom = f"{len(failures)} of {len(requests)} requests failed, with {replicas} serving replicas: "
-    world.check("requests", symptom + summarize(failures) if failures else None)
-    starts = {request.page["rows"][0] for request in requests if request.succeeded and request.kind == "read"}
-    world.check("restarts", "the database has restarted" if len(starts) > 1 else None)
+    if check_restarts(world):
+        failures = [request for request in failures if "error" not in request.page]
+    for host in world.step.changed_hosts:
+        own = [request for request in failures if request.host is host]
+        failures = [request for request in failures if request.host is not host]
+        symptom = f"{host} passed its health check while it started or stopped, and failed: {summarize(own)}"
+        world.check("ingress", symptom if own else None)
+    replicas = min(world.step.replicas, world.count_replicas())
+    symptom = f"with replicas={replicas}, {len(failures)} of {len(requests)} requests failed: {summarize(failures)}"
+    world.check("requests", symptom if failures else None)
+
+
+def check_restarts(world: World) -> bool:
+    """Returns whether the database has restarted, which then explains the errors of queries."""
+    starts = world.evidence("database")
+    restarts = len([start for start in starts if start["time"] > world.step.start])
+    has_new_key = len({start["key"] for start in starts[-restarts - 1 :]}) > 1
+    symptom = "the database has restarted" + (" with another API_KEY" if has_new_key else "")
+    world.check("restarts", symptom if restarts else None)
+    return restarts > 0
 
 
 def check_outages(world: World) -> None:

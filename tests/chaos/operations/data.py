@@ -90,6 +90,7 @@ def rebuild(world: World) -> bool:
     expected.losses.append((parse_time(backup.json()["taken_at"]), time.time()))
     expected.history = {}
     cluster.add_hosts(layout)
+    world.step.changed_hosts += cluster.hosts
     add_targets(world, cluster)
     result = world.narun("restore", "--target", bucket, "--yes")
     if not world.require_progress(result):

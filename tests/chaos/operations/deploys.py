@@ -14,6 +14,8 @@ from ..world import World
 # How `narun up` states that it has replaced a secret that was set elsewhere, and that a build is out of date.
 REPLACED_SECRET = re.compile(r"(replac|overwr).*API_KEY|API_KEY.*(replac|overwr)")
 OUTDATED_BUILD = re.compile(r"(note|warning):.*build")
+# Some migrations take longer than a request waits for an instance.
+MIGRATION_SECONDS = (0, 0, 0, 12)
 
 
 def unique(world: World) -> int:
@@ -22,7 +24,9 @@ def unique(world: World) -> int:
 
 
 def new_release(world: World) -> Revision:
-    return replace(world.expected.checkout, release=unique(world))
+    return replace(
+        world.expected.checkout, release=unique(world), migration_seconds=world.step.random.choice(MIGRATION_SECONDS)
+    )
 
 
 def write_checkout(world: World, revision: Revision, name: str = "checkout") -> Path:
@@ -184,12 +188,10 @@ def scale_web(world: World) -> bool:
     result = world.narun("service", "scale", service, str(replicas), "--wait")
     expected.checkout = replace(expected.checkout, replicas=replicas)
     if result.succeeded and not world.step.faults:
-
-        def count() -> int:
-            return len(world.query("service", "endpoints", service) or [])
-
-        is_scaled = wait_until(lambda: count() == replicas, 30)
-        world.check("effect", None if is_scaled else f"{count()} instances are ready instead of {replicas}")
+        is_scaled = wait_until(lambda: world.count_replicas() == replicas, 30)
+        world.check(
+            "effect", None if is_scaled else f"{world.count_replicas()} instances are ready instead of {replicas}"
+        )
     return world.require_progress(result)
 
 

@@ -27,6 +27,7 @@ def stop_host(world: World) -> bool:
     host = world.pick_host(world.step.random)
     world.step.may_fail_requests |= host in world.hosts_of("database")
     world.step.is_maintenance = True
+    world.step.changed_hosts.append(host)
     with host.outage():
         result = world.narun("stop", on=host)
         if result.succeeded:
@@ -41,6 +42,7 @@ def add_successor(world: World) -> Host:
     if host.name == world.settings.worker_host:
         host = next(other for other in world.cluster.hosts if other is not host)
     world.cluster.add_hosts({f"new{world.step.number}": host.is_ingress})
+    world.step.changed_hosts += [host, world.cluster.hosts[-1]]
     return host
 
 

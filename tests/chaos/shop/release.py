@@ -9,6 +9,7 @@ from pathlib import Path
 _release = json.loads(Path("release.json").read_text())
 NUMBER: int = _release["number"]
 DEFECT: str | None = _release["defect"]
+MIGRATION_SECONDS: int = _release["migration_seconds"]
 ASSET_BYTES: int = _release["asset_bytes"]
 
 

@@ -9,7 +9,7 @@ from . import release
 from .database import query
 
 # How long a migration waits for a database that is restarting.
-MIGRATION_SECONDS = 20
+DATABASE_WAIT_SECONDS = 20
 
 
 def build() -> None:
@@ -23,7 +23,8 @@ def build() -> None:
 def migrate() -> None:
     if release.DEFECT == "migration":
         sys.exit("column `price` does not exist")
-    deadline = time.monotonic() + MIGRATION_SECONDS
+    time.sleep(release.MIGRATION_SECONDS)
+    deadline = time.monotonic() + DATABASE_WAIT_SECONDS
     while True:
         try:
             query(f"insert into migrations values ({release.NUMBER})")

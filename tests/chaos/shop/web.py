@@ -21,7 +21,7 @@ class Handler(BaseHTTPRequestHandler):
         elif self.path == "/rows":
             self.respond_with("select id from rows")
         else:
-            self.respond_with("select pg_postmaster_start_time()")
+            self.respond_with("select 1")
 
     def do_POST(self) -> None:
         row = self.rfile.read(int(self.headers["Content-Length"])).decode()

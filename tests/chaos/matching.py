@@ -1,0 +1,67 @@
+"""How a known failure is recognized."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from .settings import Settings
+from .world import Finding
+
+# Matches every operation or fault, and also a step without one.
+ANY = ".*"
+
+
+@dataclass(frozen=True)
+class Match:
+    """All strings except `check` are regular expressions for a whole text."""
+
+    check: str
+    symptom: str
+    # One of the step's operations and one of its faults must match. The default requires that the step has none.
+    operation: str = ""
+    fault: str = ""
+    second_fault: str = ANY
+    settings: Callable[[Settings], object] = lambda _: True
+    # Whether the cluster remains usable. Otherwise the run continues with a new one.
+    is_transient: bool = False
+
+    def covers(self, finding: Finding) -> bool:
+        return bool(
+            finding.check == self.check
+            and re.fullmatch(self.symptom, finding.symptom)
+            and matches_one(self.operation, finding.operations)
+            and matches_one(self.fault, finding.faults)
+            and matches_one(self.second_fault, finding.faults)
+            and self.settings(finding.settings)
+        )
+
+
+class KnownFailure:
+    def __init__(self, name: str, description: str, *matches: Match, seed: int, steps: int) -> None:
+        """`tests/chaos/run --seed SEED --steps STEPS` has found the failure."""
+        self.name = name
+        self.description = description
+        self.matches = matches
+        self.seed = seed
+        self.steps = steps
+
+
+def matches_one(pattern: str, names: tuple[str, ...]) -> bool:
+    return any(re.fullmatch(pattern, name) for name in names or [""])
+
+
+def errors(error: str, kind: str = "read|write|slow write") -> str:
+    """Matches a summary of failed requests that has only these errors."""
+    return rf"(\d+ x ({kind}): ({error})(; )?)+"
+
+
+def failed_requests(error: str, kind: str = "read|write|slow write", replicas: str = r"\d+") -> str:
+    return rf"with replicas={replicas}, \d+ of \d+ requests failed: {errors(error, kind)}"
+
+
+def unreported(error: str) -> str:
+    return rf"requests failed for \d+ s without a problem in `status`: {errors(error)}"
+
+
+def still_failing(error: str) -> str:
+    return rf"requests fail: {errors(error)} \(problems: .*\)"
