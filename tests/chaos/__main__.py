@@ -6,6 +6,7 @@ import random
 import shutil
 import sys
 import time
+import traceback
 from dataclasses import replace
 from pathlib import Path
 
@@ -103,6 +104,8 @@ class Run:
                 check_step(world)
         except SetupError as error:
             world.check("progress", str(error))
+        except (OSError, LookupError, TypeError, ValueError):
+            world.check("test", traceback.format_exc())
         self.report.add_step(world, plan.seed)
         is_usable = can_continue(world.step.findings) and not is_permanent(world.step)
         if not is_usable and not number:

@@ -12,7 +12,7 @@ from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signals
 from .buckets import WRONG_RESPONSES
 from .hosts import CLUSTER_PORT, DISK_SIZE, TUNNEL_PORT, Host
 from .network import dropping
-from .system import execute, wait_until
+from .system import SetupError, execute, wait_until
 from .world import World
 
 SLOW_LINK_KILOBITS = 2000
@@ -31,9 +31,11 @@ class Fault:
     inject: Callable[[Target], AbstractContextManager[None]]
     # The duration of a brief fault. Any other fault begins before the operations of its step and ends after them.
     seconds: float | None = None
-    # Whether it must fail no request while the operator does nothing.
+    # Whether it must fail no request while the operator does nothing. A singleton survives no fault of its host.
     is_survivable: bool = False
     affects_bucket: bool = False
+    # The role of the only host on which it has an effect.
+    role: str | None = None
     # Whether it cannot be healed, so that the test continues with a new cluster.
     is_permanent: bool = False
 
@@ -41,7 +43,6 @@ class Fault:
 @contextmanager
 def stop_node(target: Target, signal: Signals) -> Iterator[None]:
     """The node's process exits, and its instances keep running, except for a singleton."""
-    target.world.step.may_fail_requests |= target.world.settings.has_failover
     host = target.host
     with host.outage():
         host.send("node", signal)
@@ -97,7 +98,7 @@ def fill_disk(target: Target) -> Iterator[None]:
     """Shrinks the disk to its content. A write between the two calls makes an attempt fail."""
     host = target.host
     for spare_pages in (0, 16, 256, 4096):
-        with contextlib.suppress(Exception):
+        with contextlib.suppress(SetupError):
             host.resize_disk(str(shutil.disk_usage(host.disk).used + spare_pages * 4096))
             break
     yield
@@ -144,7 +145,7 @@ FAULTS = {
     "blocked-cluster-port": Fault(partial(block_port, port=CLUSTER_PORT)),
     "slow-link": Fault(slow_link),
     "full-disk": Fault(fill_disk),
-    "unmounted-disk": Fault(unmount_volumes),
+    "unmounted-disk": Fault(unmount_volumes, role="database"),
     **{
         f"bucket-{response}": Fault(
             partial(respond_wrongly, response=response), is_survivable=True, affects_bucket=True

@@ -13,6 +13,7 @@ FAILOVER_LOSS = r"a failover has dropped \d+ rows, and no notification has the t
 NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
 WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
+OTHER_RELEASE = r"(\w+ has (release|banner|key) \S+ instead of [\w-]+(; )?)+, after `up` has failed with: "
 UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
 HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
@@ -138,7 +139,12 @@ DEPLOYS = (
         "failed-deploy-keeps-new-secret",
         "The secrets of a failed deploy stay in force, so that its rollback fails too.",
         Match("recovery", r"(the part (web|worker)\d* is failed|requests fail): .*app-failed.*", "wrong-key"),
-        Match("version", r"(\w+ has key valid-key-\d+ instead of valid-key-\d+(; )?)+", "change-secret", ".+"),
+        Match(
+            "version",
+            r"(\w+ has key valid-key-\d+ instead of valid-key-\d+(; )?)+, after `up` has failed .*",
+            "change-secret",
+            ".+",
+        ),
         seed=0,
         steps=0,
     ),
@@ -153,7 +159,7 @@ DEPLOYS = (
     KnownFailure(
         "up-reverts-rotated-secret",
         "`up` from a checkout with the earlier value undoes a `secret set` without saying so.",
-        Match("version", r"(\w+ has key valid-key-\d+ instead of valid-rotated-\d+(; )?)+", UP, ANY),
+        Match("version", r"(\w+ has key valid-key-\d+ instead of valid-rotated-\d+(; )?)+(, after .*)?", UP, ANY),
         seed=0,
         steps=0,
     ),
@@ -167,7 +173,14 @@ DEPLOYS = (
     KnownFailure(
         "failed-deploy-undoes-running-release",
         "A failed deploy returns to the last completed revision, and not to the one that is running.",
-        Match("version", r"(\w+ has (release|banner) \S+ instead of \S+(; )?)+", "broken-.*", ".+"),
+        Match("version", OTHER_RELEASE + "error: revision .* failed.* rolled back.*", "broken-.*", ".+"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "up-fails-but-deploys",
+        "`up` reports a plain failure if its node is slow or goes away, and the revision is deployed anyway.",
+        Match("version", OTHER_RELEASE + "error: .*did not respond within 15s.*", UP, ".+"),
         seed=0,
         steps=0,
     ),
@@ -247,8 +260,8 @@ TRAFFIC = (
     KnownFailure(
         "ipv6-listener-is-ready-but-unreachable",
         "A release that listens on `::1` passes its health check, but the proxy connects only to 127.0.0.1.",
-        Match("recovery", still_failing("status 502"), "broken-other-address", ANY),
-        Match("outages", unreported("status 502"), "broken-other-address", ANY),
+        Match("recovery", still_failing("status 502"), "broken-address"),
+        Match("outages", unreported("status 50[23]"), "broken-address"),
         seed=0,
         steps=0,
     ),

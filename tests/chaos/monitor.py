@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import random
 import threading
 import time
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from socketserver import ThreadingTCPServer
 from typing import Any
 
 from .cluster import Cluster, query
+from .hosts import Host
 from .network import ROUTER
 from .system import repeat, spawn
 
@@ -37,6 +37,12 @@ class Problem:
         return self.code in OUTAGE_CODES or (self.kind in OUTAGE_KINDS and self.code not in HARMLESS_CODES)
 
 
+@dataclass(frozen=True)
+class Failover:
+    snapshot_taken_at: str
+    started_at: str
+
+
 def problems_in(status: dict[str, Any]) -> list[Problem]:
     return [
         Problem(entry["kind"], entry["code"], entry["subject"], entry["message"], entry.get("hint") or "")
@@ -47,16 +53,14 @@ def problems_in(status: dict[str, Any]) -> list[Problem]:
 class Monitor:
     """Queries the nodes in turn."""
 
-    def __init__(self, cluster: Cluster, has_failover: bool, stop: threading.Event) -> None:
+    def __init__(self, cluster: Cluster, stop: threading.Event) -> None:
         self.cluster = cluster
         self.samples: list[tuple[float, list[Problem]]] = []
-        # `narun volume transfers` shows only the latest transfer, so the monitor collects the failovers, by ID.
-        self.failovers: dict[str, dict[str, Any]] = {}
+        # By ID. `narun volume transfers` shows only the latest transfer, and forgets the time of a deleted snapshot.
+        self.failovers: dict[str, Failover] = {}
         self._turns = itertools.count()
         self._last_seen: dict[tuple[str, str], float] = {}
         repeat(lambda: spawn(self._sample), STATUS_INTERVAL, stop)
-        if has_failover:
-            repeat(lambda: spawn(self._collect_failovers), 2 * STATUS_INTERVAL, stop)
 
     def between(self, start: float, end: float) -> list[list[Problem]]:
         return [problems for at, problems in self.samples if start <= at <= end]
@@ -68,7 +72,8 @@ class Monitor:
 
     def _sample(self) -> None:
         hosts = self.cluster.hosts
-        if not hosts or not (status := query(hosts[next(self._turns) % len(hosts)], "status")):
+        host = hosts[next(self._turns) % len(hosts)] if hosts else None
+        if not host or not (status := query(host, "status")):
             return
         now, problems = time.time(), problems_in(status)
         self.samples.append((now, problems))
@@ -76,14 +81,17 @@ class Monitor:
             if now - self._last_seen.get((problem.code, problem.subject), 0) > 10:
                 self.cluster.timeline.add(f"status on {status['node']}: {problem}\nhint: {problem.hint}")
             self._last_seen[problem.code, problem.subject] = now
+        if any(problem.code in ("node-down", "volume-kept-aside") for problem in problems):
+            self.collect_failovers(host)
 
-    def _collect_failovers(self) -> None:
-        hosts = self.cluster.hosts
-        transfers = query(random.choice(hosts), "volume", "transfers") if hosts else None
-        for transfer in transfers or []:
-            if transfer["kind"] == "failover" and transfer["state"] == "done" and transfer["id"] not in self.failovers:
-                self.cluster.timeline.add(f"failover from {transfer['from']} to {transfer['to']}\n{transfer}")
-                self.failovers[transfer["id"]] = transfer
+    def collect_failovers(self, host: Host) -> None:
+        for transfer in query(host, "volume", "transfers") or []:
+            is_new = (
+                transfer["kind"] == "failover" and transfer["state"] == "done" and transfer["id"] not in self.failovers
+            )
+            if is_new and (taken_at := transfer["volumes"][0]["taken_at"]):
+                self.cluster.timeline.add(f"failover from {transfer['from']} to {transfer['to']}, to {taken_at}")
+                self.failovers[transfer["id"]] = Failover(taken_at, transfer["started_at"])
 
 
 class Webhook(ThreadingTCPServer):

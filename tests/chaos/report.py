@@ -44,7 +44,7 @@ class Report:
                 print(f"    known failure `{known[0].name}` (seed {seed}, step {step.number}): {finding.symptom}")
         for finding in unknown:
             self.failures.append(f"{command}  # {finding.check}: {finding.symptom[:200]}")
-            print(f"\nFAILED: {CHECKS.get(finding.check, finding.check)}\n  {finding.symptom}")
+            print(f"\nFAILED: {CHECKS.get(finding.check, 'an error in the test')}\n  {finding.symptom}")
         if unknown:
             print(f"  repeat with: {command}")
             print(*(f"  {line}" for line in world.timeline.excerpt(step.start, TIMELINE_LINES)), "", sep="\n")

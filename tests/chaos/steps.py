@@ -42,7 +42,7 @@ def operate(world: World) -> None:
 
 def operate_during_faults(world: World, plan: Plan) -> None:
     step, random = world.step, plan.random("faults", world.step.number)
-    host, bucket = world.pick_host(random), random.choice(world.buckets)
+    host, bucket = world.pick_host(random, FAULTS[step.faults[0]].role), random.choice(world.buckets)
     targets = {}
     for name in step.faults:
         targets[name] = Target(world, host, bucket, plan.random(name, step.number))
@@ -52,7 +52,9 @@ def operate_during_faults(world: World, plan: Plan) -> None:
             step.victims.append(host)
         if random.random() < 0.4:
             host = world.pick_host(random)
+    step.may_fail_requests |= world.settings.has_failover and any(h in step.victims for h in world.hosts_of("database"))
     lasting = [name for name in step.faults if FAULTS[name].seconds is None]
+    step.has_lasting_fault = bool(lasting)
     hold_until = time.time() + random.choice(HOLD_SECONDS)
     with contextlib.ExitStack() as faults:
         for name in lasting:

@@ -44,6 +44,7 @@ class Step:
     # The hosts and the buckets that have a fault.
     victims: list[Host] = field(default_factory=list)
     broken_buckets: set[str] = field(default_factory=set)
+    has_lasting_fault: bool = False
     # The ready instances of the routed part before the step.
     replicas: int = 0
     may_fail_requests: bool = False
@@ -65,7 +66,8 @@ class Expectation:
     history: dict[int, Revision] = field(default_factory=dict)
     # The intervals whose writes narun has reported as lost.
     losses: list[tuple[float, float]] = field(default_factory=list)
-    has_failed_deploy: bool = False
+    # The error of the last `narun up`, if it has failed.
+    deploy_error: str | None = None
     # Requests and slots before these times have been checked.
     calm_since: float = 0
     slots_since: float = 0
@@ -86,7 +88,7 @@ class World:
         self.timeline: Timeline = cluster.timeline
         self.stop = threading.Event()
         self.clients = Clients(cluster, self.settings.slow_request_seconds, self.stop)
-        self.monitor = Monitor(cluster, self.settings.has_failover, self.stop)
+        self.monitor = Monitor(cluster, self.stop)
         self.webhook = Webhook()
         first = Revision(self.settings.replicas)
         self.expected = Expectation(first, [first])
@@ -136,9 +138,10 @@ class World:
     def count_replicas(self) -> int:
         return len(self.query("service", "endpoints", self.expected.checkout.names.service("web")) or [])
 
-    def pick_host(self, random: Random) -> Host:
+    def pick_host(self, random: Random, role: str | None = None) -> Host:
         """Chooses a host by its role, so that a seed repeats wherever narun has placed the parts."""
-        role, fraction = random.choice(("web", "database", "worker", "ingress", "any")), random.random()
+        drawn, fraction = random.choice(("web", "database", "worker", "ingress", "any")), random.random()
+        role = role or drawn
         if role == "ingress":
             hosts = self.clients.ingress_hosts()
         else:

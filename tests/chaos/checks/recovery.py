@@ -82,7 +82,10 @@ def check_version(world: World) -> None:
             return None
         return differences[0][0]
 
-    world.check("version", persisting(symptom, VERSION_SECONDS))
+    found = persisting(symptom, VERSION_SECONDS)
+    if found and expected.deploy_error and world.step.has_deployed:
+        found += f", after `up` has failed with: {expected.deploy_error}"
+    world.check("version", found)
 
 
 def difference(world: World, revision: Revision) -> str | None:
@@ -106,7 +109,7 @@ def difference(world: World, revision: Revision) -> str | None:
 
 
 def check_problems(world: World) -> None:
-    tolerated = SLOWLY_RETRIED_CODES | (FAILED_DEPLOY_CODES if world.expected.has_failed_deploy else set())
+    tolerated = SLOWLY_RETRIED_CODES | (FAILED_DEPLOY_CODES if world.expected.deploy_error else set())
     remedied: set[Problem] = set()
 
     def symptom() -> str | None:

@@ -39,11 +39,10 @@ def overlaps(request: Request, start: float, end: float) -> bool:
 
 def check_failovers(world: World, lost: list[Request]) -> list[Request]:
     """Checks that each failover has announced its loss. Returns the rows that no failover explains."""
-    transfers = [*world.monitor.failovers.values(), *(world.query("volume", "transfers") or [])]
-    for transfer in transfers:
-        if transfer["kind"] != "failover" or transfer["state"] != "done":
-            continue
-        taken_at, started_at = transfer["volumes"][0]["taken_at"], parse_time(transfer["started_at"])
+    for host in world.sound_hosts():
+        world.monitor.collect_failovers(host)
+    for failover in list(world.monitor.failovers.values()):
+        taken_at, started_at = failover.snapshot_taken_at, parse_time(failover.started_at)
         interval = (parse_time(taken_at), started_at)
         if dropped := sum(overlaps(request, *interval) for request in lost):
             symptom = f"a failover has dropped {dropped} rows, and no notification has the time of its snapshot"

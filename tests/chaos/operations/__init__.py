@@ -17,17 +17,14 @@ class Operation:
     runs_alone: bool = False
 
 
-DEFECTS = ("crash", "hang", "unhealthy", "other-address", "worker", "migration", "build", "specification")
+DEFECTS = ("crash", "hang", "unhealthy", "worker", "build", "specification")
 RENAMED = ("web", "worker", "schedule", "database", "volume")
 
 OPERATIONS = {
-    "deploy": Operation(deploys.deploy, weight=5),
-    **{
-        f"broken-{defect}": Operation(
-            partial(deploys.deploy_broken, defect=defect), 2 if defect == "migration" else 0.6
-        )
-        for defect in DEFECTS
-    },
+    "deploy": Operation(deploys.deploy, weight=3),
+    **{f"broken-{defect}": Operation(partial(deploys.deploy_broken, defect=defect), 0.6) for defect in DEFECTS},
+    "broken-migration": Operation(partial(deploys.deploy_broken, defect="migration"), weight=2),
+    "broken-address": Operation(partial(deploys.deploy_broken, defect="address"), 0.6, runs_alone=True),
     "deploy-interrupted": Operation(deploys.deploy_interrupted),
     "deploy-concurrently": Operation(deploys.deploy_concurrently),
     "change-secret": Operation(deploys.change_secret),

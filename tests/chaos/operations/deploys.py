@@ -49,7 +49,7 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
     served = revision
     if revision.key == expected.checkout.key and not REPLACED_SECRET.search(result.stderr):
         served = replace(revision, key=expected.candidates[-1].key)
-    expected.has_failed_deploy = not result.succeeded
+    expected.deploy_error = None if result.succeeded else result.error or "no message"
     if result.succeeded:
         expected.candidates = [served]
         expected.history[result.json()["revision"]] = served
@@ -61,8 +61,10 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
 
 
 def up(world: World, revision: Revision, is_valid: bool = True) -> Result:
-    previous = world.expected.checkout
-    result = world.narun("up", "--yes", write_checkout(world, revision))
+    """The command may use a node that a brief fault is about to hit."""
+    previous, step = world.expected.checkout, world.step
+    host = step.random.choice(world.sound_hosts() if step.has_lasting_fault else world.cluster.hosts)
+    result = world.narun("up", "--yes", write_checkout(world, revision), on=host)
     record_outcome(world, revision, result, is_valid)
     if result.succeeded and revision.release != previous.release:
         runs = sum(entry["release"] == revision.release for entry in world.evidence("migrations"))

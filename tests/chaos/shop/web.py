@@ -56,7 +56,7 @@ class Handler(BaseHTTPRequestHandler):
 class Server(ThreadingTCPServer):
     allow_reuse_address = True
     request_queue_size = 256
-    address_family = socket.AF_INET6 if release.DEFECT == "other-address" else socket.AF_INET
+    address_family = socket.AF_INET6 if release.DEFECT == "address" else socket.AF_INET
 
 
 def main() -> None:
