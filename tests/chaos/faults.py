@@ -34,6 +34,8 @@ class Fault:
     # Whether it must fail no request while the operator does nothing. A singleton survives no fault of its host.
     is_survivable: bool = False
     affects_bucket: bool = False
+    # Whether the operator can work on the host while it lasts.
+    leaves_node_usable: bool = False
     # The role of the only host on which it has an effect.
     role: str | None = None
     # Whether it cannot be healed, so that the test continues with a new cluster.
@@ -101,8 +103,13 @@ def fill_disk(target: Target) -> Iterator[None]:
         with contextlib.suppress(SetupError):
             host.resize_disk(str(shutil.disk_usage(host.disk).used + spare_pages * 4096))
             break
+    starts = host.starts
     yield
     host.resize_disk(DISK_SIZE)
+    # A node must survive a full disk, but need not start on one.
+    if host.starts != starts:
+        with host.outage():
+            host.send("node", SIGKILL)
 
 
 @contextmanager
@@ -143,7 +150,7 @@ FAULTS = {
     "partition": Fault(cut_off),
     "blocked-tunnel-port": Fault(partial(block_port, port=TUNNEL_PORT)),
     "blocked-cluster-port": Fault(partial(block_port, port=CLUSTER_PORT)),
-    "slow-link": Fault(slow_link),
+    "slow-link": Fault(slow_link, leaves_node_usable=True),
     "full-disk": Fault(fill_disk),
     "unmounted-disk": Fault(unmount_volumes, role="database"),
     **{

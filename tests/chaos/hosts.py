@@ -33,6 +33,7 @@ class Host:
         self.cgroup = Path(os.environ[CGROUP_VARIABLE]) / self.link.device
         self.cgroup.mkdir()
         self._node: subprocess.Popen[bytes] | None = None
+        self.starts = 0
         self._outages = 0
         self._lock = threading.Lock()
 
@@ -51,6 +52,7 @@ class Host:
         # cgroup v2 admits no process to a cgroup whose children have controllers, as after an earlier start.
         leaf = self.cgroup / "narun.node"
         command = in_cgroups([leaf if leaf.exists() else self.cgroup], command)
+        self.starts += 1
         with self.log.open("a") as log:
             self._node = subprocess.Popen(command, env=NODE_VARIABLES, stdout=subprocess.DEVNULL, stderr=log)
 

@@ -14,6 +14,7 @@ NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|con
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
 WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
 OTHER_RELEASE = r"(\w+ has (release|banner|key) \S+ instead of [\w-]+(; )?)+, after `up` has failed with: "
+DISCONNECTED = "incomplete response from the node|no node is running|cannot reach the node"
 UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
 HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
@@ -138,7 +139,9 @@ DEPLOYS = (
     KnownFailure(
         "failed-deploy-keeps-new-secret",
         "The secrets of a failed deploy stay in force, so that its rollback fails too.",
-        Match("recovery", r"(the part (web|worker)\d* is failed|requests fail): .*app-failed.*", "wrong-key"),
+        Match(
+            "recovery", r"(the part (web|worker)\d* is .*exited with code 1|requests fail: ).*app-failed.*", "wrong-key"
+        ),
         Match(
             "version",
             r"(\w+ has key valid-key-\d+ instead of valid-key-\d+(; )?)+, after `up` has failed .*",
@@ -173,14 +176,23 @@ DEPLOYS = (
     KnownFailure(
         "failed-deploy-undoes-running-release",
         "A failed deploy returns to the last completed revision, and not to the one that is running.",
-        Match("version", OTHER_RELEASE + "error: revision .* failed.* rolled back.*", "broken-.*", ".+"),
+        Match(
+            "version", OTHER_RELEASE + ".*its rollout continues.* / .* failed and was rolled back.*", "broken-.*", ".+"
+        ),
         seed=0,
         steps=0,
     ),
     KnownFailure(
         "up-fails-but-deploys",
-        "`up` reports a plain failure if its node is slow or goes away, and the revision is deployed anyway.",
-        Match("version", OTHER_RELEASE + "error: .*did not respond within 15s.*", UP, ".+"),
+        "`up` fails if its node needs more than 15 s to fetch a build, and the revision is deployed anyway.",
+        Match("version", OTHER_RELEASE + ".*did not respond within 15s.*", UP, "slow-link|stall"),
+        seed=0,
+        steps=0,
+    ),
+    KnownFailure(
+        "disconnected-up-reports-failure",
+        "`up` reports a plain failure if its node goes away, although the rollout continues.",
+        Match("version", OTHER_RELEASE + f".*({DISCONNECTED}).*", UP, "reboot|kill-node|node-away"),
         seed=0,
         steps=0,
     ),

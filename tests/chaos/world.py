@@ -44,7 +44,9 @@ class Step:
     # The hosts and the buckets that have a fault.
     victims: list[Host] = field(default_factory=list)
     broken_buckets: set[str] = field(default_factory=set)
-    has_lasting_fault: bool = False
+    # Whether `narun up` may use a victim's node.
+    may_deploy_through_victim: bool = True
+    deploy_errors: list[str] = field(default_factory=list)
     # The ready instances of the routed part before the step.
     replicas: int = 0
     may_fail_requests: bool = False
@@ -66,8 +68,7 @@ class Expectation:
     history: dict[int, Revision] = field(default_factory=dict)
     # The intervals whose writes narun has reported as lost.
     losses: list[tuple[float, float]] = field(default_factory=list)
-    # The error of the last `narun up`, if it has failed.
-    deploy_error: str | None = None
+    has_failed_deploy: bool = False
     # Requests and slots before these times have been checked.
     calm_since: float = 0
     slots_since: float = 0

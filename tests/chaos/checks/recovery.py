@@ -83,8 +83,8 @@ def check_version(world: World) -> None:
         return differences[0][0]
 
     found = persisting(symptom, VERSION_SECONDS)
-    if found and expected.deploy_error and world.step.has_deployed:
-        found += f", after `up` has failed with: {expected.deploy_error}"
+    if found and world.step.deploy_errors:
+        found += f", after `up` has failed with: {' / '.join(world.step.deploy_errors)}"
     world.check("version", found)
 
 
@@ -109,7 +109,7 @@ def difference(world: World, revision: Revision) -> str | None:
 
 
 def check_problems(world: World) -> None:
-    tolerated = SLOWLY_RETRIED_CODES | (FAILED_DEPLOY_CODES if world.expected.deploy_error else set())
+    tolerated = SLOWLY_RETRIED_CODES | (FAILED_DEPLOY_CODES if world.expected.has_failed_deploy else set())
     remedied: set[Problem] = set()
 
     def symptom() -> str | None:

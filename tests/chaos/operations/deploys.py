@@ -49,7 +49,9 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
     served = revision
     if revision.key == expected.checkout.key and not REPLACED_SECRET.search(result.stderr):
         served = replace(revision, key=expected.candidates[-1].key)
-    expected.deploy_error = None if result.succeeded else result.error or "no message"
+    expected.has_failed_deploy = not result.succeeded
+    if not result.succeeded:
+        world.step.deploy_errors.append(result.error)
     if result.succeeded:
         expected.candidates = [served]
         expected.history[result.json()["revision"]] = served
@@ -61,9 +63,8 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
 
 
 def up(world: World, revision: Revision, is_valid: bool = True) -> Result:
-    """The command may use a node that a brief fault is about to hit."""
     previous, step = world.expected.checkout, world.step
-    host = step.random.choice(world.sound_hosts() if step.has_lasting_fault else world.cluster.hosts)
+    host = step.random.choice(world.cluster.hosts if step.may_deploy_through_victim else world.sound_hosts())
     result = world.narun("up", "--yes", write_checkout(world, revision), on=host)
     record_outcome(world, revision, result, is_valid)
     if result.succeeded and revision.release != previous.release:
