@@ -41,7 +41,9 @@ def parse_arguments() -> argparse.Namespace:
     length.add_argument("--minutes", type=float, default=4, help="start no step after this time [default: 4]")
     length.add_argument("--steps", type=int, help="run this many steps instead, however long they take")
     parser.add_argument("--require-coverage", action="store_true", help="fail if one of the report's counts is zero")
-    parser.add_argument("--logs", type=Path, metavar="DIR", help="save the logs of each failure in this directory")
+    parser.add_argument(
+        "--logs", type=Path, metavar="DIR", help="save the full timeline and the logs of each cluster here"
+    )
     return parser.parse_args()
 
 
@@ -74,6 +76,7 @@ class Run:
             number = 0
             while self.test_step(world, plan, number) and not self.is_over and number < STEPS_PER_CLUSTER:
                 number += 1
+            self.report.save_logs(world, plan.seed)
         finally:
             world.close()
             for folder in (world.directory, *map(world.bucket_folder, world.buckets)):

@@ -34,8 +34,8 @@ class Fault:
     # Whether it must fail no request while the operator does nothing. A singleton survives no fault of its host.
     is_survivable: bool = False
     affects_bucket: bool = False
-    # Whether the operator can work on the host while it lasts.
-    leaves_node_usable: bool = False
+    # Whether everything still works while it lasts.
+    only_delays: bool = False
     # The role of the only host on which it has an effect.
     role: str | None = None
     # Whether it cannot be healed, so that the test continues with a new cluster.
@@ -150,7 +150,7 @@ FAULTS = {
     "partition": Fault(cut_off),
     "blocked-tunnel-port": Fault(partial(block_port, port=TUNNEL_PORT)),
     "blocked-cluster-port": Fault(partial(block_port, port=CLUSTER_PORT)),
-    "slow-link": Fault(slow_link, leaves_node_usable=True),
+    "slow-link": Fault(slow_link, only_delays=True),
     "full-disk": Fault(fill_disk),
     "unmounted-disk": Fault(unmount_volumes, role="database"),
     **{

@@ -40,7 +40,18 @@ def supervise() -> int:
         directory.chmod(0o755)
         cgroups = [cleanup.enter_context(new_cgroup(parent / directory.name)) for parent in current_cgroups()]
         # The shell is process 1 and reaps the orphans, such as keepers whose node was killed.
-        command = ["unshare", *NAMESPACES, "sh", "-c", '"$@"; exit', "init", *sys.orig_argv]
+        command = [
+            "setpriv",
+            "--pdeathsig",
+            "KILL",
+            "unshare",
+            *NAMESPACES,
+            "sh",
+            "-c",
+            '"$@"; exit',
+            "init",
+            *sys.orig_argv,
+        ]
         variables = {**os.environ, DIRECTORY_VARIABLE: str(directory), CGROUP_VARIABLE: str(cgroups[0])}
         inner = subprocess.Popen(
             in_cgroups(cgroups, command), env=variables, stdin=subprocess.DEVNULL, start_new_session=True

@@ -6,15 +6,17 @@ Remove an entry with the fix of its fault. Keep each match so narrow that it can
 from .matching import ANY, KnownFailure, Match, errors, failed_requests, still_failing, unreported
 from .world import Finding
 
+# The operations that may run `narun up`, and those that replace the instances of the routed part.
 UP = "deploy.*|broken-.*|change-.*|rename-.*|wrong-.*|rollback"
 REPLACES_WEB = "deploy.*|broken-worker|change-.*|rename-.*|rollback|restart|rotate-secret"
+
 EMPTY_DATABASE = r"\d+ of \d+ rows are missing, including the oldest"
 FAILOVER_LOSS = r"a failover has dropped \d+ rows, and no notification has the time of its snapshot"
 NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
 WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
 OTHER_RELEASE = r"(\w+ has (release|banner|key) \S+ instead of [\w-]+(; )?)+, after `up` has failed with: "
-DISCONNECTED = "incomplete response from the node|no node is running|cannot reach the node"
+DISCONNECTED = "incomplete response from the node|cannot connect to a node"
 UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
 HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
@@ -25,8 +27,7 @@ DATA = (
         Match(
             "recovery", still_failing(NO_DATABASE), "scale-database", settings=lambda settings: settings.has_failover
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1982 --steps 1",
     ),
     KnownFailure(
         "abandoned-lock-stalls-backups",
@@ -34,51 +35,44 @@ DATA = (
         Match(
             "backups", "scheduled snapshots have stopped, and a bucket has a pruning lock", ANY, ANY, is_transient=True
         ),
-        seed=0,
-        steps=0,
+        repeat=None,
     ),
     KnownFailure(
         "empty-volume-after-unmounted-disk",
         "If `volumes/` is empty after a reboot, the database starts on an empty volume.",
         Match("rows", EMPTY_DATABASE, ANY, "unmounted-disk"),
-        seed=0,
-        steps=0,
+        repeat="--seed 6013 --steps 1",
     ),
     KnownFailure(
         "renamed-volume-starts-empty",
         "A deploy that renames a volume and keeps its path starts on a new, empty one.",
         Match("rows", EMPTY_DATABASE, "rename-volume"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1435 --steps 1",
     ),
     KnownFailure(
         "renamed-part-starts-empty",
         "`up --yes` migrates an empty database after its part was renamed.",
         Match("rows", EMPTY_DATABASE, "rename-database"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1851 --steps 1",
     ),
     KnownFailure(
         "scaled-volume-splits-data",
         "`service scale` starts a second, empty database without a warning.",
         Match("rows", EMPTY_DATABASE, "scale-database"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1092 --steps 1",
     ),
     KnownFailure(
         "failover-loss-is-not-notified",
         "No notification reports the writes that a failover has dropped.",
         Match("rows", FAILOVER_LOSS, ANY, ".+", is_transient=True),
         Match("rows", FAILOVER_LOSS, "replace-lost-host", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 33514 --steps 1",
     ),
     KnownFailure(
         "clean-stop-drops-writes",
         "`narun stop` takes no last snapshot, so the failover that follows drops writes.",
         Match("rows", FAILOVER_LOSS, "stop-host", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 2248 --steps 1",
     ),
     KnownFailure(
         "first-bucket-blocks-second",
@@ -90,8 +84,7 @@ DATA = (
             "bucket-.*",
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 2849 --steps 1",
     ),
     KnownFailure(
         "damaged-backup-is-no-problem",
@@ -102,36 +95,31 @@ DATA = (
             ANY,
             "bucket-loses-objects",
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1128 --steps 1",
     ),
     KnownFailure(
         "rehearsal-writes-stale-snapshots",
         "A cluster that was restored with `--stopped` uploads its stale copy into the original's series.",
         Match("backups", r"the snapshot \w+ of node spare lacks rows that were acknowledged before it", "rehearse"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1121 --steps 1",
     ),
     KnownFailure(
         "rebuild-repeats-migration",
         "`restore --target` runs a `preDeploy` again that had succeeded.",
         Match("migrations", r"the migration of release \d+ ran again", "rebuild", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 1472 --steps 1",
     ),
     KnownFailure(
         "rebuild-omits-configuration",
         "A rebuilt cluster lacks its notification targets, backup schedule and settings, and no command says so.",
         Match("rebuild", "neither restored nor named: notification, schedule, setting", "rebuild", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 1472 --steps 1",
     ),
     KnownFailure(
         "rebuild-loses-adopted-snapshot",
         "`restore --target` on several nodes sometimes loses the record of a snapshot that it has adopted.",
-        Match("progress", ".*no node that has the snapshot is up.*", "rebuild"),
-        seed=0,
-        steps=0,
+        Match("progress", ".*no node that has the snapshot `[0-9a-f]+` is up.*", "rebuild"),
+        repeat=None,
     ),
 )
 
@@ -148,30 +136,26 @@ DEPLOYS = (
             "change-secret",
             ".+",
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1034 --steps 1",
     ),
     KnownFailure(
         "new-secret-skips-migration",
         "`preDeploy` does not run if only a secret has changed, so a wrong password is deployed successfully.",
         Match("recovery", still_failing(WRONG_PASSWORD), "wrong-password"),
         Match("outages", unreported(f"{WRONG_PASSWORD}|{UNREACHABLE}"), "wrong-password"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1865 --steps 1",
     ),
     KnownFailure(
         "up-reverts-rotated-secret",
         "`up` from a checkout with the earlier value undoes a `secret set` without saying so.",
         Match("version", r"(\w+ has key valid-key-\d+ instead of valid-rotated-\d+(; )?)+(, after .*)?", UP, ANY),
-        seed=0,
-        steps=0,
+        repeat="--seed 1068 --steps 2",
     ),
     KnownFailure(
         "any-secret-restarts-database",
         "All parts get all secrets, so a change of any secret restarts the database.",
         Match("restarts", "the database has restarted with another API_KEY", UP, is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 1515 --steps 1",
     ),
     KnownFailure(
         "failed-deploy-undoes-running-release",
@@ -179,22 +163,20 @@ DEPLOYS = (
         Match(
             "version", OTHER_RELEASE + ".*its rollout continues.* / .* failed and was rolled back.*", "broken-.*", ".+"
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 41474 --steps 1",
     ),
     KnownFailure(
         "up-fails-but-deploys",
         "`up` fails if its node needs more than 15 s to fetch a build, and the revision is deployed anyway.",
-        Match("version", OTHER_RELEASE + ".*did not respond within 15s.*", UP, "slow-link|stall"),
-        seed=0,
-        steps=0,
+        Match("version", OTHER_RELEASE + ".*did not respond within 15s.*", UP, ANY),
+        Match("progress", "error: the node did not respond within 15s.*", UP),
+        repeat="--seed 20793 --steps 1",
     ),
     KnownFailure(
         "disconnected-up-reports-failure",
         "`up` reports a plain failure if its node goes away, although the rollout continues.",
         Match("version", OTHER_RELEASE + f".*({DISCONNECTED}).*", UP, "reboot|kill-node|node-away"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1455 --steps 1",
     ),
     KnownFailure(
         "broken-release-takes-site-down",
@@ -206,15 +188,13 @@ DEPLOYS = (
             settings=lambda settings: not settings.order,
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1452 --steps 1",
     ),
     KnownFailure(
         "renamed-part-stops-at-once",
         "A renamed part with a route is deleted before its successor is ready.",
         Match("requests", failed_requests("status 503"), "rename-web", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 1535 --steps 1",
     ),
     KnownFailure(
         "variable-causes-no-build",
@@ -222,15 +202,13 @@ DEPLOYS = (
         Match(
             "effect", r"the build embeds banner-\d+ instead of banner-\d+", "change-variable", ANY, is_transient=True
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1055 --steps 1",
     ),
     KnownFailure(
         "other-environment-is-uploaded",
         "A private, git-ignored file with the secrets of another environment becomes part of the release.",
         Match("secrets", "the staging key is in plain text in bin, blobs", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 6013 --steps 0",
     ),
     KnownFailure(
         "files-uploads-secrets-file",
@@ -241,15 +219,13 @@ DEPLOYS = (
             settings=lambda settings: settings.mounts_config and settings.secrets_file.startswith("config/"),
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 1435 --steps 0",
     ),
     KnownFailure(
         "rolled-back-part-stays-a-problem",
         "`update-rolled-back` of a part outlives a successful `up` that does not change that part.",
         Match("problems", r"update-rolled-back [^;]*", UP, ANY),
-        seed=0,
-        steps=0,
+        repeat="--seed 20804 --steps 2",
     ),
 )
 
@@ -258,24 +234,21 @@ TRAFFIC = (
         "new-ingress-has-no-routes",
         "An ingress node that has just joined passes its health check before it has the routes.",
         Match("ingress", UNANNOUNCED + errors("status 404"), "replace-running-host", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat=None,
     ),
     KnownFailure(
         "blocked-tunnel-is-no-problem",
         "While a firewall drops the tunnel port, requests fail and `status` has no problem.",
         Match("outages", unreported(UNREACHABLE), ANY, "blocked-tunnel-port", is_transient=True),
         Match("ingress", HEALTHY_BUT_FAILING, ANY, "blocked-tunnel-port", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 1485 --steps 1",
     ),
     KnownFailure(
         "ipv6-listener-is-ready-but-unreachable",
         "A release that listens on `::1` passes its health check, but the proxy connects only to 127.0.0.1.",
         Match("recovery", still_failing("status 502"), "broken-address"),
         Match("outages", unreported("status 50[23]"), "broken-address"),
-        seed=0,
-        steps=0,
+        repeat="--seed 1205 --steps 1",
     ),
     KnownFailure(
         "stale-ingress-stays-healthy",
@@ -283,8 +256,7 @@ TRAFFIC = (
         Match(
             "ingress", HEALTHY_BUT_FAILING, ANY, "partition|blocked-cluster-port|node-down|hung-node", is_transient=True
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 33514 --steps 1",
     ),
     KnownFailure(
         "stopping-ingress-cuts-requests",
@@ -295,8 +267,7 @@ TRAFFIC = (
             "stop-host|replace-running-host",
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 6949 --steps 1",
     ),
     KnownFailure(
         "dead-proxy-keeps-accepting",
@@ -309,15 +280,13 @@ TRAFFIC = (
             "kill-proxy",
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 9775 --steps 1",
     ),
     KnownFailure(
         "packet-loss-fails-requests",
         "The tunnel gives up open requests after 1.5 s of packet loss.",
         Match("requests", failed_requests(f"status 502|{NO_DATABASE}"), fault="packet-loss", is_transient=True),
-        seed=0,
-        steps=0,
+        repeat="--seed 22137 --steps 1",
     ),
     KnownFailure(
         "default-update-cuts-requests",
@@ -329,8 +298,7 @@ TRAFFIC = (
             settings=lambda settings: not settings.order,
             is_transient=True,
         ),
-        seed=0,
-        steps=0,
+        repeat="--seed 203 --steps 1",
     ),
 )
 

@@ -37,13 +37,12 @@ class Match:
 
 
 class KnownFailure:
-    def __init__(self, name: str, description: str, *matches: Match, seed: int, steps: int) -> None:
-        """`tests/chaos/run --seed SEED --steps STEPS` has found the failure."""
+    def __init__(self, name: str, description: str, *matches: Match, repeat: str | None) -> None:
+        """`repeat` has the arguments of `tests/chaos/run` that find the failure, unless it is a rare race."""
         self.name = name
         self.description = description
         self.matches = matches
-        self.seed = seed
-        self.steps = steps
+        self.repeat = repeat
 
 
 def matches_one(pattern: str, names: tuple[str, ...]) -> bool:

@@ -41,20 +41,18 @@ class Report:
         for finding in step.findings:
             if known := identify(finding):
                 self.known[known[0].name] += 1
-                print(f"    known failure `{known[0].name}` (seed {seed}, step {step.number}): {finding.symptom}")
+                print(f"    known failure `{known[0].name}` (seed {seed}, step {step.number}): {finding.symptom[:200]}")
         for finding in unknown:
             self.failures.append(f"{command}  # {finding.check}: {finding.symptom[:200]}")
             print(f"\nFAILED: {CHECKS.get(finding.check, 'an error in the test')}\n  {finding.symptom}")
         if unknown:
             print(f"  repeat with: {command}")
             print(*(f"  {line}" for line in world.timeline.excerpt(step.start, TIMELINE_LINES)), "", sep="\n")
-        if step.findings:
-            self.save_logs(world, f"seed-{seed}-step-{step.number}")
 
-    def save_logs(self, world: World, name: str) -> None:
+    def save_logs(self, world: World, seed: int) -> None:
         if not self.logs:
             return
-        folder = self.logs / name
+        folder = self.logs / f"seed-{seed}"
         shutil.copytree(world.app.evidence, folder, dirs_exist_ok=True)
         (folder / "timeline").write_text(world.timeline.full())
         for log in world.directory.glob("*.log"):
@@ -64,7 +62,7 @@ class Report:
         for host in world.cluster.hosts:
             for log in host.data.glob("keeper*.log"):
                 shutil.copy(log, folder / f"{host}-{log.name}")
-        print(f"    logs: {folder}")
+        print(f"  logs: {folder}")
 
     def uncovered(self) -> list[str]:
         return [

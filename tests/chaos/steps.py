@@ -31,6 +31,7 @@ def run_step(world: World, plan: Plan, number: int) -> None:
         operate_during_faults(world, plan)
     else:
         operate(world)
+    step.healed_at = time.time()
     check_step(world)
 
 
@@ -54,7 +55,7 @@ def operate_during_faults(world: World, plan: Plan) -> None:
             host = world.pick_host(random)
     step.may_fail_requests |= world.settings.has_failover and any(h in step.victims for h in world.hosts_of("database"))
     lasting = [name for name in step.faults if FAULTS[name].seconds is None]
-    step.may_deploy_through_victim = all(FAULTS[name].leaves_node_usable for name in lasting)
+    step.can_finish_deploy = all(FAULTS[name].only_delays for name in lasting)
     hold_until = time.time() + random.choice(HOLD_SECONDS)
     with contextlib.ExitStack() as faults:
         for name in lasting:

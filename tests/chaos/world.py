@@ -41,11 +41,12 @@ class Step:
     operations: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
     start: float = field(default_factory=time.time)
+    healed_at: float = 0
     # The hosts and the buckets that have a fault.
     victims: list[Host] = field(default_factory=list)
     broken_buckets: set[str] = field(default_factory=set)
-    # Whether `narun up` may use a victim's node.
-    may_deploy_through_victim: bool = True
+    # Whether a deploy can finish before the step's faults are healed.
+    can_finish_deploy: bool = True
     deploy_errors: list[str] = field(default_factory=list)
     # The ready instances of the routed part before the step.
     replicas: int = 0
@@ -112,11 +113,11 @@ class World:
         """The hosts that are in service and have no fault."""
         return [host for host in self.cluster.hosts if host.is_in_service and host not in self.step.victims]
 
-    def narun(self, *arguments: str | Path, on: Host | None = None) -> Result:
+    def narun(self, *arguments: str | Path, on: Host | None = None, has_timeout: bool = True) -> Result:
         """Runs an operator's command, by default on a random host without a fault."""
-        timeout = FAULT_TIMEOUT if self.step.faults else PATIENT_TIMEOUT
-        result = self.cluster.run(on or self.step.random.choice(self.sound_hosts()), *arguments, "--timeout", timeout)
-        self.check("deadline", f"`narun {arguments[0]}` ignores its timeout" if result.code is None else None)
+        timeout = ["--timeout", FAULT_TIMEOUT if self.step.faults else PATIENT_TIMEOUT] if has_timeout else []
+        result = self.cluster.run(on or self.step.random.choice(self.sound_hosts()), *arguments, *timeout)
+        self.check("deadline", f"`narun {arguments[0]}` does not end" if result.code is None else None)
         return result
 
     def require_progress(self, result: Result) -> bool:

@@ -91,10 +91,10 @@ def check_targets(world: World) -> None:
 
 def check_schedule(world: World) -> None:
     """Checks that scheduled snapshots continue once the cluster has recovered."""
-    since = time.time() - SNAPSHOT_SECONDS / 2
 
     def has_snapshot() -> bool:
-        return any(entry["cause"] == "schedule" and parse_time(entry["taken_at"]) > since for entry in listed(world))
+        scheduled = [entry for entry in listed(world) if entry["cause"] == "schedule"]
+        return any(parse_time(entry["taken_at"]) > world.step.healed_at for entry in scheduled)
 
     if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS):
         world.check("backups", None)

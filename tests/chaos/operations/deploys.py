@@ -63,9 +63,12 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
 
 
 def up(world: World, revision: Revision, is_valid: bool = True) -> Result:
+    """A deploy that can finish uses any node, even one that is about to fail, and narun's default timeouts."""
     previous, step = world.expected.checkout, world.step
-    host = step.random.choice(world.cluster.hosts if step.may_deploy_through_victim else world.sound_hosts())
-    result = world.narun("up", "--yes", write_checkout(world, revision), on=host)
+    host = step.random.choice(world.cluster.hosts if step.can_finish_deploy else world.sound_hosts())
+    result = world.narun(
+        "up", "--yes", write_checkout(world, revision), on=host, has_timeout=not step.can_finish_deploy
+    )
     record_outcome(world, revision, result, is_valid)
     if result.succeeded and revision.release != previous.release:
         runs = sum(entry["release"] == revision.release for entry in world.evidence("migrations"))
