@@ -22,14 +22,6 @@ HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {e
 
 DATA = (
     KnownFailure(
-        "scaled-singleton-disappears",
-        "`service scale` of a singleton stores a revision that no node can read, and the service stops.",
-        Match(
-            "recovery", still_failing(NO_DATABASE), "scale-database", settings=lambda settings: settings.has_failover
-        ),
-        repeat="--seed 1982 --steps 1",
-    ),
-    KnownFailure(
         "abandoned-lock-stalls-backups",
         "A pruning lock that a fault has left in the bucket delays all snapshots of its volume for 10 minutes.",
         Match(
@@ -197,6 +189,13 @@ DEPLOYS = (
         repeat="--seed 1535 --steps 1",
     ),
     KnownFailure(
+        "removed-part-loses-connect",
+        "The instances of a removed part cannot use `connect` while they finish their open requests.",
+        # The errors of the previous entry can occur in the same step.
+        Match("requests", failed_requests(f"status 503|{NO_DATABASE}"), "rename-web", is_transient=True),
+        repeat="--seed 17768 --steps 6",
+    ),
+    KnownFailure(
         "variable-causes-no-build",
         "A changed variable causes no build, so a value that the build embeds stays old.",
         Match(
@@ -220,12 +219,6 @@ DEPLOYS = (
             is_transient=True,
         ),
         repeat="--seed 1435 --steps 0",
-    ),
-    KnownFailure(
-        "rolled-back-part-stays-a-problem",
-        "`update-rolled-back` of a part outlives a successful `up` that does not change that part.",
-        Match("problems", r"update-rolled-back [^;]*", UP, ANY),
-        repeat="--seed 20804 --steps 2",
     ),
 )
 
