@@ -76,7 +76,7 @@ DATA = (
             "bucket-.*",
             is_transient=True,
         ),
-        repeat="--seed 2849 --steps 1",
+        repeat="--seed 107 --steps 2",
     ),
     KnownFailure(
         "damaged-backup-is-no-problem",
@@ -135,7 +135,7 @@ DEPLOYS = (
         "`preDeploy` does not run if only a secret has changed, so a wrong password is deployed successfully.",
         Match("recovery", still_failing(WRONG_PASSWORD), "wrong-password"),
         Match("outages", unreported(f"{WRONG_PASSWORD}|{UNREACHABLE}"), "wrong-password"),
-        repeat="--seed 1865 --steps 1",
+        repeat="--seed 107 --steps 3",
     ),
     KnownFailure(
         "up-reverts-rotated-secret",
@@ -148,6 +148,12 @@ DEPLOYS = (
         "All parts get all secrets, so a change of any secret restarts the database.",
         Match("restarts", "the database has restarted with another API_KEY", UP, is_transient=True),
         repeat="--seed 1515 --steps 1",
+    ),
+    KnownFailure(
+        "unreadable-secret-restarts-database",
+        "`up` through a node that cannot decrypt a secret stores it again, which restarts all parts.",
+        Match("restarts", "the database has restarted after `up` has stored unchanged secrets", UP, is_transient=True),
+        repeat="--seed 750365 --steps 2",
     ),
     KnownFailure(
         "failed-deploy-undoes-running-release",
@@ -166,8 +172,9 @@ DEPLOYS = (
     ),
     KnownFailure(
         "disconnected-up-reports-failure",
-        "`up` reports a plain failure if its node goes away, although the rollout continues.",
+        "`up` reports a plain failure if its node goes away or stalls, although the rollout continues.",
         Match("version", OTHER_RELEASE + f".*({DISCONNECTED}).*", UP, "reboot|kill-node|node-away"),
+        Match("version", OTHER_RELEASE + ".*the node did not respond within .*", UP, "stall"),
         repeat="--seed 1455 --steps 1",
     ),
     KnownFailure(
