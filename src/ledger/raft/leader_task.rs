@@ -112,7 +112,11 @@ impl LeaderTask {
                 biased;
                 () = end.cancelled() => return Ok(()),
                 // A new leader starts as soon as its first entry is applied, not at the next tick.
-                Ok(()) = metrics.changed(), if leadership.is_none() => {
+                changed = metrics.changed(), if leadership.is_none() => {
+                    // After a panic, openraft has published no error.
+                    if changed.is_err() {
+                        return self.has_stopped().and(Err(Stopped("openraft has panicked".to_owned())));
+                    }
                     if let Some(last) = resting_since.take() {
                         self.raft.runtime_config().tick(true);
                         ticks.reset_at(next_multiple(last, TICK, Instant::now()));

@@ -20,6 +20,9 @@ const STRAY_ONE_OF: u32 = 40;
 /// When the claim for a slot is usually in flight, in milliseconds after the slot is due.
 const CLAIMED_AFTER: Range<Moment> = 2..11;
 
+/// When the program of a slot has usually just started.
+const STARTED_AFTER: Range<Moment> = 50..200;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Bias {
     /// All kinds of faults, drawn uniformly.
@@ -38,10 +41,12 @@ pub(super) enum Bias {
     Clocks,
     /// Users change, delete and move cron jobs, and leave enough time for each change to take effect.
     Users,
+    /// All hosts lose power soon after slots are claimed, while their disks are slow.
+    Syncs,
 }
 
 impl Bias {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Anywhere,
         Self::Nowhere,
         Self::Echoes,
@@ -50,6 +55,7 @@ impl Bias {
         Self::Outages,
         Self::Clocks,
         Self::Users,
+        Self::Syncs,
     ];
 
     pub(super) fn of(seed: u64) -> Self {
@@ -62,7 +68,7 @@ impl Bias {
         match self {
             Self::Nowhere | Self::Anywhere => None,
             Self::Echoes => Some((4_000, 9_000)),
-            Self::Claims => Some((6_000, 9_000)),
+            Self::Claims | Self::Syncs => Some((6_000, 9_000)),
             Self::Stalls => Some((4_000, 8_000)),
             Self::Outages => Some((15_000, 45_000)),
             Self::Clocks => Some((25_000, 40_000)),
@@ -98,6 +104,7 @@ impl Bias {
             Self::Outages => outage(random, target),
             Self::Clocks => wrong_clock(random, target),
             Self::Users => user_change(random, target),
+            Self::Syncs => slow_blackout(random, target),
         }
     }
 
@@ -106,6 +113,7 @@ impl Bias {
         match self {
             // Slots are due at whole seconds.
             Self::Claims | Self::Stalls => from.next_multiple_of(1_000) + random.random_range(CLAIMED_AFTER),
+            Self::Syncs => from.next_multiple_of(1_000) + random.random_range(STARTED_AFTER),
             _ => from,
         }
     }
@@ -147,6 +155,14 @@ fn outage(random: &mut StdRng, target: &Target) -> Fault {
     let count = staying.len() / 2 + 1;
     let hosts = (0..count).map(|_| staying.swap_remove(random.random_range(0..staying.len()))).collect();
     Fault::Outage { hosts, with_power: random.random(), down: random.random_range(25_000..45_000) }
+}
+
+/// Slow disks or a blackout. The disks stay slow until the next fault.
+fn slow_blackout(random: &mut StdRng, target: &Target) -> Fault {
+    match random.random() {
+        true => Fault::SlowDisks { hosts: (0..target.hosts).collect(), pause: 200_000, span: 10_000 },
+        false => Fault::Blackout { down: random.random_range(500..2_000) },
+    }
 }
 
 /// The clock is usually behind, so that no slot is due by it unless the skew is detected.

@@ -32,8 +32,8 @@ pub(super) enum Fault {
     Clock { host: usize, ahead: i64, span: Moment },
     /// Messages are lost, duplicated and delayed.
     MessageFaults { messages: MessageFaults, span: Moment },
-    /// Slows down a disk; the pause is in microseconds.
-    SlowDisk { host: usize, pause: u64, span: Moment },
+    /// Slows down disks; the pause is in microseconds.
+    SlowDisks { hosts: BTreeSet<usize>, pause: u64, span: Moment },
     /// Changes a cron job.
     Redeploy { cron_job: usize },
     /// Deletes a cron job, and deploys it again later.
@@ -60,7 +60,7 @@ impl Fault {
             Self::Pause { .. } => "pause",
             Self::Clock { .. } => "wrong clock",
             Self::MessageFaults { .. } => "bad weather",
-            Self::SlowDisk { .. } => "slow disk",
+            Self::SlowDisks { .. } => "slow disk",
             Self::Redeploy { .. } => "redeploy",
             Self::Delete { .. } => "delete",
             Self::Drain { .. } => "drain",
@@ -127,7 +127,7 @@ pub(super) fn draw(random: &mut StdRng, target: &Target) -> Fault {
         }
         79..84 => {
             let pause = random.random_range(20_000..800_000);
-            Fault::SlowDisk { host, pause, span: random.random_range(1_000..15_000) }
+            Fault::SlowDisks { hosts: [host].into(), pause, span: random.random_range(1_000..15_000) }
         }
         84..88 => Fault::Redeploy { cron_job },
         88..91 => Fault::Delete { cron_job, back_after: random.random_range(1_000..60_000) },

@@ -2,8 +2,10 @@
 //! ledger.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -187,6 +189,14 @@ impl Host {
         ));
         ledger.wants(self.view.lock().unwrap_or_else(PoisonError::into_inner).wants.clone());
         self.process = Some(Process { ledger, gate, inbox, steps_left, running, writer, node });
+    }
+
+    /// Why the ledger has stopped although its disk works, as it does if an assertion of openraft fails. Call it once,
+    /// before the process ends.
+    pub(super) async fn failure(&mut self) -> Option<String> {
+        let running = &mut self.process.as_mut().filter(|_| self.disk.has_power())?.running;
+        let ended = std::future::poll_fn(|context| Poll::Ready(pin!(running.ended()).poll(context))).await;
+        ended.is_ready().then(|| format!("the ledger of host {} has stopped: {ended:?}", self.number))
     }
 
     /// Kills the process. Its remaining tasks cannot reach the network, the disk or the keeper.

@@ -222,7 +222,7 @@ caught! {
     a_fence_that_is_used_twice_is_caught: FenceReused from 0,
     a_claim_that_ignores_the_cursor_is_caught: CursorIgnored from 0,
     an_early_claim_is_caught: EarlyClaimTaken from 1,
-    a_forgotten_sync_is_caught: SyncForgotten from 339 in Claims,
+    a_forgotten_sync_is_caught: SyncForgotten from 1 in Syncs,
     voters_by_gossip_are_caught: VotersFromGossip from 0,
     a_snapshot_that_forgets_claims_is_caught: SnapshotForgetsClaims from 7,
     a_snapshot_that_forgets_runs_is_caught: SnapshotForgetsRuns from 0,

@@ -65,6 +65,11 @@ impl SimCluster {
                 if self.hosts[host].clock.ahead() == 0 {
                     self.incident(Affected::Host(host), span);
                     self.incident(Affected::Clock, span);
+                    // Two clocks can make the median run ahead. All schedules then wait until that time has come.
+                    let others = self.hosts.iter().map(|other| other.clock.ahead()).max().unwrap_or(0);
+                    if let Ok(lead @ 1..) = u64::try_from(others.min(ahead)) {
+                        (0..self.hosts.len()).for_each(|host| self.incident(Affected::Host(host), span + lead));
+                    }
                     self.set_clock(host, ahead);
                     self.note(span, Event::ClockWell { host });
                 }
@@ -74,10 +79,12 @@ impl SimCluster {
                 self.fabric.lock().faults = messages;
                 self.note(span, Event::Clear);
             }
-            Fault::SlowDisk { host, pause, span } => {
-                self.incident(Affected::Host(host), span + pause / 500);
-                self.hosts[host].disk_pause.store(pause, Ordering::Relaxed);
-                self.note(span, Event::DiskWell { host });
+            Fault::SlowDisks { hosts, pause, span } => {
+                for host in hosts {
+                    self.incident(Affected::Host(host), span + pause / 500);
+                    self.hosts[host].disk_pause.store(pause, Ordering::Relaxed);
+                    self.note(span, Event::DiskWell { host });
+                }
             }
             Fault::Redeploy { cron_job } => {
                 if self.catalog.cron_jobs[cron_job].now().spec.is_some() {

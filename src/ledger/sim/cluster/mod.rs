@@ -290,7 +290,8 @@ impl SimCluster {
             return;
         }
         self.incident(Affected::Host(host), down);
-        let fabric = self.fabric.clone();
+        let (fabric, failure) = (self.fabric.clone(), self.hosts[host].failure().await);
+        self.lock().violations.extend(failure);
         self.hosts[host].crash(&fabric, with_power).await;
         self.step_limits.remove(&host);
         let boot_id = self.hosts[host].boot_id;
