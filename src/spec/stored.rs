@@ -49,6 +49,12 @@ impl ServiceSpec {
         Value::Object(stored).to_string().into_bytes()
     }
 
+    /// This specification with another placement, unless other fields rule that out, as `singleton` does.
+    pub fn with_placement(&self, placement: Placement) -> Result<Self, StoredError> {
+        let placed = Self { placement, ..self.clone() };
+        Self::from_stored(&placed.to_stored()).map(|_| placed)
+    }
+
     /// Reads and validates the output of [`to_stored`](Self::to_stored). Fails on a newer format or unknown fields.
     pub fn from_stored(bytes: &[u8]) -> Result<Self, StoredError> {
         if bytes.len() > STORED_LEN_MAX {

@@ -498,8 +498,13 @@ impl Engine {
             let text = format!("`{name}` cannot be scaled to {replicas}: the limit is {REPLICAS_MAX}");
             return Err(Refusal::new(RefusalCode::Invalid, text));
         }
-        let mut spec = (*service.current.spec).clone();
-        rescale(&mut spec.placement, name, node, replicas)?;
+        let mut placement = service.current.spec.placement.clone();
+        rescale(&mut placement, name, node, replicas)?;
+        let spec = service.current.spec.with_placement(placement).map_err(|error| {
+            let cause =
+                if let narun_spec::StoredError::Mistakes(it) = &error { it.to_string() } else { error.to_string() };
+            Refusal::new(RefusalCode::Invalid, format!("`{name}` cannot be scaled to {replicas}: {cause}"))
+        })?;
         let stopped = service.current.revision.stopped;
         let draft = Draft { stopped, ..Draft::like(service, "scale") };
         if spec == *service.current.spec {

@@ -185,7 +185,7 @@ fn with_scaling(earlier: &Rev, service: &Service) -> ServiceSpec {
     let mut spec = (*earlier.spec).clone();
     let is_scaled = service.history.iter().any(|rev| rev.id.number > earlier.id.number && rev.changes_placement());
     if is_scaled && spec.mode == RunMode::Service && !spec.singleton {
-        spec.placement = service.current.spec.placement.clone();
+        spec = spec.with_placement(service.current.spec.placement.clone()).unwrap_or(spec);
     }
     spec
 }

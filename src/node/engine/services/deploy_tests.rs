@@ -62,6 +62,18 @@ fn a_creation_is_refused_while_the_name_is_taken() {
 }
 
 #[test]
+fn neither_scaling_nor_a_rollback_stores_an_invalid_specification() {
+    let mut node = Node::founder();
+    let scale = |node: &mut Node| node.request(Request::Scale { service: web(), node: None, replicas: 2 });
+    deploy(&mut node, "tag: v1, singleton: true", false).unwrap();
+    assert_eq!(scale(&mut node).unwrap_err().code, RefusalCode::Invalid);
+    deploy(&mut node, "tag: v2, replicas: 1", false).unwrap();
+    scale(&mut node).unwrap();
+    node.request(Request::RollBack { service: web(), revision: Some(1) }).unwrap();
+    assert!(node.engine.services.get(&web()).unwrap().current.spec.singleton);
+}
+
+#[test]
 fn settings_that_an_older_member_cannot_read_are_refused_in_services_and_steps() {
     let (mut a, b) = two_nodes();
     hear_version(&mut a, &b, "0.12.1");

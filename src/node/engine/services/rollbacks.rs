@@ -181,7 +181,7 @@ fn spec_after(service: &Service, earlier: &Rev) -> ServiceSpec {
     let since =
         || before(service).chain([&service.current]).filter(|rev| rev.revision.number > earlier.revision.number);
     if since().any(Rev::changes_placement) {
-        spec.placement = service.current.spec.placement.clone();
+        spec = spec.with_placement(service.current.spec.placement.clone()).unwrap_or(spec);
     }
     if let (RunMode::Cron(cron), Some(current)) = (&mut spec.mode, service.current.cron())
         && since().any(|rev| [PAUSE, RESUME].contains(&rev.revision.cause.as_str()))
