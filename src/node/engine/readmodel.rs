@@ -466,8 +466,8 @@ impl Engine {
         for service in self.services.iter() {
             let revision = &service.current.revision;
             let (Some(reason), Some(like)) = (&revision.reason, revision.like) else { continue };
-            // The app reports its own rollback.
-            let is_said = revision.app.as_ref().is_some_and(|of| self.apps.has_undone(&of.app, &service.name));
+            let is_said =
+                revision.app.as_ref().is_some_and(|of| self.apps.has_answered(&of.app, &service.name, revision.at));
             if self.now.wall.since(revision.at) < OUTLIVED_SHOWN && !is_said {
                 let undone = revision.parent.map_or(0, |parent| parent.number);
                 let text =

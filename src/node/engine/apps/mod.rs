@@ -55,9 +55,11 @@ impl Apps {
         self.steady.values().map(|(_, at)| *at).min()
     }
 
-    /// Whether an app's current revision is the rollback after a failure of this service.
-    pub(crate) fn has_undone(&self, app: &ServiceName, service: &ServiceName) -> bool {
-        self.get(app).and_then(|app| app.current.revision.undoes.as_ref()).is_some_and(|it| it.service == *service)
+    /// Whether the rollback of a part at this time needs no problem of its own: the app reports it as its rollback, or
+    /// has been deployed again since.
+    pub(crate) fn has_answered(&self, app: &ServiceName, service: &ServiceName, at: narun_core::time::Wall) -> bool {
+        let current = self.get(app).map(|app| &app.current.revision);
+        current.is_some_and(|it| it.at > at || it.undoes.as_ref().is_some_and(|failure| failure.service == *service))
     }
 
     /// An app that is not deleted.

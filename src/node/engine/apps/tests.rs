@@ -227,6 +227,10 @@ fn a_part_that_keeps_crashing_rolls_back_everything_that_changed() {
     assert_eq!((failure.service.as_str(), failure.revision), ("shop-worker", 2));
     assert!(failure.reason.contains("exited with code 3"), "{failure:?}");
     assert!(cluster.node.engine.view().problems.iter().any(|problem| problem.code == ProblemCode::AppRolledBack));
+
+    up(&mut cluster.node, request("v3", &SHOP.replace("worker-VERSION", "worker-v1"))).unwrap();
+    run(&mut cluster);
+    assert_eq!(*cluster.node.engine.view().problems, []);
 }
 
 #[test]
