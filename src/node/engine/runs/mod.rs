@@ -397,9 +397,20 @@ impl Engine {
         self.runs.is_rolled_back.then_some((text, hint))
     }
 
-    /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.
+    /// Why no slot fires from this node and since when, with a hint. `None` if nothing needs the ledger.
     pub(crate) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
-        let since: Wall = self.runs.firing.silent_since(self.now).filter(|_| self.runs.specs.has_schedules())?;
+        let since: Wall = self.runs.firing.silent_since(self.now)?;
+        let has_backup = |volume: &narun_spec::Volume| volume.backup.as_ref().is_some_and(|it| it.schedule.is_some());
+        let needs_ledger = |spec: &narun_spec::ServiceSpec| {
+            spec.singleton || !spec.pre_deploy.is_empty() || spec.volumes.iter().any(has_backup)
+        };
+        let stops = if self.runs.specs.has_schedules() {
+            "no cron slot fires from this node"
+        } else if self.services.iter().any(|it| it.wants_instances() && needs_ledger(&it.current.spec)) {
+            "singletons, `preDeploy` commands and scheduled snapshots cannot run on this node"
+        } else {
+            return None;
+        };
         let voters = &self.runs.standing.voters;
         let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.reachable().contains(*node);
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
@@ -412,7 +423,7 @@ impl Engine {
             }
             (false, false) => format!("its leader does not respond; unreachable: {}", away.join(", ")),
         };
-        let text = format!("no cron slot fires from this node: the ledger has not responded since {since}: {cause}");
+        let text = format!("{stops}: the ledger has not responded since {since}: {cause}");
         let hint = "slots wait for a majority of the voters and are caught up according to their policy; services keep running; bring the voters back, \
                     or see `narun ledger recover --help` if they are permanently lost";
         Some((text, hint))
