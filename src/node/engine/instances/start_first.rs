@@ -47,14 +47,15 @@ pub(super) fn must_wait(asked: &Asked<'_>, one: &Supervisor, has_outgoing: bool)
     let is_handing_over = one.is_ready() && has_outgoing && !bug!(HandoverNotAwaited);
     // Without its revision, an instance cannot be probed.
     let is_undecided = one.may_be_ready() && asked.satisfied_by(one.target().launch_hash).is_some();
-    asked.starts_first && (is_handing_over || is_undecided)
+    is_handing_over || (asked.starts_first && is_undecided)
 }
 
 /// After a rollback, the desired revision may still be running as the outgoing instance. If so, keeps it and retires
-/// its replacement.
+/// its replacement. The same happens before a `stop-first` revision, which must not start beside the outgoing instance.
 pub(super) fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
-    let wanted = asked.current.rev.launch_hash;
-    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && outgoing.target().launch_hash == wanted)
+    let (wanted, is_abandoned) = (asked.current.rev.launch_hash, !asked.starts_first && !one.is_ready());
+    let returns = |outgoing: &Supervisor| is_abandoned || outgoing.target().launch_hash == wanted;
+    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && returns(outgoing))
         && one.target().launch_hash != wanted
     {
         std::mem::swap(one, outgoing);
@@ -176,6 +177,21 @@ mod tests {
         let mut node = Node::start_with(1, None, node.stored.clone(), 100_000, vec![kept(&first, 1), kept(&second, 2)]);
         node.wait(READY);
         assert_eq!(stopped(&mut node), [second.run]);
+    }
+
+    #[test]
+    fn a_stop_first_revision_does_not_start_beside_an_outgoing_run() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        node.wait(READY);
+        let second = deployed(&mut node, "v2");
+        node.deploy("{name: web, tag: v3, order: stop-first}").unwrap();
+        for run in [second.run, first.run] {
+            assert_eq!(launched(&mut node), []);
+            assert_eq!(stopped(&mut node), [run]);
+            exits(&mut node, run);
+        }
+        assert_eq!(launched(&mut node).iter().map(|plan| plan.overlaps).collect::<Vec<_>>(), [false]);
     }
 
     #[test]
