@@ -221,6 +221,9 @@ pub struct Facts {
     /// Runs that continue on the node although their schedules were deleted, or the ledger has closed them.
     #[cbor(n(18), skip_if = "Vec::is_empty")]
     pub leftover_runs: Vec<(ServiceName, RunId)>,
+    /// A schedule of which the node holds the lease, and whose slots are decided up to this time in the future.
+    #[n(19)]
+    pub decided_ahead: Option<(ServiceName, Wall)>,
 }
 
 /// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is

@@ -13,6 +13,7 @@ use narun_crdt::shared_file::{Content, Pinned};
 use narun_spec::Placement;
 use narun_spec::schedule::Zone;
 
+use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
 use crate::instances::drain::{DrainRules, NodeDrain};
@@ -22,7 +23,6 @@ use crate::out::Out;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service, failures};
-use crate::{Dirty, Engine};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
 /// node's own report. A handful suffices; more means that the rules contradict each other.
@@ -102,13 +102,16 @@ impl Engine {
     /// it does, a dirty flag is missing somewhere: the miss is counted, reported and corrected.
     pub(crate) fn settle_everything(&mut self, out: &mut Out) {
         let mut found = Out::default();
-        self.dirty = Dirty { cluster: true, copies: true, view: true, ..Dirty::default() };
+        // What the normal settle has left to the next turn is not a miss.
+        let dirty = &mut self.dirty;
+        let is_pending = !dirty.services.is_empty() || dirty.cluster || dirty.traffic || dirty.has_blobs();
+        (dirty.cluster, dirty.copies, dirty.view) = (true, true, true);
         self.mark_all_services();
         self.settle_cluster(&mut found);
         self.settle_services(&mut found);
         self.settle_proxy(&mut found);
         let shows_other = self.show();
-        if shows_other || !found.is_empty() {
+        if !is_pending && (shows_other || !found.is_empty()) {
             self.overlooked += 1;
             self.dirty.problems = true;
             self.show();
@@ -183,6 +186,7 @@ impl Engine {
             proxy: Some(self.config.proxy.facts),
             is_keeper_silent: self.runs.health.is_keeper_silent,
             leftover_runs: self.runs.health.leftovers.clone(),
+            decided_ahead: self.runs.decided_ahead(),
         }
     }
 

@@ -214,6 +214,11 @@ impl Runs {
         self.runner.clock_ahead()
     }
 
+    /// A schedule of this node that does not fire because a clock was set back, and until when.
+    pub(crate) fn decided_ahead(&self) -> Option<(ServiceName, Wall)> {
+        self.silence.cron_job().map(|(name, until)| (name.clone(), until.wall()))
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
         let own = [self.firing.next_deadline(), self.silence.next_deadline()];
         let deadlines = [self.runner.next_deadline(), self.attempts.next_deadline()].into_iter().chain(own);
@@ -292,7 +297,10 @@ impl Engine {
                 // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
-            LedgerEvent::Update => self.runs.runner.has_updates(),
+            LedgerEvent::Update => {
+                self.runs.runner.has_updates();
+                self.runs.silence.look(self.now.mono);
+            }
             LedgerEvent::Status(standing) => {
                 self.runs.standing = standing;
                 self.dirty.problems = true;
@@ -313,7 +321,8 @@ impl Engine {
     /// Sends the requests and launches and stops the attempts that are due.
     pub(crate) fn settle_runs(&mut self, out: &mut Out) {
         let runs = &mut self.runs;
-        if runs.firing.settle(self.now.mono) | runs.silence.settle(self.now, &runs.runner) {
+        self.dirty.cluster |= runs.silence.settle(self.now, &runs.runner);
+        if runs.firing.settle(self.now.mono) {
             self.dirty.problems = true;
         }
         if !self.may_ask_ledger() {
@@ -381,7 +390,8 @@ impl Engine {
 
     /// A cron spec that does not fire because the clock was set back, with a message and a hint.
     pub(crate) fn what_waits_for_the_clock(&self) -> Option<(ServiceName, String, &'static str)> {
-        let (name, until) = self.runs.silence.cron_job()?;
+        let mut members = self.cluster.members().keys().filter(|key| self.is_up(key));
+        let (name, until) = members.find_map(|key| self.known.facts(key)?.decided_ahead.as_ref())?;
         let text = format!(
             "no slot is fired before {until}: the clock was set back, and slots up to that time were already decided and never run twice"
         );
