@@ -343,7 +343,7 @@ pub struct Engine {
     housekeeping: Housekeeping,
     absence: Absence,
     /// Counts of rejected messages, by member and kind.
-    refused: BTreeMap<(NodeKey, network::Refused), u64>,
+    refused: BTreeMap<(NodeKey, network::Refused), (u64, Mono)>,
 
     dirty: Dirty,
     /// How often a full settle found work that the dirty flags had missed.

@@ -571,8 +571,8 @@ impl Engine {
                 "this is a bug in narun: report it with the version and the commands that you ran",
             );
         }
-        for ((key, kind), count) in &self.refused {
-            if let Some(name) = self.name_of(key) {
+        for ((key, kind), (count, last)) in &self.refused {
+            if let Some(name) = self.name_of(key).filter(|_| self.now.mono.since(*last) < OUTLIVED_SHOWN) {
                 let hint = "check that host: its narun is faulty, or another program is impersonating it";
                 tell(name, ProblemCode::BadMessages(kind.to_string()), format!("sent {count} {kind}"), hint);
             }

@@ -570,6 +570,8 @@ fn a_forged_record_is_counted_against_its_sender() {
     a.input(Input::Network(NetworkEvent::Message { from: NodeKey([2; 32]), bytes }));
     let view = a.engine.view();
     assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("tampered")));
+    a.jump(crate::readmodel::OUTLIVED_SHOWN);
+    assert!(!a.engine.view().problems.iter().any(|problem| problem.message.contains("tampered")));
 }
 
 #[test]

@@ -91,7 +91,8 @@ impl Engine {
     }
 
     pub(crate) fn refuse(&mut self, from: NodeKey, kind: Refused) {
-        *self.refused.entry((from, kind)).or_default() += 1;
+        let (count, last) = self.refused.entry((from, kind)).or_insert((0, self.now.mono));
+        (*count, *last) = (*count + 1, self.now.mono);
         self.dirty.problems = true;
     }
 
