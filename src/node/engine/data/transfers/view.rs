@@ -134,7 +134,9 @@ impl Engine {
                      started elsewhere; it keeps the data aside in `{}`",
                     folder.display()
                 ),
-                hint: format!("copy what you need from there, then run `narun volume delete {id} --node {node} --now`"),
+                hint: format!(
+                    "copy what you need from there, then run `narun volume delete {id} --node {node} --unused --now`"
+                ),
             }
         }));
         problems
