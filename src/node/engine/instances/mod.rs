@@ -479,6 +479,7 @@ impl Instances {
             }
             None => assignments.clear(),
         }
+        let stops_first = asked.as_ref().is_some_and(|asked| !asked.starts_first);
         self.successors.retain(name, |index| asked.is_some() && assignments.contains_key(index));
         let (seated, surplus): (Vec<u32>, Vec<u32>) = here.keys().partition(|index| assignments.contains_key(index));
         // Surplus instances stop from the highest index down; desired instances start from the lowest up.
@@ -512,6 +513,9 @@ impl Instances {
                 self.leaving.remove(&(id.clone(), before));
             }
             let desired = match &choice {
+                Some(choice) if one.is_idle() && stops_first && outgoing.contains_key(&index) => {
+                    Some(Desired { executable: false, ..choice.desired })
+                }
                 Some(choice) => Some(choice.desired),
                 None if !one.is_idle()
                     && self.goes_on(&id, one, around.lingering.contains(&index), around.now.mono) =>

@@ -195,6 +195,22 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_of_the_new_run_does_not_let_a_stop_first_revision_overlap() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        node.wait(READY);
+        let second = deployed(&mut node, "v2");
+        node.wait(READY);
+        assert_eq!(stopped(&mut node), [first.run]);
+        node.deploy("{name: web, tag: v3, order: stop-first}").unwrap();
+        node.request(Request::RestartInstance(second.instance.clone())).unwrap();
+        exits(&mut node, second.run);
+        assert_eq!(launched(&mut node), []);
+        exits(&mut node, first.run);
+        assert_eq!(launched(&mut node).len(), 1);
+    }
+
+    #[test]
     fn a_run_never_gets_the_slot_of_the_run_that_it_replaces() {
         let mut node = Node::founder();
         let slot = |plan: &LaunchPlan| (plan.slot, plan.overlaps);
