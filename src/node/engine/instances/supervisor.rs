@@ -563,10 +563,8 @@ impl Supervisor {
         self.ready_after = desired.map_or(READY_AFTER, |desired| desired.ready_after);
         self.proven_after = desired.map_or(READY_AFTER, |desired| desired.proven_after);
         self.watchdog_seconds = desired.map_or(0, |desired| desired.watchdog_seconds);
-        if let Phase::Running { pid, since, ready: false } = self.phase
-            && now.since(since) >= self.ready_after
-            && self.caught_up_at.is_none_or(|at| at <= now)
-            && (!self.needs_probes || (self.checkup.is_sure() && !self.checkup.is_open()))
+        if let Phase::Running { pid, since, .. } = self.phase
+            && self.ready_at().is_some_and(|at| at <= now)
         {
             self.phase = Phase::Running { pid, since, ready: true };
         }
@@ -783,6 +781,8 @@ impl Supervisor {
         match self.phase {
             Phase::Starting | Phase::Running { .. } => {
                 self.restarts = self.restarts.saturating_add(1);
+                // A program that has become ready in time gets a new deadline for its next start.
+                self.ready_by = self.ready_by.filter(|_| !self.is_ready());
                 self.stop_as_planned(now)
             }
             Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
@@ -941,12 +941,17 @@ impl Supervisor {
         self.phase_deadline().into_iter().chain(ready_by).chain(worked).min()
     }
 
+    /// When a running program becomes ready, if only time is missing for that.
+    fn ready_at(&self) -> Option<Mono> {
+        let Phase::Running { since, ready: false, .. } = self.phase else { return None };
+        let has_passed = !self.needs_probes || (self.checkup.is_sure() && !self.checkup.is_open());
+        Some(since + self.ready_after).max(self.caught_up_at).filter(|_| has_passed)
+    }
+
     fn phase_deadline(&self) -> Option<Mono> {
         match self.phase {
+            Phase::Running { ready: false, .. } => self.next_probe().into_iter().chain(self.ready_at()).min(),
             Phase::Running { .. } if let Some(next) = self.next_probe() => Some(next),
-            // The program is no longer probed, so it cannot become ready.
-            Phase::Running { ready: false, .. } if self.needs_probes => None,
-            Phase::Running { since, ready: false, .. } => Some(since + self.ready_after).max(self.caught_up_at),
             Phase::Running { since, .. } if self.error.is_some() => Some(since + FORGIVEN_AFTER),
             Phase::Stopping { kill_at, killed: false, .. } => Some(kill_at),
             Phase::Over { at, .. } => Some(at),

@@ -411,6 +411,19 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
     assert!(matches!(one.settle(at(Mono(43_500)), Some(&rare), &mut rng), Some(Act::Launch(_))));
 }
 
+#[test]
+fn a_program_that_has_passed_its_checks_becomes_ready_between_two_probes() {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut one = Supervisor::new(target(1));
+    one.settle(at(Mono(0)), Some(&checked(1)), &mut rng);
+    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    let due = Mono(0) + READY_AFTER;
+    (50..due.0).step_by(100).for_each(|now| probe(&mut one, Mono(now), None, &mut rng));
+    assert_eq!(one.next_deadline(), Some(due));
+    assert_eq!(one.settle(at(due), Some(&checked(1)), &mut rng), None);
+    assert!(one.is_ready());
+}
+
 /// A program that has passed its health check and counts as working.
 fn healthy(rng: &mut ChaCha8Rng) -> Supervisor {
     let mut one = Supervisor::new(target(1));
