@@ -464,9 +464,10 @@ impl Engine {
         self.dirty.copies |= is_listing;
         self.dirty.mark_blobs(hash);
         let concerned = self.services.iter().filter(|service| match hash {
-            Some(hash) => Self::is_needed_by(service, &hash),
+            Some(hash) => self.is_needed_by(service, &hash),
             None => true,
         });
-        self.dirty.services.extend(concerned.map(|service| service.name.clone()));
+        let concerned: Vec<ServiceName> = concerned.map(|service| service.name.clone()).collect();
+        self.dirty.services.extend(concerned);
     }
 }

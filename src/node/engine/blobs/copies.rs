@@ -384,7 +384,7 @@ impl Copies {
             return None;
         }
         let waiting = self.fetches.iter_mut().filter_map(|(hash, fetch)| Some((hash, fetch, needs.get(hash)?)));
-        let due = waiting.filter(|(_, fetch, need)| fetch.is_due(now, need));
+        let due = waiting.filter(|(_, fetch, need)| !fetch.is_under_way() && fetch.is_due(now, need));
         // A failing repair must not block the others.
         let (hash, fetch, need) = due.min_by_key(|(_, fetch, need)| {
             (fetch.error.as_ref().map(|_| fetch.not_before), need.holders.len(), need.size)
