@@ -129,6 +129,12 @@ impl Secret {
         all.map(|secret| secret.version).max().unwrap_or_default()
     }
 
+    /// The time of the settings that prevail in a document, even if the secret is deleted. New ones must be later.
+    pub fn last_settings_at(document: &Content) -> Option<Wall> {
+        let all = document.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
+        all.map(|secret| secret.settings_at).max()
+    }
+
     /// The sort key of revisions. Newer ones are greater; of two encryptions of one value, the one with more readers is
     /// greater.
     fn order(&self) -> (u32, Wall, u32, usize, u32, &[u8]) {

@@ -257,7 +257,7 @@ impl Engine {
             nodes: self.nodes_of(&new)?,
             description: new.description.unwrap_or_else(|| secret.description.clone()),
             services: new.services.unwrap_or_else(|| secret.services.clone()),
-            settings_at: self.now.wall,
+            settings_at: self.next_settings_at(&new.name),
             ..secret.clone()
         };
         // Excluded nodes lose access to what is stored from now on.
@@ -295,7 +295,7 @@ impl Engine {
             nodes,
             author: self.me,
             known_to,
-            settings_at: self.now.wall,
+            settings_at: self.next_settings_at(&new.name),
             asked_by: BTreeSet::new(),
             resolves_conflicts: true,
         };
@@ -367,6 +367,12 @@ impl Engine {
         let last = self.catalog.get(&key).map(|entry| Secret::last_version(entry.content()));
         // An instance may still run with a value of a purged secret. No version exceeds its revision's number.
         last.or_else(|| self.catalog.last_forgotten(&key)).unwrap_or(0) + 1
+    }
+
+    /// The time of new settings. They must prevail even if the previous ones came from a clock that was ahead.
+    fn next_settings_at(&self, name: &SecretName) -> Wall {
+        let last = self.catalog.get(&DocKey::secret(name)).and_then(|entry| Secret::last_settings_at(entry.content()));
+        last.map_or(self.now.wall, |last| self.now.wall.max(Wall(last.0.saturating_add(1))))
     }
 
     /// The nodes that the secret is limited to: those of the request, else the previous ones.
@@ -743,6 +749,21 @@ mod tests {
         assert!(node.obey().is_empty(), "a new value alone restarts nothing");
         node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();
         assert_eq!(versions(&node.obey()), [2]);
+    }
+
+    #[test]
+    fn settings_from_a_clock_that_was_ahead_can_be_changed() {
+        let mut node = Node::founder();
+        let only_for = |service| NewSecret { services: Some([ServiceName::new(service).unwrap()].into()), ..new("db") };
+        let correct = node.now.wall;
+        node.now.wall = correct.plus(Duration::from_secs(3_600));
+        store(&mut node, only_for("web"), 9).unwrap();
+        node.now.wall = correct;
+        node.request(Request::ChangeSecret(Box::new(only_for("other")))).unwrap();
+        assert_eq!(node.deploy(WEB).unwrap_err().code, RefusalCode::NotAllowed);
+        node.request(Request::DeleteSecret { name: new("db").name, force: false }).unwrap();
+        store(&mut node, new("db"), 9).unwrap();
+        node.deploy(WEB).unwrap();
     }
 
     #[test]
