@@ -109,7 +109,7 @@ impl Engine {
             return match changed.iter().all(|part| self.is_part_ready(part)) {
                 _ if current.is_completed => Verdict::Completed,
                 true => Verdict::Ready(changed.len()),
-                false => Verdict::RollingOut,
+                false => self.awaited_in_vain(app).map_or(Verdict::RollingOut, Verdict::Failed),
             };
         };
         let is_kept =
@@ -127,6 +127,27 @@ impl Engine {
         }
         plan.undoes = Some(failure);
         Verdict::Undo(Box::new(plan))
+    }
+
+    /// A part that a user has deleted or stopped while others wait. No rollback follows, because that would undo it.
+    fn awaited_in_vain(&self, app: &App) -> Option<Failure> {
+        let parts = &app.current.revision.parts;
+        let is_wanted = |name: &&ServiceName| self.services.get(name).is_some_and(|it| !it.current.revision.stopped);
+        let is_absent = |Part { service, stamp, .. }: &&Part| {
+            !is_wanted(&service)
+                && !self.services.unreadable().contains(service)
+                && self.apps.part_of(service).is_some_and(|of| of.stamp == *stamp)
+        };
+        let is_awaited = |part: &&Part| {
+            let others = parts.iter().map(|other| &other.service).filter(is_wanted);
+            others.filter_map(|other| self.apps.hold(other)).any(|hold| {
+                matches!(hold, Reason::PartNotReady { service } | Reason::AppPreDeploy { service }
+                    if service == part.service.as_str())
+            })
+        };
+        let Part { service, revision, .. } = parts.iter().filter(is_absent).find(is_awaited)?;
+        let reason = format!("`{service}` was deleted or stopped, and other parts wait for it");
+        Some(Failure { service: service.clone(), revision: *revision, reason })
     }
 
     /// How a part has failed. Once the app's revision is completed, only a part's own rollback counts.

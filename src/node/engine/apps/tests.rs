@@ -244,6 +244,22 @@ fn a_failed_pre_deploy_starts_nothing_and_runs_again_with_the_next_up() {
 }
 
 #[test]
+fn a_rollout_fails_if_a_part_is_deleted_or_stopped_while_others_wait_for_it() {
+    let service = || name("shop-web");
+    for removal in [Request::Delete { service: service(), keep_data: false }, Request::Stop { service: service() }] {
+        let mut cluster = SoloCluster::new(Node::founder());
+        up(&mut cluster.node, request("v1", SHOP)).unwrap();
+        cluster.node.request(removal).unwrap();
+        assert_eq!(run(&mut cluster), ["db"]);
+        let codes: Vec<_> = cluster.node.engine.view().problems.iter().map(|problem| problem.code.clone()).collect();
+        assert_eq!(codes, [ProblemCode::AppFailed]);
+        up(&mut cluster.node, request("v1", SHOP)).unwrap();
+        assert_eq!(run(&mut cluster), ["migrate-v1", "web-v1", "worker-v1"]);
+        assert_eq!(cluster.problems(), [""; 0]);
+    }
+}
+
+#[test]
 fn a_first_revision_that_fails_stays_and_so_does_one_that_forbids_a_rollback() {
     let mut cluster = SoloCluster::new(Node::founder());
     let web = "services: {web: {args: [VERSION], rollback: never}}";
