@@ -75,11 +75,14 @@ impl Engine {
         vec![Assignment { index: 0, name, node, withheld: None }]
     }
 
-    /// The other node that reports running a singleton. The last report of a lost node yields to its successor's.
+    /// The other node that reports running a singleton, or failing to. The last report of a lost node yields to its
+    /// successor's.
     fn running_elsewhere(&self, name: &ServiceName) -> Option<NodeKey> {
         let reports = self.known.reports(name).filter(|(node, _)| **node != self.me);
-        let running = reports.filter(|(_, report)| report.instances.iter().any(|one| one.pid.is_some()));
-        running.map(|(node, _)| *node).min_by_key(|node| Reverse(self.cluster.availability(self.now.mono, node)))
+        let instances = reports.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
+        let tried = instances.filter(|(_, one)| one.index == 0 && (one.pid.is_some() || one.error.is_some()));
+        let rank = |node, is_running| Reverse((self.cluster.availability(self.now.mono, node), is_running));
+        tried.min_by_key(|(node, one)| rank(node, one.pid.is_some())).map(|(node, _)| *node)
     }
 
     /// Marks the services whose lease was gained or lost.
