@@ -604,6 +604,8 @@ pub enum ProblemCode {
     VolumeOutdated,
     /// A node that was lost has returned with data that a restore or a failover has replaced.
     VolumeKeptAside,
+    /// An instance was started on a volume before its node learned that the volume is to be deleted.
+    VolumeDeletionPending,
     /// A restore, move or failover has failed.
     TransferFailed,
     UnknownNode,
@@ -720,6 +722,7 @@ impl ProblemCode {
             Self::Stopped => ("stopped", "instance"),
             Self::VolumeOutdated => ("volume-outdated", "volume"),
             Self::VolumeKeptAside => ("volume-kept-aside", "volume"),
+            Self::VolumeDeletionPending => ("volume-deletion-pending", "volume"),
             Self::TransferFailed => ("volume-transfer-failed", "volume"),
             Self::VolumesOutOfReach => ("volume-unreachable", "volume"),
             Self::BackupFailed => ("backup-failed", "volume"),

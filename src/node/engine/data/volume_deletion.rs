@@ -15,7 +15,8 @@ use crate::effect::Response;
 use crate::input::WhichVolumes;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::view::{VolumeState, VolumeView};
+use crate::services::Service;
+use crate::view::{Problem, ProblemCode, VolumeState, VolumeView};
 
 /// The maximum number of volumes with a pending change on one node.
 const PENDING_MAX: usize = 1_000;
@@ -107,6 +108,29 @@ impl Engine {
             if !is_present && !settings.undeleted.contains(held) {
                 settings.undeleted.push(held.clone());
             }
+        })
+    }
+
+    /// The problems of deleted volumes that a concurrent start has kept in use.
+    pub(crate) fn blocked_deletions(&self, service: &Service) -> impl Iterator<Item = Problem> {
+        let is_wanted = |node: &NodeKey, id: &VolumeId| {
+            let mut assignments = self.assignments.get(&service.name).into_iter().flatten();
+            assignments.any(|it| it.index == id.instance.index && it.is_of(node))
+        };
+        let blocked = self.known.volumes_of(&service.name).filter(move |(node, held)| {
+            self.settings.discarded(node).contains(held)
+                && is_wanted(node, &held.id)
+                && self.is_volume_used(node, &held.id)
+        });
+        blocked.map(|(node, held)| {
+            let (id, shown) = (&held.id, self.shown(node));
+            let mut hint = format!("`narun service stop {}` completes the deletion", service.name);
+            if !self.settings.purged(node).contains(held) {
+                hint += &format!("; `narun volume undelete {id} --node {shown}` keeps the data");
+            }
+            let message =
+                format!("was deleted, but is in use on `{shown}`; it gets no backups, and goes with the next stop");
+            Problem { subject: id.to_string(), code: ProblemCode::VolumeDeletionPending, message, hint }
         })
     }
 

@@ -168,12 +168,10 @@ impl Engine {
         if !runs_once(&service.current.spec) {
             return None;
         }
-        let bound = self.transferred(service).next().map(|(_, node)| node);
-        let holders = self.volumes_of(service).map(|(node, _)| *node).filter(|_| bound.is_none());
-        let mut nodes = holders.chain(bound).peekable();
-        let first = *nodes.peek()?;
-        let name = self.name_of(&first).cloned()?;
-        (!nodes.any(|holder| holder == *node)).then_some(Obstacle::Volumes(name))
+        // An earlier revision may have had more instances, whose volumes are of no use to this one.
+        let holders = self.holders_of(service, 0);
+        let name = self.name_of(holders.first()?).cloned()?;
+        (!holders.contains(node)).then_some(Obstacle::Volumes(name))
     }
 
     /// Rejects a deploy that would silently leave data behind.
@@ -347,6 +345,44 @@ mod tests {
         node.request(Request::Start { service: db() }).unwrap();
         obey(&mut node, &mut disk);
         assert_eq!((disk.len(), states(&node)), (1, vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn a_deletion_that_a_concurrent_start_blocks_is_a_problem() {
+        let (mut a, mut b) = two_nodes();
+        let mut disk = BTreeSet::new();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, nodes: [{name: n1}]")).unwrap();
+        obey(&mut a, &mut disk);
+        a.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut a, &mut disk);
+        exchange(&mut a, &mut b);
+        let which = WhichVolumes { service: db(), index: None, name: None, node: None, unused: false };
+        b.request(Request::DeleteVolumes { which: which.clone(), now: false }).unwrap();
+        a.request(Request::Start { service: db() }).unwrap();
+        obey(&mut a, &mut disk);
+        exchange(&mut a, &mut b);
+        let codes = |node: &Node| node.engine.view().problems.iter().map(|it| it.code.words().0).collect::<Vec<_>>();
+        assert_eq!([codes(&a), codes(&b)], [["volume-deletion-pending"]; 2]);
+        a.request(Request::UndeleteVolumes(which)).unwrap();
+        assert_eq!((codes(&a), states(&a)), (vec![], vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn a_singleton_is_not_drawn_to_the_volumes_of_another_index() {
+        let (mut a, mut b) = two_nodes();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
+        exchange(&mut a, &mut b);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        obey(&mut a, &mut disks[0]);
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        a.deploy(&DB.replace("tag: v1", "tag: v2, singleton: true")).unwrap();
+        let service = a.engine.services.get(&db()).unwrap();
+        for (node, disk) in [a.engine.me, b.engine.me].iter().zip(disks) {
+            let has_first = disk.first().unwrap().instance.index == 0;
+            assert_eq!(a.engine.lacks_volumes(service, node).is_none(), has_first);
+        }
     }
 
     #[test]

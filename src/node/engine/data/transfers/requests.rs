@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// The nodes that have an instance's current volumes.
-    pub(super) fn holders_of(&self, service: &Service, index: u32) -> BTreeSet<NodeKey> {
+    pub(crate) fn holders_of(&self, service: &Service, index: u32) -> BTreeSet<NodeKey> {
         let bound = self.transferred(service).find(|(at, _)| *at == index && is_unique(&service.current.spec));
         let all = self.volumes_of(service).filter(|(_, held)| held.id.instance.index == index).map(|(node, _)| *node);
         bound.map_or_else(|| all.collect(), |(_, node)| [node].into())

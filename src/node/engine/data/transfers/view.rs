@@ -122,6 +122,7 @@ impl Engine {
             }));
             let all = self.transfers.of_service(&service.name);
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
+            problems.extend(self.blocked_deletions(service));
         }
         let kept = self.known.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
         problems.extend(kept.filter(|(node, held)| !self.settings.purged(node).contains(held)).map(|(node, held)| {
