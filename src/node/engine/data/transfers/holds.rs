@@ -119,7 +119,9 @@ impl Engine {
     /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.
     pub(crate) fn is_transferring(&self, instance: &InstanceId) -> bool {
         let mut here = self.known.volumes_on(&self.me).iter().filter(|held| held.id.instance == *instance);
-        self.transfers.open(instance).is_some_and(|open| open.stage.holds_instance())
+        self.transfers
+            .open(instance)
+            .is_some_and(|open| open.stage.holds_instance() && self.cluster.is_member(&open.to))
             || here.any(|held| self.replaced(&self.me, held).is_some())
     }
 
