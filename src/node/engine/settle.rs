@@ -263,12 +263,11 @@ impl Engine {
                 || self.leases.is_ready(&service.name, &self.me)
                 || self.is_arriving(&service.name)
         };
-        // A local instance is restarted from its own revision until the current one can replace it.
-        let here = self.known.report(name, &self.me).map_or(&[][..], |report| &report.instances);
-        let is_kept = |rev: &Rev| here.iter().any(|one| one.launch_hash == rev.launch_hash);
         let uses = |service: &Service| -> Vec<Use> {
             let is_mine = is_mine(service);
-            let runs = |rev: &Rev| is_mine && (rev.id == service.current.id || is_kept(rev));
+            // A local instance is restarted from its own revision until the current one can replace it.
+            let kept: Vec<_> = self.revisions_here(service).map(|rev| rev.id).collect();
+            let runs = |rev: &Rev| is_mine && (rev.id == service.current.id || kept.contains(&rev.id));
             let of_rev = |rev: &Rev| {
                 let (author, is_run) = (rev.revision.author, runs(rev));
                 let image = |image: &Image| {

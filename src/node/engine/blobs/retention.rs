@@ -14,6 +14,7 @@ use narun_crdt::roster::HostProblem;
 use crate::Engine;
 use crate::effect::Response;
 use crate::out::Out;
+use crate::services::{Rev, Service};
 
 /// How often a store over its limit is rechecked. Almost any event can make a blob dispensable.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -109,13 +110,19 @@ impl Engine {
         Inventory { items: self.copies.items(reason), limit: self.config.store_max }
     }
 
+    /// The revisions of a service's instances on this node. The report has only one run of each instance, but also
+    /// those of the previous boot.
+    pub(crate) fn revisions_here<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Rev> {
+        let reported = self.known.report(&service.name, &self.me).into_iter().flat_map(|report| &report.instances);
+        let hashes: BTreeSet<BlobHash> =
+            reported.map(|one| one.launch_hash).chain(self.instances.launch_hashes(&service.name)).collect();
+        service.history.iter().filter(move |rev| hashes.contains(&rev.launch_hash))
+    }
+
     /// The blobs of this node's instances and attempts, including those that are stopping.
     fn blobs_running_here(&self) -> BTreeSet<BlobHash> {
         let services = self.known.services_of(&self.me).filter_map(|name| self.services.get(name));
-        let of_instances = services.flat_map(|service| {
-            let here = self.known.report(&service.name, &self.me).map_or(&[][..], |report| &report.instances);
-            service.history.iter().filter(|rev| here.iter().any(|one| one.launch_hash == rev.launch_hash))
-        });
+        let of_instances = services.flat_map(|service| self.revisions_here(service));
         let of_revisions = of_instances.chain(self.attempted()).flat_map(|rev| rev.blobs());
         of_revisions.chain(self.copies.occupied.indexes()).collect()
     }

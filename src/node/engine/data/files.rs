@@ -275,9 +275,7 @@ impl Engine {
 
     /// Whether a blob belongs to the current revision of a service, or to one that a local instance still has.
     pub(crate) fn is_needed_by(&self, service: &Service, blob: &BlobHash) -> bool {
-        let here = self.known.report(&service.name, &self.me).map_or(&[][..], |report| &report.instances);
-        let kept = service.history.iter().filter(|rev| here.iter().any(|one| one.launch_hash == rev.launch_hash));
-        kept.chain([&service.current]).any(|rev| rev.blobs().any(|hash| hash == *blob))
+        self.revisions_here(service).chain([&service.current]).any(|rev| rev.blobs().any(|hash| hash == *blob))
     }
 }
 

@@ -816,6 +816,11 @@ impl Instances {
         Some(Report { instances: here.iter().map(report).collect() })
     }
 
+    /// The launch hashes of all runs of a service, including those that are being replaced.
+    pub(crate) fn launch_hashes<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = BlobHash> {
+        self.all_of(name).map(|(_, one)| one.target().launch_hash)
+    }
+
     /// When a service's instances next need attention without any input.
     pub(crate) fn next_deadline(&self, name: &ServiceName) -> Option<Mono> {
         let here = || self.all_of(name).map(|(_, one)| one);
