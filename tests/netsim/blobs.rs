@@ -127,6 +127,13 @@ impl Shelf {
         self.lock().whole.contains_key(hash)
     }
 
+    /// Whether this host has a blob, or can read it from one of `holders`.
+    pub(crate) fn can_read(&self, hash: &BlobHash, holders: &[NodeKey]) -> bool {
+        let (fabric, all) = self.0.world.as_ref().expect("a shelf that stands alone reads from no other");
+        let all = all.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.holds(hash) || holders.iter().any(|key| fabric.passes(self.0.key, *key) && all[key].holds(hash))
+    }
+
     /// Sets whether this host sends corrupt bytes.
     pub(crate) fn set_corrupts(&self, corrupts: bool) {
         self.lock().corrupts = corrupts;

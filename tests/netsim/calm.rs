@@ -55,6 +55,8 @@ pub(crate) struct Calm {
     suspended: BTreeMap<ServiceName, Vec<(Duration, u32)>>,
     /// The times of faults, measured from the start of the world.
     faults: BTreeSet<Duration>,
+    /// Whether any departure has begun. One that fails can leave the voters in the middle of a change.
+    pub(crate) may_change_voters: bool,
 }
 
 impl Calm {
@@ -62,6 +64,11 @@ impl Calm {
     pub(crate) fn disturb(&mut self, host: usize) {
         let closed = self.open.extract_if(.., |hosts, _| hosts & (1 << host) != 0);
         self.closed.extend(closed.map(|(_, span)| span));
+    }
+
+    /// Whether `present` of the `voters` can decide. A change of the voters also needs a majority of those that remain.
+    pub(crate) fn is_majority(&self, present: usize, voters: usize) -> bool {
+        2 * present > voters + usize::from(self.may_change_voters && present < voters)
     }
 
     /// Records a fault.
@@ -162,7 +169,8 @@ fn good_sets(world: &World) -> BTreeMap<u32, State> {
     for hosts in (1..1_u32 << world.hosts.len()).filter(|hosts| hosts & !well == 0 && hosts & !drained != 0) {
         let of_set = || (0..world.hosts.len()).filter(|host| is_in(hosts, *host));
         let is_whole = of_set().all(|host| hosts & !reach[host] == 0);
-        let has_majority = |group: &Group| (hosts & group.hosts).count_ones() as usize > group.size / 2;
+        let has_majority =
+            |group: &Group| world.calm.is_majority((hosts & group.hosts).count_ones() as usize, group.size);
         let apart =
             of_set().map(|host| ahead[host]).max().unwrap_or(0) - of_set().map(|host| ahead[host]).min().unwrap_or(0);
         if is_whole && apart <= APART_MAX_MS && !groups.is_empty() && groups.iter().all(has_majority) {
@@ -224,7 +232,9 @@ fn voters(world: &World) -> Vec<Group> {
 
 fn is_well(world: &World, host: usize) -> bool {
     let running = world.hosts[host].running.as_ref();
-    running.is_some_and(|running| !running.life.is_stalled() && !running.life.forges() && !running.life.is_over())
+    !world.hosts[host].keeper.is_hung()
+        && running
+            .is_some_and(|running| !running.life.is_stalled() && !running.life.forges() && !running.life.is_over())
 }
 
 /// Whether the node's own view shows it as drained.

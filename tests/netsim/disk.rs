@@ -81,6 +81,11 @@ impl Platter {
         self.rows.clone()
     }
 
+    /// Like [`Platter::rows`], without a copy.
+    pub(crate) fn stored(&self) -> &Stored {
+        &self.rows
+    }
+
     /// The durable rows of one table.
     pub(crate) fn table(&self, table: Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let rows = self.rows.iter().filter(|((of, _), _)| *of == table);

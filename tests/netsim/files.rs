@@ -11,9 +11,17 @@ use narun_node::shells::Files;
 use crate::outbox::Outbox;
 use crate::processes::Keeper;
 
-/// A stand-in for a sealed value: the keys of its readers.
-pub(crate) fn sealed_for(readers: &[(Reader, String)]) -> Vec<u8> {
-    readers.iter().flat_map(|(_, key)| [key.as_str(), ","]).collect::<String>().into_bytes()
+/// A stand-in for a sealed value: the keys of its readers, and then the value.
+pub(crate) fn sealed<'a>(keys: impl Iterator<Item = &'a String>, value: &str) -> Vec<u8> {
+    keys.flat_map(|key| [key.as_str(), ","]).chain(["|", value]).collect::<String>().into_bytes()
+}
+
+pub(crate) fn sealed_for(readers: &[(Reader, String)], value: &str) -> Vec<u8> {
+    sealed(readers.iter().map(|(_, key)| key), value)
+}
+
+pub(crate) fn value_of(sealed: &[u8]) -> String {
+    String::from_utf8_lossy(sealed).split_once('|').map(|(_, value)| value.to_owned()).unwrap_or_default()
 }
 
 /// Whether a host can decrypt a sealed value.
@@ -34,7 +42,7 @@ impl Files for SimFiles {
         if !is_sealed_for(&sealed, self.keeper.host()) {
             return self.outbox.put(Input::Secret(SecretEvent::Failed { name }));
         }
-        let sealed = sealed_for(&readers);
+        let sealed = sealed_for(&readers, &value_of(&sealed));
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         self.outbox.put(Input::Secret(SecretEvent::Sealed { name, id, version, readers, sealed }));
     }
@@ -60,20 +68,11 @@ impl Files for SimFiles {
     }
 
     fn list_volumes(&mut self) {
-        self.outbox.put(Input::Files(self.keeper.listed_volumes()));
+        self.outbox.put(Input::Files(self.keeper.with_volumes(|volumes| volumes.listed())));
     }
 
     fn change_volumes(&mut self, changes: Vec<(VolumeId, VolumeChange)>) {
         changes.into_iter().for_each(|(id, change)| self.keeper.change_volume(id, change));
         self.list_volumes();
-    }
-}
-
-/// Simulated routes have no TLS. The engine's own tests simulate a CA.
-pub(crate) struct NoAuthority;
-
-impl narun_node::shells::Certificates for NoAuthority {
-    fn start(&mut self, _: u64, task: narun_crdt::certificate::task::Task) {
-        unreachable!("a simulated node has started {task:?}");
     }
 }

@@ -23,8 +23,10 @@ use narun_node::runtime::{self, Channels, INPUTS_MAX};
 use narun_node::shells::DiskError;
 
 use crate::agreement::{LedgerSite, Process, SimAgreement};
+use crate::authority::{Authority, SimCertificates};
 use crate::binaries::{Binaries, SimUpgrades};
 use crate::blobs::{Shelf, Shelves, SimBlobs};
+use crate::buckets::Buckets;
 use crate::clock::SimClock;
 use crate::disk::{Platter, SimDisk};
 use crate::files::SimFiles;
@@ -58,6 +60,11 @@ pub(crate) struct Host {
     pub(crate) binaries: Binaries,
     /// Whether the node is started with ingress.
     pub(crate) has_ingress: bool,
+    /// Whether a firewall drops the packets to the proxy's tunnel port.
+    pub(crate) is_tunnel_closed: bool,
+    /// A backup of the data directory, and whether the disk was ever restored.
+    pub(crate) backup: Option<Picture>,
+    pub(crate) was_put_back: bool,
     /// The node process, while it runs.
     pub(crate) running: Option<Running>,
     /// The number of times the node was started.
@@ -67,6 +74,8 @@ pub(crate) struct Host {
     layout: Layout,
     seed: u64,
     fabric: Fabric,
+    buckets: Buckets,
+    authority: Authority,
     trace: Trace,
 }
 
@@ -100,6 +109,8 @@ pub(crate) struct Shared {
     pub(crate) has_ledger: bool,
     pub(crate) fabric: Fabric,
     pub(crate) shelves: Shelves,
+    pub(crate) buckets: Buckets,
+    pub(crate) authority: Authority,
     /// The evidence that attempts leave.
     pub(crate) stamps: Stamps,
     pub(crate) trace: Trace,
@@ -108,13 +119,14 @@ pub(crate) struct Shared {
 impl Host {
     /// Creates a machine that has never started, with its wall clock off by `skew_ms`.
     pub(crate) fn new(name: &str, skew_ms: i64, shared: &Shared) -> Self {
-        let Shared { seed, has_ledger, fabric, shelves, stamps, trace } = shared;
+        let Shared { seed, has_ledger, fabric, shelves, buckets, authority, stamps, trace } = shared;
         let key = key_of(name);
         let layout = Layout::new(format!("/{name}"));
         let clock = SimClock::new(name, skew_ms);
         let shelf = Shelf::new(name, key, layout.clone(), fabric.clone(), shelves, trace.clone());
         let stream = |what: &str| random::stream(*seed, &format!("{what} of {name}"));
         let keeper = Keeper::new(name, clock.clone(), shelf.clone(), stream("keeper"), stamps.clone(), trace.clone());
+        authority.add_proxies(keeper.proxies());
         Self {
             name: NodeName::new(name).expect("hosts have good names"),
             key,
@@ -125,6 +137,11 @@ impl Host {
             shelf,
             binaries: Binaries::default(),
             has_ingress: false,
+            is_tunnel_closed: false,
+            backup: None,
+            was_put_back: false,
+            buckets: buckets.clone(),
+            authority: authority.clone(),
             receiver: Default::default(),
             running: None,
             boots: 0,
@@ -143,8 +160,9 @@ impl Host {
 
     /// Whether its node belongs to a cluster.
     pub(crate) fn belongs(&self) -> bool {
-        let rows = self.platter().rows();
-        !rows.is_empty() && EngineConfig::read_gone(&rows).expect("a disk loses batches and damages none").is_none()
+        let platter = self.platter();
+        let rows = platter.stored();
+        !rows.is_empty() && EngineConfig::read_gone(rows).expect("a disk loses batches and damages none").is_none()
     }
 
     /// Stores the node's cluster membership, as the binary does before a node's first start.
@@ -161,6 +179,7 @@ impl Host {
     pub(crate) fn put_back(&mut self, picture: &Picture, how: Rollback) {
         assert!(self.running.is_none(), "{} runs", self.name);
         self.trace.record(self.name.as_str(), &format!("goes back: {how:?}"), &[]);
+        self.was_put_back = true;
         self.platter().put_back(picture.rows.clone());
         self.ledger_disk = picture.ledger.as_ref().map(LedgerDisk::copy);
         if let Some(disk) = self.ledger_disk.as_ref().filter(|_| how == Rollback::OfDirectory) {
@@ -249,13 +268,24 @@ impl Host {
                 life: life.clone(),
                 outbox: Outbox::new(inputs.clone()),
             }),
-            certificates: Box::new(crate::files::NoAuthority),
-            staging: Box::new(crate::staging::SimStaging {
+            certificates: Box::new(SimCertificates {
+                authority: self.authority.clone(),
+                host: self.name.to_string(),
+                clock: self.clock.clone(),
+                life: life.clone(),
                 outbox: Outbox::new(inputs.clone()),
-                stream: crate::random::stream(self.boots.into(), &format!("staging on {}", self.name)),
+            }),
+            staging: Box::new(crate::staging::SimStaging {
+                shelf: self.shelf.clone(),
+                keeper: self.keeper.clone(),
+                buckets: self.buckets.clone(),
+                outbox: Outbox::new(inputs.clone()),
+                stream: random::stream(self.seed, &format!("staging {} {}", self.name, self.boots)),
             }),
             notifier: Box::new(self.receiver.notifier(life.clone(), Outbox::new(inputs.clone()))),
             snapshots: Box::new(crate::snapshots::SimSnapshots {
+                keeper: self.keeper.clone(),
+                buckets: self.buckets.clone(),
                 shelf: self.shelf.clone(),
                 life: life.clone(),
                 outbox: Outbox::new(inputs.clone()),
@@ -286,8 +316,8 @@ impl Host {
     }
 
     fn proxy_settings(&self) -> ProxySettings {
-        let http = self.has_ingress.then(|| ([0, 0, 0, 0], 80).into());
-        let facts = ProxyFacts { key: self.key.0, tunnel_port: 7472, http, https: None };
+        let [http, https] = [80, 443].map(|port| self.has_ingress.then(|| ([0, 0, 0, 0], port).into()));
+        let facts = ProxyFacts { key: self.key.0, tunnel_port: 7472, http, https };
         ProxySettings { facts, ..ProxySettings::default() }
     }
 

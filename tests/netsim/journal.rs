@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::Response;
 use narun_engine::view::View;
+use narun_spec::ServiceSpec;
 
-use crate::operations::{Deployment, Operation};
 use crate::trace::Trace;
 
 /// The journal of one world; cheap to clone.
@@ -25,6 +26,42 @@ struct Inner {
     entries: Vec<Entry>,
     admitted: BTreeSet<NodeKey>,
     removed: BTreeSet<NodeKey>,
+    parts: BTreeSet<ServiceName>,
+}
+
+/// A request to change a service.
+#[derive(Clone, Debug)]
+pub(crate) struct Write {
+    pub(crate) service: ServiceName,
+    pub(crate) effect: Effect,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Effect {
+    Deploy(Deployed),
+    Delete,
+    /// Any other new revision.
+    Revise,
+}
+
+/// What a deploy asks for. Its tag identifies it.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Deployed {
+    pub(crate) tag: String,
+    args: Vec<String>,
+    binaries: Vec<BlobHash>,
+}
+
+impl Deployed {
+    pub(crate) fn of(spec: &ServiceSpec, images: &[Image]) -> Self {
+        Self { tag: spec.tag.clone(), args: spec.args.clone(), binaries: images.iter().map(|it| it.hash).collect() }
+    }
+}
+
+impl Effect {
+    pub(crate) fn of(spec: &ServiceSpec, images: &[Image]) -> Self {
+        Self::Deploy(Deployed::of(spec, images))
+    }
 }
 
 /// One request.
@@ -32,7 +69,7 @@ struct Inner {
 pub(crate) struct Entry {
     /// The host that received the request.
     pub(crate) host: usize,
-    pub(crate) operation: Operation,
+    pub(crate) write: Write,
     pub(crate) begun: Instant,
     /// The marks of this service's deploys that the node knew at the time.
     pub(crate) saw: BTreeSet<String>,
@@ -66,9 +103,9 @@ impl Entry {
         self.host == later.host && self.done.as_ref().is_some_and(|(at, _)| *at <= later.begun)
     }
 
-    fn deployment(&self) -> Option<&Deployment> {
-        match &self.operation {
-            Operation::Deploy(deployment) => Some(deployment),
+    fn deployment(&self) -> Option<&Deployed> {
+        match &self.write.effect {
+            Effect::Deploy(deployment) => Some(deployment),
             _ => None,
         }
     }
@@ -99,14 +136,22 @@ impl Journal {
         self.lock().admitted.clone()
     }
 
+    /// Records that these services may be parts of an app, whose deploys are not in the journal.
+    pub(crate) fn add_parts(&self, services: impl Iterator<Item = ServiceName>) {
+        self.lock().parts.extend(services);
+    }
+
+    pub(crate) fn was_part(&self, service: &ServiceName) -> bool {
+        self.lock().parts.contains(service)
+    }
+
     /// Records a request to a node that shows `view`. Returns the entry's index.
-    pub(crate) fn begin(&self, host: usize, operation: Operation, view: &View) -> usize {
-        let service = view.services.iter().find(|service| service.name == *operation.service());
+    pub(crate) fn begin(&self, host: usize, write: Write, view: &View) -> usize {
+        let service = view.services.iter().find(|service| service.name == write.service);
         let history = service.map(|service| service.history.as_slice()).unwrap_or_default();
         let saw = history.iter().map(|revision| revision.spec.tag.clone()).collect();
-        self.trace.record(&format!("n{host}"), &format!("asked to {operation}"), &[]);
         let mut inner = self.lock();
-        inner.entries.push(Entry { host, operation, begun: Instant::now(), saw, done: None });
+        inner.entries.push(Entry { host, write, begun: Instant::now(), saw, done: None });
         inner.entries.len() - 1
     }
 
@@ -127,7 +172,7 @@ impl Journal {
             Outcome::Refused(refusal) => format!("refused: {refusal}"),
             Outcome::Unknown => "no answer".to_owned(),
         };
-        self.trace.record(&format!("n{}", entry.host), &format!("{}: {text}", entry.operation), &[]);
+        self.trace.record(&format!("n{}", entry.host), &format!("{}: {text}", entry.write.service), &[]);
         entry.done = Some((Instant::now(), outcome));
     }
 
@@ -141,11 +186,11 @@ impl Journal {
         self.lock().entries.iter().filter(|entry| entry.is_acknowledged()).count()
     }
 
-    /// All requested deploys, by mark.
-    pub(crate) fn deployments(&self) -> BTreeMap<String, Deployment> {
+    /// All requested deploys, by service and tag.
+    pub(crate) fn deployments(&self) -> BTreeMap<(ServiceName, String), Deployed> {
         let entries = self.entries();
-        let deployments = entries.iter().filter_map(Entry::deployment);
-        deployments.map(|deployment| (deployment.mark.clone(), deployment.clone())).collect()
+        let deployments = entries.iter().filter_map(|entry| Some((&entry.write.service, entry.deployment()?)));
+        deployments.map(|(service, it)| ((service.clone(), it.tag.clone()), it.clone())).collect()
     }
 
     /// The deploys that must survive: those acknowledged by the hosts `at`, for services that cannot have been deleted
@@ -156,11 +201,11 @@ impl Journal {
         for entry in entries.iter().filter(|entry| entry.is_acknowledged() && at.contains(&entry.host)) {
             let Some(deployment) = entry.deployment() else { continue };
             let spoilt = entries.iter().any(|other| {
-                let deletes = matches!(&other.operation, Operation::Delete(service) if *service == deployment.service);
+                let deletes = other.write.effect == Effect::Delete && other.write.service == entry.write.service;
                 deletes && !other.is_void() && !other.precedes(entry)
             });
             if !spoilt {
-                owed.push((deployment.service.clone(), deployment.mark.clone()));
+                owed.push((entry.write.service.clone(), deployment.tag.clone()));
             }
         }
         owed
@@ -172,11 +217,11 @@ impl Journal {
         let entries = self.entries();
         let mut buried = BTreeSet::new();
         for entry in entries.iter().filter(|entry| entry.is_acknowledged() && at.contains(&entry.host)) {
-            let Operation::Delete(service) = &entry.operation else { continue };
+            let Write { service, effect: Effect::Delete } = &entry.write else { continue };
             let writes =
-                entries.iter().filter(|other| other.operation.service() == service && !other.operation.deletes());
+                entries.iter().filter(|other| other.write.service == *service && other.write.effect != Effect::Delete);
             let knew = |write: &Entry| {
-                let seen = write.deployment().is_some_and(|deployment| entry.saw.contains(&deployment.mark));
+                let seen = write.deployment().is_some_and(|deployment| entry.saw.contains(&deployment.tag));
                 write.is_void() || write.precedes(entry) || seen
             };
             if writes.into_iter().all(knew) {
@@ -195,12 +240,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::operations::{anywhere, service_name};
+    use crate::operations::{Deployment, Operation, anywhere, service_name};
 
     /// Records a request and its immediate response, one second after the previous request.
     async fn done(journal: &Journal, host: usize, operation: Operation, answer: Option<Response>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let number = journal.begin(host, operation, &View::default());
+        let number = journal.begin(host, operation.write(), &View::default());
         journal.end(number, answer.map(Ok));
     }
 

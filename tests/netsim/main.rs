@@ -1,18 +1,15 @@
 //! The simulator: complete nodes, with the real engine and event loop, in a simulated world with virtual time.
 //!
-//! Start reading at `world`: N `host`s on one `network`, each with a `clock`, a `disk`, a keeper of `processes` and a
-//! store of `blobs`. `faults` break them, the `workload` sends requests, the `journal` records what was acknowledged,
-//! and the `invariants` define what must hold. `scenarios` are named tests; `random_seeds` generates any number of
-//! worlds:
+//! Start reading at `world`: N `host`s on one `network`, each with a `clock`, a `disk`, a keeper of `processes`, a
+//! store of `blobs` and `volumes`. Outside of them are `buckets` and a certificate `authority`. The `journal` records
+//! what was acknowledged, and the `invariants` define what must hold. `scenarios` are named tests; the `search`
+//! generates any number of worlds:
 //!
 //! ```text
-//! scripts/test.sh --test netsim                                        the scenarios and 80 seeds
-//! NARUN_SIM_SEEDS=5000 scripts/test.sh -O --test netsim random_seeds      more seeds
-//! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds            a single seed
-//! NARUN_SIM_SLOTS=100000 scripts/test.sh -O --test netsim random_slots    more cron slots
-//! NARUN_SIM_SEEDS=500 scripts/test.sh -O --test netsim random_operators   more planned operations
-//! NARUN_SIM_HOURS=24 scripts/test.sh -O --test netsim long_lives          longer worlds with cron jobs
-//! NARUN_SIM_TRACE=1                                                    also print each event as it happens
+//! scripts/test.sh -O --test netsim                                            the scenarios and the default seeds
+//! NARUN_SIM_SEEDS=5000 scripts/test.sh -O --test netsim search::tests::seeds  more seeds
+//! NARUN_SIM_SEED=42 scripts/test.sh -O --test netsim search::tests::seeds     a single seed
+//! NARUN_SIM_TRACE=1                                                           also print each event as it happens
 //! ```
 
 mod world;
@@ -21,8 +18,10 @@ mod host;
 mod node_process;
 
 mod agreement;
+mod authority;
 mod binaries;
 mod blobs;
+mod buckets;
 mod clock;
 mod disk;
 mod files;
@@ -35,16 +34,16 @@ mod proxies;
 mod signatures;
 mod snapshots;
 mod steps;
+mod volumes;
 
 mod outbox;
 mod random;
+mod seeds;
 mod staging;
 mod stamps;
 mod trace;
 
 mod calm;
-mod comings;
-mod faults;
 mod forgery;
 mod operations;
 mod operator;
@@ -53,17 +52,8 @@ mod workload;
 mod invariants;
 mod journal;
 
-mod random_apps;
-mod random_failovers;
-mod random_operators;
-mod random_rollouts;
-mod random_seeds;
-mod random_slots;
-mod random_snapshots;
-mod random_states;
-mod random_traffic;
 mod releases;
 mod scenarios;
-mod speed;
+mod search;
 mod spread;
 mod swarm;

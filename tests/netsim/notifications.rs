@@ -57,10 +57,6 @@ impl Notifier for SimNotifier {
         let refused = DeliveryError { message: "connection refused".to_owned(), retry_after: None };
         let outcome = if state.is_unreachable { Err(refused) } else { Ok(()) };
         state.received.extend(outcome.is_ok().then_some(delivery));
-        let outbox = self.outbox.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(RESPONDS_IN).await;
-            outbox.put(Input::Notified { id, outcome });
-        });
+        self.outbox.put_after(RESPONDS_IN, Input::Notified { id, outcome });
     }
 }

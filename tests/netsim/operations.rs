@@ -16,6 +16,7 @@ use narun_spec::{
 };
 
 use crate::invariants::one_run::STARTS_FIRST;
+use crate::journal::{Effect, Write};
 use crate::program::Program;
 use crate::stamps;
 
@@ -308,8 +309,14 @@ impl Operation {
         }
     }
 
-    pub(crate) fn deletes(&self) -> bool {
-        matches!(self, Self::Delete(_))
+    /// What the journal records of it.
+    pub(crate) fn write(&self) -> Write {
+        let effect = match (self, self.request(1)) {
+            (_, Request::Deploy(deploy)) => Effect::of(&deploy.spec, &deploy.images),
+            (Self::Delete(_), _) => Effect::Delete,
+            _ => Effect::Revise,
+        };
+        Write { service: self.service().clone(), effect }
     }
 
     /// The request to send to a node. `acks` applies only to deploys.

@@ -3,6 +3,7 @@
 //! Every method may fail, because its node or the ledger may be unavailable, and then returns `None` or an error.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, FileName, NodeName, SecretName, WorkflowRunId};
@@ -10,6 +11,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_engine::effect::Response;
 use narun_engine::input::{Cause, NewFile, NewSecret, Request, SealedSecret, StartWorkflow, Starter};
+use narun_engine::view::View;
 use narun_ledger::command::{Command, Reply};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::raft::Ledger;
@@ -19,8 +21,9 @@ use narun_node::handle::NodeHandle;
 use narun_spec::{JobSpec, OnNodeLoss, QUEUE_DEFAULT};
 
 use crate::blobs::Shelf;
+use crate::clock::SimClock;
 use crate::files::sealed_for;
-use crate::operations::{Deployment, Operation, service_name};
+use crate::operations::{Deployment, service_name};
 use crate::world::World;
 
 /// Longer than any departure in the simulator may take.
@@ -31,6 +34,7 @@ pub(crate) struct Operator {
     node: NodeHandle,
     ledger: Ledger,
     pub(crate) shelf: Shelf,
+    clock: SimClock,
     name: String,
 }
 
@@ -43,8 +47,18 @@ impl Operator {
             node: running.handle.clone(),
             ledger,
             shelf: world.hosts[host].shelf.clone(),
+            clock: world.hosts[host].clock.clone(),
             name: format!("at n{host}"),
         }
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.node.view()
+    }
+
+    /// The time on the node's host.
+    pub(crate) fn now(&self) -> Wall {
+        self.clock.wall()
     }
 
     pub(crate) async fn request(&self, request: Request) -> Result<Response, Refusal> {
@@ -56,9 +70,12 @@ impl Operator {
         tokio::time::timeout(PATIENCE, self.ledger.ask(question)).await.unwrap_or(Answer::Unknown)
     }
 
-    pub(crate) async fn deploy(&self, deployment: Deployment) -> Result<Response, Refusal> {
-        self.shelf.import(deployment.blob, deployment.size).await;
-        self.request(Operation::Deploy(deployment).request(1)).await
+    /// Returns the reply if the ledger has applied the command.
+    pub(crate) async fn propose(&self, command: Command) -> Option<Reply> {
+        match self.ask(Question::Propose(command)).await {
+            Answer::Applied { reply, .. } => Some(reply),
+            _ => None,
+        }
     }
 
     pub(crate) async fn add_file(&self, name: &str, size: u64) -> Result<Response, Refusal> {
@@ -86,7 +103,8 @@ impl Operator {
         else {
             panic!("a node has not named the readers of a secret");
         };
-        let (sealed, readers) = (sealed_for(&readers), readers.into_iter().map(|(reader, _)| reader).collect());
+        let (sealed, readers) =
+            (sealed_for(&readers, "value"), readers.into_iter().map(|(reader, _)| reader).collect());
         self.request(Request::PutSecret(Box::new(SealedSecret { new, version, readers, sealed }))).await
     }
 
@@ -127,11 +145,6 @@ impl Operator {
         started(self.request(Request::StartWorkflow(Box::new(start))).await)
     }
 
-    pub(crate) async fn retry(&self, id: WorkflowRunId) -> Option<WorkflowRunId> {
-        let before = Box::new(self.workflow_run(id).await?);
-        started(self.request(Request::RetryWorkflow { before, by: Starter::trigger(&self.name) }).await)
-    }
-
     pub(crate) async fn workflow_runs(&self, query: WorkflowRunQuery) -> Option<Vec<WorkflowRun>> {
         match self.ask(Question::WorkflowRuns(query)).await {
             Answer::WorkflowRuns(page) => Some(page.workflow_runs),
@@ -154,6 +167,12 @@ impl Operator {
         self.ask(Question::Propose(Command::Approval(decision.clone()))).await;
         approval::check_recorded(&self.workflow_run(id).await?, &decision).ok()
     }
+}
+
+/// A query for the runs in some states, of one workflow or of all.
+pub(crate) fn in_states(workflow: Option<&str>, states: &[&str]) -> WorkflowRunQuery {
+    let (workflow, states) = (workflow.map(service_name), states.iter().map(ToString::to_string).collect());
+    WorkflowRunQuery { workflow, states, limit: 200, ..WorkflowRunQuery::default() }
 }
 
 fn started(response: Result<Response, Refusal>) -> Option<WorkflowRunId> {

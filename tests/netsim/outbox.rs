@@ -1,5 +1,7 @@
 //! An ordered queue from a shell to the event loop. It buffers inputs while the loop's channel is full.
 
+use std::time::Duration;
+
 use tokio::sync::mpsc;
 
 use narun_engine::input::Input;
@@ -26,5 +28,13 @@ impl Outbox {
     /// Queues an input. The input is dropped if the process has exited.
     pub(crate) fn put(&self, input: Input) {
         let _ = self.0.send(input);
+    }
+
+    pub(crate) fn put_after(&self, after: Duration, input: Input) {
+        let outbox = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(after).await;
+            outbox.put(input);
+        });
     }
 }

@@ -11,15 +11,14 @@ use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_core::network::Directory;
 use narun_core::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
 use narun_core::time::Mono;
-use narun_crdt::roster::HeldVolume;
 use narun_engine::effect::VolumeChange;
-use narun_engine::input::{FilesEvent, Input};
+use narun_engine::input::Input;
 use narun_node::shells::Processes;
 
 use crate::blobs::Shelf;
 use crate::clock::SimClock;
 use crate::invariants::rollouts::Evidence;
-use crate::invariants::{one_run, verified};
+use crate::invariants::{Check, one_run, verified};
 use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
 use crate::program::Program;
@@ -28,6 +27,7 @@ use crate::random::{self, Stream};
 use crate::stamps::Stamps;
 use crate::steps;
 use crate::trace::Trace;
+use crate::volumes::Volumes;
 
 /// How long a keeper without a node waits before it stops replaceable instances: the failure detection time plus the
 /// grace period before indices move.
@@ -53,11 +53,9 @@ struct Inner {
 struct State {
     stream: Stream,
     runs: BTreeMap<RunId, Run>,
-    /// The volumes on the host's disk.
-    volumes: BTreeSet<VolumeId>,
-    deleted_volumes: BTreeSet<HeldVolume>,
-    /// How often staged data has become a volume.
-    installations: u64,
+    volumes: Volumes,
+    /// Whether the commands that run beside instances hang, such as those before snapshots.
+    do_commands_hang: bool,
     next_pid: u32,
     /// Counts keeper deaths, to invalidate operations that an earlier keeper started.
     generation: u64,
@@ -93,9 +91,8 @@ impl Keeper {
         let state = State {
             stream,
             runs: BTreeMap::new(),
-            volumes: BTreeSet::new(),
-            deleted_volumes: BTreeSet::new(),
-            installations: 0,
+            volumes: Volumes::default(),
+            do_commands_hang: false,
             next_pid: 100,
             generation: 0,
             node: None,
@@ -137,40 +134,31 @@ impl Keeper {
 
     /// The volumes on the host's disk.
     pub(crate) fn volumes(&self) -> BTreeSet<VolumeId> {
-        self.lock().volumes.clone()
+        self.lock().volumes.present.keys().cloned().collect()
     }
 
-    pub(crate) fn installations(&self) -> u64 {
-        self.lock().installations
+    pub(crate) fn with_volumes<T>(&self, change: impl FnOnce(&mut Volumes) -> T) -> T {
+        change(&mut self.lock().volumes)
+    }
+
+    /// Calls `look` for each program that has started and not exited, except the proxy.
+    pub(crate) fn each_program(&self, mut look: impl FnMut(&LaunchPlan, Program)) {
+        for run in self.lock().runs.values().filter(|run| run.lives() && !run.kept.plan.is_proxy()) {
+            run.program.into_iter().for_each(|program| look(&run.kept.plan, program));
+        }
     }
 
     pub(crate) fn host(&self) -> &str {
         &self.0.host
     }
 
-    /// The result of a scan for volumes.
-    pub(crate) fn listed_volumes(&self) -> FilesEvent {
-        let state = self.lock();
-        FilesEvent::Volumes { present: state.volumes.clone(), deleted: state.deleted_volumes.clone() }
-    }
-
     /// Deletes or restores a volume. Records a violation if the volume is in use.
     pub(crate) fn change_volume(&self, id: VolumeId, change: VolumeChange) {
         let mut state = self.lock();
         let uses = |run: &Run| run.lives() && run.kept.plan.volumes.iter().any(|volume| volume.id == id);
-        if state.runs.values().any(uses) && !matches!(change, VolumeChange::Purge(_)) {
-            self.0.trace.violated("volumes in use stay", &format!("{id} on {}", self.0.host));
-        }
-        state.installations += u64::from(change == VolumeChange::Install);
-        let State { volumes, deleted_volumes, .. } = &mut *state;
-        let held = |since| HeldVolume { id: id.clone(), since };
-        match change {
-            VolumeChange::Remove => volumes.remove(&id),
-            VolumeChange::Install => volumes.insert(id.clone()),
-            VolumeChange::SetAside(at) => volumes.remove(&id) && deleted_volumes.insert(held(at)),
-            VolumeChange::Restore(at) => deleted_volumes.remove(&held(at)) && volumes.insert(id.clone()),
-            VolumeChange::Purge(at) => deleted_volumes.remove(&held(at)),
-        };
+        let is_unused = !state.runs.values().any(uses) || matches!(change, VolumeChange::Purge(_));
+        self.0.trace.check(Check::VolumesInUseStay, is_unused, || format!("{id} on {}", self.0.host));
+        state.volumes.change(id, change);
     }
 
     /// The number of runs held, including exited runs that are not yet acknowledged.
@@ -264,22 +252,21 @@ impl Keeper {
             return self.0.trace.violated("runs are named once", &format!("{run} on {}", self.0.host));
         }
         if plan.is_proxy() {
-            self.0.proxies.launched(run);
+            self.0.proxies.launched(&plan);
             return self.start(state, plan, Program::Runs);
         }
         let living = state.runs.values().filter(|run| run.lives()).map(|run| &run.kept);
-        if let Err(text) = one_run::check(&plan, living.filter(|kept| !state.evidence.is_retiring(&kept.plan.run))) {
-            self.0.trace.violated("one run an instance", &format!("on {}: {text}", self.0.host));
-        }
-        if let Err(text) = verified::check(&plan, &self.0.shelf) {
-            self.0.trace.violated("verified bytes only", &format!("on {}: {text}", self.0.host));
-        }
+        let living = living.filter(|kept| !state.evidence.is_retiring(&kept.plan.run));
+        let on_host = |text| format!("on {}: {text}", self.0.host);
+        self.0.trace.verdict(Check::OneRunPerInstance, one_run::check(&plan, living).map_err(on_host));
+        self.0.trace.verdict(Check::OnlyVerifiedBytes, verified::check(&plan, &self.0.shelf).map_err(on_host));
         state.evidence.launched(&plan);
         state.prepared.launched(&plan, self.0.clock.read().mono);
         let words = if plan.instead.is_empty() { &plan.args } else { &plan.instead };
-        let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(words)) else {
+        let Some(program) = steps::program(&plan).or_else(|| Program::of_args(words)) else {
             return self.0.trace.violated("plans carry arguments", &format!("{}: {:?}", plan.instance, plan.args));
         };
+        let program = program.with_secrets(&plan.secrets, &self.0.host);
         self.start(state, plan, program);
     }
 
@@ -324,49 +311,6 @@ impl Keeper {
         }
     }
 
-    /// Reports whether a launch of the program would succeed.
-    fn check(&self, plan: LaunchPlan) {
-        let mut state = self.lock();
-        let after = random::millis(&mut state.stream, 2, 40);
-        let generation = state.generation;
-        drop(state);
-        let keeper = self.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(after).await;
-            let state = keeper.lock();
-            if state.generation != generation {
-                return;
-            }
-            if plan.check.as_ref().is_some_and(|check| check.stand_in.is_none())
-                && let Err(text) = verified::check(&plan, &keeper.0.shelf)
-            {
-                keeper.0.trace.violated("verified bytes only", &format!("checked on {}: {text}", keeper.0.host));
-            }
-            let fails = Program::of_args(&plan.args) == Some(Program::Fails);
-            let error = fails.then(|| "cannot run the program: exec format error".to_owned());
-            keeper.tell(&state, ProcessEvent::Checked { run: plan.run, error });
-        });
-    }
-
-    /// Reports whether a program is healthy.
-    fn probe(&self, probe: PortProbe) {
-        let mut state = self.lock();
-        let after = random::millis(&mut state.stream, 1, 20);
-        let generation = state.generation;
-        drop(state);
-        let keeper = self.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(after).await;
-            let state = keeper.lock();
-            let asked = state.runs.values().find(|run| run.lives() && run.kept.pid == probe.pid);
-            let is_well = asked.is_some_and(|run| run.program.is_some_and(|program| program != Program::Sick));
-            let error = (!is_well).then(|| format!("port {}: connection refused", probe.port));
-            if state.generation == generation {
-                keeper.tell(&state, ProcessEvent::Checked { run: probe.name, error });
-            }
-        });
-    }
-
     fn launched(&self, run: RunId, program: Program, generation: u64) {
         let mut state = self.lock();
         if state.generation != generation {
@@ -391,7 +335,7 @@ impl Keeper {
             enforced: Enforced::default(),
             ports: held.kept.plan.ports.clone(),
         };
-        state.volumes.extend(volumes);
+        volumes.into_iter().for_each(|id| state.volumes.create(id));
         self.enforce_timeout(run, timeout_seconds);
         self.tell(&state, event);
         drop(state);
@@ -564,6 +508,7 @@ impl Processes for SimProcesses {
     }
 }
 
+mod checks;
 mod deadlines;
 mod prepared;
 mod tests;

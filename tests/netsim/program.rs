@@ -1,5 +1,12 @@
 //! The behavior of fake programs. It is encoded in their arguments, so that a spec can select it.
 
+use narun_core::plan::GivenSecret;
+
+use crate::files::{is_sealed_for, value_of};
+
+/// The start of the secret values with which programs fail.
+pub(crate) const WRONG: &str = "wrong";
+
 /// A fake program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Program {
@@ -41,10 +48,32 @@ impl Program {
         }
     }
 
+    /// What the program does with these secrets on a host.
+    pub(crate) fn with_secrets(self, secrets: &[GivenSecret], host: &str) -> Self {
+        match self {
+            _ if secrets.iter().any(|secret| !is_sealed_for(&secret.sealed, host)) => Self::Fails,
+            Self::Fails => self,
+            _ if secrets.iter().any(|it| value_of(&it.sealed).starts_with(WRONG)) => {
+                Self::Ends { code: 3, after_ms: 200 }
+            }
+            _ => self,
+        }
+    }
+
+    /// Whether the program keeps running and passes its health check.
+    pub(crate) fn serves(self) -> bool {
+        matches!(self, Self::Runs | Self::Stubborn)
+    }
+
     /// Whether the program keeps running until it is stopped.
     pub(crate) fn stays(self) -> bool {
         matches!(self, Self::Runs | Self::Stubborn | Self::Sick)
     }
+}
+
+/// The mark of the deploy that has these arguments.
+pub(crate) fn mark_in(args: &[String]) -> String {
+    args.iter().find_map(|arg| arg.strip_prefix("mark=")).unwrap_or_default().to_owned()
 }
 
 mod tests {

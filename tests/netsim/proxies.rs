@@ -1,8 +1,5 @@
 //! A host's fake proxy. It takes tables from its node, counts open requests to local runs and reports drained runs.
-//! Like the keeper, it outlives the node process. It also checks two invariants:
-//!
-//! - [`REQUESTS_FINISH`]: a run gets no signal while a request is open. Requests are shorter than every drain.
-//! - [`PROXY_STAYS`]: no proxy starts beside one that is serving, because no world changes versions or sockets.
+//! Like the keeper, it outlives the node process. Requests must be shorter than every drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,18 +7,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use narun_core::ids::RunId;
+use narun_core::ids::{BlobHash, RunId, ServiceName};
+use narun_core::plan::LaunchPlan;
 use narun_core::traffic::{Backend, Place, Status, Table};
+use narun_engine::certificates::ForProxy;
 use narun_engine::effect::ProxyControl;
 use narun_engine::input::Input;
 use narun_node::shells::Proxies;
 
+use crate::invariants::Check;
 use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
 use crate::trace::Trace;
-
-pub(crate) const REQUESTS_FINISH: &str = "open requests finish before the stop signal";
-const PROXY_STAYS: &str = "a serving proxy is not replaced";
 
 /// The runs of one host's proxy; cheap to clone.
 #[derive(Clone)]
@@ -37,9 +34,10 @@ struct State {
     node: Option<Link>,
 }
 
-#[derive(Default)]
 struct Run {
+    launch_hash: BlobHash,
     table: Option<Arc<Table>>,
+    keys: Option<Arc<ForProxy>>,
     /// When the last open request to each local run finishes.
     open: BTreeMap<RunId, Instant>,
     is_stopping: bool,
@@ -50,6 +48,7 @@ struct Link {
     life: Arc<NodeProcess>,
     outbox: Outbox,
     table: Option<Arc<Table>>,
+    keys: Option<Arc<ForProxy>>,
     /// The connected runs, each with the status that it has sent last.
     connected: BTreeMap<RunId, Option<Status>>,
 }
@@ -59,20 +58,21 @@ impl HostProxies {
         Self { host: host.to_owned(), trace, state: Arc::default() }
     }
 
-    pub(crate) fn launched(&self, run: RunId) {
-        let mut state = self.lock();
-        if state.runs.values().any(|run| !run.is_stopping) {
-            self.trace.violated(PROXY_STAYS, &format!("{run:?} on {}", self.host));
-        }
-        state.runs.insert(run, Run::default());
+    pub(crate) fn launched(&self, plan: &LaunchPlan) {
+        let (mut state, launch_hash) = (self.lock(), plan.launch_hash);
+        let is_needed = state.runs.values().all(|run| run.is_stopping || run.launch_hash != launch_hash);
+        self.trace.check(Check::ProxyStays, is_needed, || format!("{:?} on {}", plan.run, self.host));
+        let run = Run { launch_hash, table: None, keys: None, open: BTreeMap::new(), is_stopping: false };
+        state.runs.insert(plan.run, run);
     }
 
     /// Records a stop signal to any run of this host.
     pub(crate) fn signalled(&self, stopped: &RunId) {
         for (id, run) in &mut self.lock().runs {
             run.is_stopping |= id == stopped;
-            if run.open.get(stopped).is_some_and(|until| *until > Instant::now()) {
-                self.trace.violated(REQUESTS_FINISH, &format!("{stopped:?} on {}", self.host));
+            if let Some(until) = run.open.get(stopped) {
+                self.trace
+                    .check(Check::RequestsFinish, *until <= Instant::now(), || format!("{stopped:?} on {}", self.host));
             }
         }
     }
@@ -86,17 +86,15 @@ impl HostProxies {
         }
     }
 
-    /// Sends a request that takes `time` to every local run that the table offers. Returns how many there are.
-    pub(crate) fn request(&self, time: Duration) -> usize {
+    /// Sends a request that takes `time` to each local run that the table offers, if its service `is_visited`.
+    pub(crate) fn request(&self, time: Duration, is_visited: impl Fn(&ServiceName) -> bool) {
         let (mut state, until) = (self.lock(), Instant::now() + time);
-        let mut count = 0;
         for Run { table, open, .. } in state.runs.values_mut().filter(|run| !run.is_stopping) {
-            for backend in backends(table).filter(|it| !it.is_draining && matches!(it.place, Place::Local(_))) {
+            let local = backends(table).filter(|it| !it.is_draining && matches!(it.place, Place::Local(_)));
+            for backend in local.filter(|it| is_visited(&it.instance.service)) {
                 open.entry(backend.run).and_modify(|last| *last = until.max(*last)).or_insert(until);
-                count += 1;
             }
         }
-        count
     }
 
     /// Delivers the node's table and the changed statuses. Until the next call, both are in transit.
@@ -107,10 +105,12 @@ impl HostProxies {
         for (id, sent) in &mut link.connected {
             let Some(run) = runs.get_mut(id) else { continue };
             run.table = Some(table.clone());
-            run.open.retain(|_, until| *until > Instant::now());
-            let drained = backends(&run.table).filter(|it| it.is_draining && !run.open.contains_key(&it.run));
+            run.keys = link.keys.clone().or(run.keys.take());
+            let is_idle = |id: &RunId| run.open.get(id).is_none_or(|until| *until <= Instant::now());
+            let drained = backends(&run.table).filter(|it| it.is_draining && is_idle(&it.run));
             let drained = drained.map(|backend| (backend.instance.clone(), backend.run)).collect();
-            let status = Status { drained, is_stopping: run.is_stopping, ..Status::default() };
+            let status =
+                Status { drained, challenges: run.challenges().cloned().collect(), is_stopping: run.is_stopping };
             if sent.as_ref() != Some(&status) {
                 self.trace.record(&self.host, &format!("proxy {id:?}: {status:?}"), &[]);
                 link.outbox.put(Input::Proxy(*id, sent.insert(status).clone()));
@@ -125,8 +125,26 @@ impl HostProxies {
         Some((*id, backends(&run.table).filter(|it| !it.is_draining).map(|backend| backend.run).collect()))
     }
 
+    /// The table and the keys of the serving run.
+    pub(crate) fn serving(&self) -> Option<(Arc<Table>, Arc<ForProxy>)> {
+        let state = self.lock();
+        let mut runs = state.runs.values().filter(|run| !run.is_stopping);
+        runs.find_map(|run| Some((run.table.clone()?, run.keys.clone().unwrap_or_default())))
+    }
+
+    /// Whether a run responds to an ACME challenge.
+    pub(crate) fn answers(&self, key_authorization: &String) -> bool {
+        self.lock().runs.values().any(|run| run.challenges().any(|known| known == key_authorization))
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
+impl Run {
+    fn challenges(&self) -> impl Iterator<Item = &String> {
+        self.keys.iter().flat_map(|keys| &keys.challenges).map(|challenge| &challenge.key_authorization)
     }
 }
 
@@ -139,7 +157,7 @@ pub(crate) struct SimProxies(HostProxies);
 
 impl SimProxies {
     pub(crate) fn new(proxies: HostProxies, life: Arc<NodeProcess>, outbox: Outbox) -> Self {
-        proxies.lock().node = Some(Link { life, outbox, table: None, connected: BTreeMap::new() });
+        proxies.lock().node = Some(Link { life, outbox, table: None, keys: None, connected: BTreeMap::new() });
         Self(proxies)
     }
 }
@@ -152,8 +170,7 @@ impl Proxies for SimProxies {
             ProxyControl::Connect(run, _) => drop(link.connected.insert(run, None)),
             ProxyControl::Disconnect(run) => drop(link.connected.remove(&run)),
             ProxyControl::Table(table) => link.table = Some(table),
-            // No simulated world has certificates.
-            ProxyControl::Keys(_) => {}
+            ProxyControl::Keys(keys) => link.keys = Some(keys),
         }
     }
 }

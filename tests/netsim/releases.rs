@@ -6,12 +6,10 @@ use narun_core::release::Blob;
 /// The first bytes of the hash of an index. The next four identify its service.
 const MARK: [u8; 4] = *b"tree";
 
-/// Turns a third of all binaries into releases. All releases of a service share their first part.
-pub(crate) fn sometimes(service: &str, BlobHash(mut hash): BlobHash) -> BlobHash {
-    if hash[0] % 3 == 0 {
-        hash[..4].copy_from_slice(&MARK);
-        hash[4..8].copy_from_slice(&BlobHash::of(service.as_bytes()).0[..4]);
-    }
+/// The index of a release with the code of a binary. All releases of a service share their first part.
+pub(crate) fn index(service: &str, BlobHash(mut hash): BlobHash) -> BlobHash {
+    hash[..4].copy_from_slice(&MARK);
+    hash[4..8].copy_from_slice(&BlobHash::of(service.as_bytes()).0[..4]);
     BlobHash(hash)
 }
 

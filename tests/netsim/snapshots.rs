@@ -2,54 +2,85 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::RngExt;
 
 use narun_core::ids::BlobHash;
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Blob;
-use narun_crdt::snapshot::{Content, SnapshotId};
+use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
-use narun_engine::snapshots::task::{Event, Part, Step, Task};
+use narun_engine::snapshots::task::{Event, FailedUpload, Part, Step, Task};
 use narun_node::shells::Snapshots;
 
 use crate::blobs::Shelf;
+use crate::buckets::{Buckets, Failure};
 use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
+use crate::processes::Keeper;
 use crate::random::{self, Stream};
+use crate::volumes::Rows;
 
 pub(crate) struct SimSnapshots {
     pub(crate) shelf: Shelf,
+    pub(crate) keeper: Keeper,
+    pub(crate) buckets: Buckets,
     pub(crate) life: Arc<NodeProcess>,
     pub(crate) outbox: Outbox,
     pub(crate) stream: Stream,
-    pub(crate) open: BTreeMap<SnapshotId, Vec<Part>>,
+    /// The parts of each open snapshot, with the rows of the last pass.
+    pub(crate) open: BTreeMap<SnapshotId, Vec<(Part, Rows)>>,
 }
 
 impl SimSnapshots {
-    fn respond(&mut self, within_ms: u64, input: Input) {
-        let (after, outbox) = (random::millis(&mut self.stream, 1, within_ms), self.outbox.clone());
-        tokio::spawn(async move {
-            tokio::time::sleep(after).await;
-            outbox.put(input);
+    /// Reads the volumes of an open snapshot.
+    fn pass(&mut self, id: SnapshotId) -> (Duration, Event) {
+        let read = self.open.get_mut(&id).into_iter().flatten().try_for_each(|(part, rows)| {
+            part.bucket.iter().try_for_each(|bucket| self.buckets.reach(bucket))?;
+            let found = self.keeper.with_volumes(|volumes| Some(volumes.present.get(&part.volume)?.rows.clone()));
+            *rows = found.ok_or(Failure { after: Duration::ZERO, error: format!("cannot open `{}`", part.volume) })?;
+            Ok(())
         });
+        let (after, result) = split(read);
+        (after, Event::Read(id, result))
     }
 
-    fn write(&mut self, id: SnapshotId, part: &Part) -> Content {
+    fn write(&mut self, id: SnapshotId, part: &Part, rows: Rows) -> Content {
         let mut new: Vec<Blob> = Vec::new();
         for number in 0..self.stream.random_range(2..8) {
             let hash = BlobHash::of(format!("{id} {} {number}", part.volume).as_bytes());
-            let blob = Blob { hash, size: self.stream.random_range(1_000..2_000_000) };
+            new.push(Blob { hash, size: self.stream.random_range(1_000..2_000_000) });
+        }
+        let (root, added) = (new[0].hash, new.iter().map(|blob| blob.size).sum());
+        self.buckets.set_rows(root, rows);
+        if part.bucket.is_some() {
+            return Content { root, blobs: vec![new[0]], files: 1, size: added, added };
+        }
+        for blob in &new {
             self.shelf.put_silently(blob.hash, blob.size);
-            self.outbox.put(Input::Snapshots(Event::Stored(id, blob)));
-            new.push(blob);
+            self.outbox.put(Input::Snapshots(Event::Stored(id, *blob)));
         }
         let parents = part.parent.iter().map(|parent| &parent.snapshot.content);
         let packs = parents.flat_map(|parent| parent.blobs.iter().filter(|blob| blob.hash != parent.root));
         let shared: Vec<Blob> = packs.filter(|_| self.stream.random_bool(0.7)).copied().collect();
-        let added = new.iter().map(|blob| blob.size).sum();
-        Content { root: new[0].hash, blobs: [new, shared].concat(), files: 1, size: added, added }
+        Content { root, blobs: [new, shared].concat(), files: 1, size: added, added }
     }
+
+    fn upload(&self, id: SnapshotId, snapshots: &[Snapshot]) -> (Duration, Event) {
+        let (mut time, mut failed) = (Duration::ZERO, Vec::new());
+        for (snapshot, bucket) in snapshots.iter().flat_map(|it| it.buckets.iter().map(move |bucket| (it, bucket))) {
+            if let Err(Failure { after, error }) = self.buckets.upload(bucket, snapshot) {
+                time += after;
+                failed.push(FailedUpload { volume: snapshot.volume.clone(), bucket: bucket.clone(), error });
+            }
+        }
+        (time, Event::Uploaded(id, failed))
+    }
+}
+
+fn split(result: Result<(), Failure>) -> (Duration, Result<(), String>) {
+    result.map_or_else(|failure| (failure.after, Err(failure.error)), |()| (Duration::ZERO, Ok(())))
 }
 
 impl Snapshots for SimSnapshots {
@@ -57,27 +88,35 @@ impl Snapshots for SimSnapshots {
         if !self.life.acts() {
             return;
         }
-        let event = match task {
+        let (after, event) = match task {
             Task::Open(id, parts) => {
-                self.open.insert(id, parts);
-                let read = Input::Snapshots(Event::Read(id, Ok(())));
-                return self.respond(2_000, read);
+                self.open.insert(id, parts.into_iter().map(|part| (part, Rows::new())).collect());
+                let (after, event) = self.pass(id);
+                (after + random::millis(&mut self.stream, 0, 1_700), event)
             }
-            Task::Continue(id, Step::LastPass) if self.stream.random_bool(0.1) => {
-                Event::Read(id, Err("input/output error".to_owned()))
+            Task::Continue(id, Step::LastPass)
+                if self.stream.random_bool(0.1) && !self.keeper.with_volumes(|it| it.is_repaired) =>
+            {
+                (Duration::ZERO, Event::Read(id, Err("input/output error".to_owned())))
             }
-            Task::Continue(id, Step::LastPass) => Event::Read(id, Ok(())),
+            Task::Continue(id, Step::LastPass) => self.pass(id),
             Task::Continue(id, Step::Finish) => {
                 let parts = self.open.remove(&id).unwrap_or_default();
-                Event::Written(id, Ok(parts.iter().map(|part| self.write(id, part)).collect()))
+                let contents = parts.into_iter().map(|(part, rows)| self.write(id, &part, rows)).collect();
+                (Duration::ZERO, Event::Written(id, Ok(contents)))
             }
-            Task::Continue(id, Step::Upload(_)) => Event::Uploaded(id, Vec::new()),
+            Task::Continue(id, Step::Upload(snapshots)) => self.upload(id, &snapshots),
             Task::Close(id) => return drop(self.open.remove(&id)),
             Task::Freeze { name, .. } | Task::Thaw { name, .. } => {
-                return self.respond(10, Input::Process(ProcessEvent::Checked { run: name, error: None }));
+                let checked = Input::Process(ProcessEvent::Checked { run: name, error: None });
+                return self.outbox.put_after(random::millis(&mut self.stream, 1, 10), checked);
             }
-            Task::Forget { .. } => Event::Forgotten(Ok(())),
+            Task::Forget { id, volume, buckets } => {
+                let results = buckets.iter().map(|bucket| self.buckets.forget(bucket, id, &volume));
+                let (after, result) = split(results.fold(Ok(()), Result::and));
+                (after, Event::Forgotten(result))
+            }
         };
-        self.respond(300, Input::Snapshots(event));
+        self.outbox.put_after(after + random::millis(&mut self.stream, 1, 300), Input::Snapshots(event));
     }
 }

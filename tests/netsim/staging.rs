@@ -3,27 +3,44 @@
 use rand::RngExt;
 
 use narun_engine::input::Input;
-use narun_engine::transfers::{Staged, StagingTask};
+use narun_engine::transfers::{Staged, StagedVolume, StagingTask};
 use narun_node::shells::Staging;
 
+use crate::blobs::Shelf;
+use crate::buckets::Buckets;
 use crate::outbox::Outbox;
+use crate::processes::Keeper;
 use crate::random::{self, Stream};
 
 pub(crate) struct SimStaging {
+    pub(crate) shelf: Shelf,
+    pub(crate) keeper: Keeper,
+    pub(crate) buckets: Buckets,
     pub(crate) outbox: Outbox,
     pub(crate) stream: Stream,
 }
 
-impl Staging for SimStaging {
-    fn start(&mut self, StagingTask { id, volumes, .. }: StagingTask) {
-        if volumes.is_empty() {
-            return;
+impl SimStaging {
+    fn unpack(&self, StagedVolume { id, source, .. }: StagedVolume) -> Result<(), String> {
+        let snapshot = &source.snapshot;
+        let is_on_nodes = snapshot.content.blobs.iter().all(|blob| self.shelf.can_read(&blob.hash, &source.holders));
+        if !is_on_nodes && !source.buckets.iter().any(|bucket| self.buckets.serves(bucket, snapshot)) {
+            return Err(format!("no holder and no bucket serves snapshot `{}`", snapshot.id));
         }
-        let error = self.stream.random_bool(0.05).then(|| "no space left on device".to_owned());
-        let (after, outbox) = (random::millis(&mut self.stream, 1, 3_000), self.outbox.clone());
-        tokio::spawn(async move {
-            tokio::time::sleep(after).await;
-            outbox.put(Input::Staged(Staged { id, error }));
-        });
+        self.keeper.with_volumes(|volumes| volumes.stage(id, self.buckets.rows(snapshot)));
+        Ok(())
+    }
+}
+
+impl Staging for SimStaging {
+    fn start(&mut self, StagingTask { id, instance, volumes }: StagingTask) {
+        if volumes.is_empty() {
+            return self.keeper.with_volumes(|volumes| volumes.unstage(&instance));
+        }
+        let error = match self.stream.random_bool(0.05) {
+            true => Some("no space left on device".to_owned()),
+            false => volumes.into_iter().try_for_each(|volume| self.unpack(volume)).err(),
+        };
+        self.outbox.put_after(random::millis(&mut self.stream, 1, 3_000), Input::Staged(Staged { id, error }));
     }
 }

@@ -14,6 +14,7 @@ use narun_core::ids::ServiceName;
 use narun_core::plan::LaunchPlan;
 use narun_ledger::time::Slot;
 
+use crate::invariants::Check;
 use crate::steps::{self, Step};
 use crate::trace::Trace;
 
@@ -38,6 +39,8 @@ pub(crate) struct Stamp {
     /// Whether every node runs the slot separately.
     pub(crate) is_each_node: bool,
     is_rerun: bool,
+    /// Whether a user has asked for the run, so that it has no slot.
+    pub(crate) is_asked: bool,
     /// Set if the attempt runs a workflow step.
     pub(crate) step: Option<Step>,
 }
@@ -67,11 +70,10 @@ impl Stamps {
             Err(text) => panic!("{} on {host} was started with an environment without {text}", plan.instance),
         };
         let mut stamps = self.lock();
-        for earlier in stamps.iter().rev().filter(|earlier| earlier.service == stamp.service) {
-            if let Err(text) = may_follow(earlier, &stamp) {
-                self.trace.violated("one run a slot", &format!("{text}: {stamp:?} after {earlier:?}"));
-            }
-        }
+        let follows =
+            |earlier| may_follow(earlier, &stamp).map_err(|text| format!("{text}: {stamp:?} after {earlier:?}"));
+        let verdict = stamps.iter().rev().filter(|earlier| earlier.service == stamp.service).try_for_each(follows);
+        self.trace.verdict(Check::OneRunPerSlot, verdict);
         stamps.push(stamp);
         stamps.len() - 1
     }
@@ -105,7 +107,11 @@ fn may_follow(earlier: &Stamp, stamp: &Stamp) -> Result<(), &'static str> {
         return Err("one attempt was made twice");
     }
     if earlier.run != stamp.run {
-        return if is_same_series && earlier.slot == stamp.slot { Err("a slot has two runs") } else { Ok(()) };
+        return if is_same_series && !earlier.is_asked && !stamp.is_asked && earlier.slot == stamp.slot {
+            Err("a slot has two runs")
+        } else {
+            Ok(())
+        };
     }
     match stamp {
         _ if earlier.slot != stamp.slot => Err("a run is of two slots"),
@@ -133,6 +139,7 @@ fn read(host: &str, plan: &LaunchPlan, began: Duration) -> Result<Stamp, &'stati
         began,
         ended: None,
         is_each_node: env.get(EACH_NODE.0) == Some(&EACH_NODE.1),
+        is_asked: scheduled.timestamp_subsec_millis() > 0,
         is_rerun: env.get(RERUNS.0) == Some(&RERUNS.1),
         step: steps::step(plan),
     })

@@ -6,7 +6,7 @@ use narun_core::plan::LaunchPlan;
 use narun_spec::workflow::STEP_VARIABLES;
 use narun_spec::workflow::recipe::{Context, PLAN_PREFIX, Plan, Recipe, Report};
 
-use crate::files::is_sealed_for;
+use crate::files::sealed;
 use crate::program::Program;
 
 /// Identifies the step that an attempt runs.
@@ -33,12 +33,14 @@ pub(crate) fn step(plan: &LaunchPlan) -> Option<Step> {
     Some(Step { workflow: recipe.workflow, run: context.run, name, makes_plan, applies_plan })
 }
 
-/// The program of a step on this host. It cannot start if the host cannot decrypt its secrets or its plan.
-pub(crate) fn program(plan: &LaunchPlan, host: &str) -> Option<Program> {
+/// The program of a step, or the one that the runner starts after a checkout.
+pub(crate) fn program(plan: &LaunchPlan) -> Option<Program> {
+    if let Some(dashes) = plan.args.iter().position(|arg| arg == "--") {
+        return Program::of_args(plan.args.get(dashes + 2..)?);
+    }
     let recipe = Recipe::of_args(&plan.args)?;
     let words: Vec<String> = recipe.run.split_whitespace().map(str::to_owned).collect();
-    let can_decrypt = plan.secrets.iter().all(|secret| is_sealed_for(&secret.sealed, host));
-    Program::of_args(&words).map(|program| if can_decrypt { program } else { Program::Fails })
+    Program::of_args(&words)
 }
 
 /// The report of a step that has succeeded, with its plan encrypted for the readers that the node has named.
@@ -46,7 +48,7 @@ pub(crate) fn report(launch: &LaunchPlan) -> Option<String> {
     let Step { run, makes_plan, .. } = step(launch)?;
     let plan = makes_plan.then(|| {
         let readers: Vec<String> = serde_json::from_str(variable(launch, STEP_VARIABLES[1])?).ok()?;
-        let sealed = BASE64.encode(readers.iter().flat_map(|key| [key.as_str(), ","]).collect::<String>().as_bytes());
+        let sealed = BASE64.encode(&sealed(readers.iter(), "plan"));
         Some(Plan { hash: run.clone(), text: String::new(), sealed, name: format!("{PLAN_PREFIX}{run}") })
     });
     serde_json::to_string(&Report { plan: plan.flatten(), ..Report::default() }).ok()

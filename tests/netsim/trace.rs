@@ -1,12 +1,14 @@
-//! The trace of a world: a hash of all events, the last lines for debugging, and the invariant violations.
+//! The trace of a world: a hash of all events, the last lines for debugging, and the results of the checks.
 //!
 //! Every interaction between a node and its world is recorded with its virtual time. Two runs of one seed must have the
 //! same hash; otherwise the engine or the world is nondeterministic.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::Instant;
+
+use crate::invariants::Check;
 
 /// The number of lines that a failure prints: a few seconds of a small world.
 const TAIL_LEN: usize = 400;
@@ -24,7 +26,24 @@ struct Inner {
     events: u64,
     tail: VecDeque<String>,
     print: bool,
-    violations: Vec<String>,
+    violations: Vec<Violation>,
+    timeline: Vec<String>,
+    counts: Counts,
+}
+
+/// How often each request has succeeded, each fault has struck, and each check had something to check, by name.
+pub(crate) type Counts = BTreeMap<&'static str, u64>;
+
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Violation {
+    pub(crate) invariant: &'static str,
+    pub(crate) what: String,
+}
+
+impl std::fmt::Display for Violation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.invariant, self.what)
+    }
 }
 
 impl Trace {
@@ -36,6 +55,8 @@ impl Trace {
             tail: VecDeque::new(),
             print: std::env::var_os(PRINT_VARIABLE).is_some(),
             violations: Vec::new(),
+            timeline: Vec::new(),
+            counts: Counts::new(),
         })))
     }
 
@@ -54,13 +75,45 @@ impl Trace {
     }
 
     /// Records an invariant violation. The world fails at its next step.
-    pub(crate) fn violated(&self, invariant: &str, what: &str) {
-        let text = format!("{invariant}: {what}");
-        self.record("", &format!("VIOLATED {text}"), &[]);
-        self.lock().violations.push(text);
+    pub(crate) fn violated(&self, invariant: &'static str, what: &str) {
+        let violation = Violation { invariant, what: what.to_owned() };
+        self.note(&format!("VIOLATED {violation}"));
+        self.lock().violations.push(violation);
     }
 
-    pub(crate) fn violations(&self) -> Vec<String> {
+    /// Records the result of a check that had something to check.
+    pub(crate) fn verdict(&self, check: Check, result: Result<(), String>) {
+        self.count(check.text());
+        if let Err(what) = result {
+            self.violated(check.text(), &what);
+        }
+    }
+
+    pub(crate) fn check(&self, check: Check, holds: bool, what: impl FnOnce() -> String) {
+        self.verdict(check, if holds { Ok(()) } else { Err(what()) });
+    }
+
+    pub(crate) fn count(&self, name: &'static str) {
+        *self.lock().counts.entry(name).or_default() += 1;
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.lock().counts.clone()
+    }
+
+    /// Records an event that also belongs to the timeline: an operation, a fault or a violation.
+    pub(crate) fn note(&self, what: &str) {
+        self.record("", what, &[]);
+        let mut inner = self.lock();
+        let line = format!("{:>8.3} {what}", inner.start.elapsed().as_secs_f64());
+        inner.timeline.push(line);
+    }
+
+    pub(crate) fn timeline(&self) -> Vec<String> {
+        self.lock().timeline.clone()
+    }
+
+    pub(crate) fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
     }
 

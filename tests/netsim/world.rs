@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -22,7 +23,9 @@ use narun_engine::view::{NodeView, View};
 use narun_gossip::event::Admit;
 use narun_node::handle::NodeHandle;
 
+use crate::authority::Authority;
 use crate::blobs::Shelves;
+use crate::buckets::Buckets;
 use crate::calm::Calm;
 use crate::host::{Host, Shared, key_of};
 use crate::journal::Journal;
@@ -35,6 +38,10 @@ use crate::{invariants, random};
 
 /// How often the world checks its nodes and invariants.
 const STEP: Duration = Duration::from_millis(50);
+
+/// How long a healed cluster may take to converge. It covers the return of a node that was declared dead, the grace
+/// period before indices move, fetch retries and a rollout of one index at a time.
+pub(crate) const REST: Duration = Duration::from_secs(120);
 
 /// The request timeout. It allows for stalled nodes and slow disks.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -54,6 +61,8 @@ pub(crate) struct Plan {
 pub(crate) struct World {
     pub(crate) hosts: Vec<Host>,
     pub(crate) fabric: Fabric,
+    pub(crate) buckets: Buckets,
+    pub(crate) authority: Authority,
     pub(crate) trace: Trace,
     pub(crate) journal: Journal,
     /// The evidence that attempts left.
@@ -65,28 +74,29 @@ pub(crate) struct World {
     pub(crate) looked_at: BTreeMap<usize, Arc<Vec<Arc<NodeView>>>>,
 }
 
-/// Runs `body` in a new world, in virtual time. A failure prints the end of the trace and `replay`, the command that
-/// reproduces it. Returns the trace's hash and event count.
-pub(crate) fn simulate<F: Future<Output = ()>>(
+/// Runs `body` in a new world, in virtual time. Returns its trace, and the panic that ended it, if any.
+pub(crate) fn attempt<F: Future<Output = ()>>(
     plan: Plan,
-    replay: &str,
     body: impl FnOnce(World) -> F,
-) -> (blake3::Hash, u64) {
+) -> (Trace, thread::Result<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime without sockets needs nothing of the system");
-    let kept: Arc<Mutex<Option<Trace>>> = Arc::default();
-    let run = || {
-        runtime.block_on(async {
-            let world = World::new(plan);
-            *kept.lock().expect("nobody panics with it") = Some(world.trace.clone());
-            body(world).await;
-        });
-    };
-    let result = catch_unwind(AssertUnwindSafe(run));
-    let trace = kept.lock().expect("nobody panics with it").take().expect("a world begins with its trace");
+    let world = runtime.block_on(async { World::new(plan) });
+    let trace = world.trace.clone();
+    (trace, catch_unwind(AssertUnwindSafe(|| runtime.block_on(async { body(world).await }))))
+}
+
+/// Like [`attempt`], but a failure prints the end of the trace and `replay`, the command that reproduces it, and
+/// panics. Returns the trace's hash and event count.
+pub(crate) fn simulate<F: Future<Output = ()>>(
+    plan: Plan,
+    replay: &str,
+    body: impl FnOnce(World) -> F,
+) -> (blake3::Hash, u64) {
+    let (trace, result) = attempt(plan, body);
     if let Err(panic) = result {
         eprintln!("{}\n{plan:?}\n\nto see it again:\n    {replay}\n", trace.tail());
         resume_unwind(panic);
@@ -102,7 +112,10 @@ impl World {
         let fabric = Fabric::new(ends, plan.mode, random::stream(plan.seed, "network"), trace.clone());
         let shelves = Shelves::default();
         let stamps = Stamps::new(trace.clone());
+        let (buckets, authority) = (Buckets::default(), Authority::default());
         let shared = Shared {
+            buckets: buckets.clone(),
+            authority: authority.clone(),
             seed: plan.seed,
             has_ledger: plan.has_ledger,
             fabric: fabric.clone(),
@@ -117,7 +130,7 @@ impl World {
         };
         let hosts = names.iter().map(&mut host).collect();
         let (journal, calm) = (Journal::new(trace.clone()), Calm::default());
-        Self { hosts, journal, stamps, fabric, trace, plan, calm, looked_at: BTreeMap::new() }
+        Self { hosts, journal, stamps, fabric, buckets, authority, trace, plan, calm, looked_at: BTreeMap::new() }
     }
 
     /// The first host founds a cluster. Each further host joins through its predecessor, until there are `members`.
@@ -135,6 +148,11 @@ impl World {
     /// Starts all hosts at once with all admissions already on disk, like a cluster after a power cut. This is faster
     /// than joining node by node.
     pub(crate) async fn assemble(&mut self) {
+        self.assemble_first(self.hosts.len()).await;
+    }
+
+    /// Like [`World::assemble`], for the first `count` hosts.
+    pub(crate) async fn assemble_first(&mut self, count: usize) {
         let (founder, at) = (&self.hosts[0], self.hosts[0].clock.wall());
         let founding = Founding { founder: founder.key, name: founder.name.clone(), at, nonce: [7; 16] };
         let by = SimSignatures(founder.key);
@@ -151,10 +169,10 @@ impl World {
             };
             Signed::new(&by, ADMISSION_DOMAIN, &admission)
         };
-        let admissions: Vec<Signed> = self.hosts[1..].iter().map(admission).collect();
+        let admissions: Vec<Signed> = self.hosts[1..count].iter().map(admission).collect();
         let members: Vec<Peer> =
-            self.hosts.iter().map(|host| Peer { key: host.key, addresses: host.addresses() }).collect();
-        for host in &self.hosts {
+            self.hosts[..count].iter().map(|host| Peer { key: host.key, addresses: host.addresses() }).collect();
+        for host in &self.hosts[..count] {
             self.journal.admit(host.key);
             let (name, admissions, members) = (host.name.clone(), admissions.clone(), members.clone());
             host.belong(
@@ -162,7 +180,7 @@ impl World {
                 Some(&Welcome { founding: founding.clone(), name, admissions, members, removals: Vec::new() }),
             );
         }
-        for host in 0..self.hosts.len() {
+        for host in 0..count {
             self.hosts[host].start().await;
         }
     }
@@ -305,12 +323,18 @@ impl World {
         }
     }
 
-    /// Repairs all links, disks and blob stores, resumes paused nodes, and starts every node except those of `dead`
-    /// hosts.
+    /// Repairs all links, disks, blob stores and servers, resumes paused nodes, and starts every node except those of
+    /// `dead` hosts.
     pub(crate) async fn heal(&mut self, dead: &[usize]) {
         self.fabric.heal_all();
         self.fabric.set_weather(Weather::FAIR);
+        self.buckets.heal();
+        self.authority.heal();
         for host in 0..self.hosts.len() {
+            self.hosts[host].is_tunnel_closed = false;
+            self.hosts[host].keeper.set_commands_hang(false);
+            self.hosts[host].keeper.with_volumes(|volumes| volumes.is_repaired = true);
+            self.hosts[host].receiver.set_unreachable(false);
             self.hosts[host].platter().repair();
             if let Some(disk) = &self.hosts[host].ledger_disk {
                 disk.repair();
@@ -350,8 +374,15 @@ impl World {
             }
         }
         invariants::all_along(self);
-        let violations = self.trace.violations();
-        assert!(violations.is_empty(), "violated:\n{}", violations.join("\n"));
+        self.end_if_violated();
+    }
+
+    /// Ends the world if a check has failed. The trace has the message, so the panic hook does not run.
+    pub(crate) fn end_if_violated(&self) {
+        let violations: Vec<String> = self.trace.violations().iter().map(ToString::to_string).collect();
+        if !violations.is_empty() {
+            resume_unwind(Box::new(violations.join("\n")));
+        }
     }
 }
 

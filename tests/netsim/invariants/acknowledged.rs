@@ -1,16 +1,17 @@
 //! Acknowledged writes survive a crash of the accepting node and eventually reach all nodes. Deleted services do not
 //! reappear.
 
+use narun_crdt::document::REVISIONS_MAX;
 use narun_engine::view::View;
 
-use crate::journal::Journal;
+use super::Check;
+use crate::journal::{Deployed, Journal};
 use crate::world::World;
 
 /// Checks that a node that has just restarted, and has not yet heard from any peer, knows every write it acknowledged.
 pub(crate) fn after_a_restart(world: &World, host: usize) {
-    if let Err(text) = keeps(&world.journal, &[host], &world.view(host)) {
-        world.trace.violated("acknowledged writes survive a crash", &format!("n{host} {text}"));
-    }
+    let result = keeps(&world.journal, &[host], &world.view(host));
+    world.trace.verdict(Check::WritesSurvive, result.map_err(|text| format!("after a restart, n{host} {text}")));
 }
 
 /// Every node knows all writes that a running node acknowledged, and none that were not requested.
@@ -28,12 +29,14 @@ fn keeps(journal: &Journal, at: &[usize], view: &View) -> Result<(), String> {
     for (service, mark) in journal.owed(at) {
         let shown = view.services.iter().find(|shown| shown.name == service);
         let shown = shown.ok_or_else(|| format!("does not know `{service}`, deployed as {mark}"))?;
-        if !shown.history.iter().any(|revision| revision.spec.tag == mark) {
+        if shown.history.len() < REVISIONS_MAX && !shown.history.iter().any(|revision| revision.spec.tag == mark) {
             return Err(format!("knows `{service}` and not its deploy {mark}"));
         }
     }
     for service in journal.buried(at) {
-        if view.services.iter().any(|shown| shown.name == service) {
+        // The journal lacks the revisions that narun writes by itself, and those of an app's parts.
+        let is_shown = view.service(service.as_str()).is_some_and(|shown| shown.current.reason.is_none());
+        if is_shown && !view.apps.owners.contains_key(&service) {
             return Err(format!("shows `{service}`, which was deleted"));
         }
     }
@@ -43,14 +46,13 @@ fn keeps(journal: &Journal, at: &[usize], view: &View) -> Result<(), String> {
 /// Each revision matches exactly one request, and is never a mixture of two.
 fn whole(journal: &Journal, view: &View) -> Result<(), String> {
     let deployments = journal.deployments();
-    for service in view.services.iter() {
+    // A deleted part can be restored on its own.
+    let was_part = |name| view.apps.owners.contains_key(name) || journal.was_part(name);
+    for service in view.services.iter().filter(|service| !was_part(&service.name)) {
         for revision in &service.history {
             let spec = &revision.spec;
-            let same = deployments.get(&spec.tag).is_some_and(|deployment| {
-                let images: Vec<_> = revision.images.iter().map(|image| image.hash).collect();
-                let has_binary = if deployment.is_of_host { images.is_empty() } else { images == [deployment.blob] };
-                deployment.service == service.name && deployment.args() == spec.args && has_binary
-            });
+            let asked = deployments.get(&(service.name.clone(), spec.tag.clone()));
+            let same = asked == Some(&Deployed::of(spec, &revision.images));
             if !same {
                 return Err(format!("shows {} {}, which nobody asked for: {spec:?}", service.name, revision.id));
             }

@@ -12,7 +12,8 @@ pub(crate) fn of_every_binary(world: &World) -> Result<(), String> {
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };
     let members = (0..world.hosts.len()).filter(|host| world.is_member(*host)).count();
     let wanted = COPIES.min(members).saturating_sub(members.saturating_sub(up.len())).max(1);
-    for image in view.services.iter().flat_map(|service| &service.history).flat_map(|revision| &revision.images) {
+    let revisions = view.services.iter().flat_map(|service| &service.history).filter(|revision| !revision.is_released);
+    for image in revisions.flat_map(|revision| &revision.images) {
         let holders: Vec<usize> =
             (0..world.hosts.len()).filter(|host| world.hosts[*host].shelf.holds(&image.hash)).collect();
         let live = holders.iter().filter(|host| up.contains(host)).count();

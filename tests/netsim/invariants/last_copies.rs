@@ -15,7 +15,7 @@ pub(crate) fn are_with_members(world: &World) -> Result<(), String> {
         if let Some(file) = view.files.iter().find(|file| !is_held(&file.content.hash)) {
             return Err(format!("the last copy of the file `{}` is lost", file.name));
         }
-        let revisions = view.services.iter().flat_map(|service| &service.history);
+        let revisions = view.services.iter().flat_map(|service| &service.history).filter(|it| !it.is_released);
         if let Some(image) = revisions.flat_map(|revision| &revision.images).find(|image| !is_held(&image.hash)) {
             return Err(format!("the last copy of the binary `{}` is lost", image.file_name));
         }

@@ -1,8 +1,8 @@
 //! The invariants. Some hold at all times, others once the world is healed and quiet.
 
 pub(crate) mod acknowledged;
-pub(crate) mod apps;
 pub(crate) mod bounded;
+mod check;
 pub(crate) mod convergence;
 pub(crate) mod copies;
 pub(crate) mod last_copies;
@@ -14,7 +14,8 @@ pub(crate) mod slots;
 pub(crate) mod snapshots;
 pub(crate) mod verified;
 pub(crate) mod work;
-pub(crate) mod writers;
+
+pub(crate) use check::Check;
 
 use crate::calm::Calm;
 use crate::world::World;
@@ -32,7 +33,7 @@ pub(crate) fn at_rest(world: &World, dead: &[usize]) -> Result<(), String> {
     convergence::catalogs_agree(world)?;
     convergence::settings_agree(world)?;
     acknowledged::kept_everywhere(world)?;
-    replicas::run_as_wanted(world)?;
-    replicas::are_shown_everywhere(world)?;
+    replicas::run_as_wanted(world, |_| true)?;
+    replicas::are_shown_everywhere(world, |_| true)?;
     copies::of_every_binary(world)
 }

@@ -7,10 +7,10 @@ pub(crate) const STARTS_FIRST: &str = "STARTS_FIRST";
 
 /// Checks that `plan` may be launched alongside the live runs.
 pub(crate) fn check<'a>(plan: &LaunchPlan, mut living: impl Iterator<Item = &'a Kept>) -> Result<(), String> {
-    let takes_over = plan.env.iter().any(|(name, _)| name == STARTS_FIRST);
+    let starts_first = |plan: &LaunchPlan| plan.env.iter().any(|(name, _)| name == STARTS_FIRST);
     // A `preDeploy` command has the name of an instance, but its own directory.
     let may_overlap = |kept: &Kept| {
-        (takes_over && kept.plan.launch_hash != plan.launch_hash)
+        (starts_first(plan) && (kept.plan.launch_hash, kept.plan.revision) != (plan.launch_hash, plan.revision))
             || kept.plan.instead.is_empty() != plan.instead.is_empty()
     };
     match living.find(|kept| kept.plan.instance == plan.instance && !may_overlap(kept)) {

@@ -15,22 +15,23 @@ use crate::world::World;
 fn living(world: &World) -> BTreeMap<ServiceName, Vec<(usize, Kept)>> {
     let mut living: BTreeMap<ServiceName, Vec<(usize, Kept)>> = BTreeMap::new();
     for (host, it) in world.hosts.iter().enumerate() {
-        for kept in it.keeper.living() {
+        for kept in it.keeper.living().into_iter().filter(|kept| !kept.plan.is_ledger_run) {
             living.entry(kept.plan.instance.service.clone()).or_default().push((host, kept));
         }
     }
     living
 }
 
-/// The keepers hold the runs that the catalog requires. Assumes that the catalogs agree.
-pub(crate) fn run_as_wanted(world: &World) -> Result<(), String> {
+/// The keepers hold the runs that the catalog requires of each service that `is_judged`, and none of unknown
+/// services. Assumes that the catalogs agree.
+pub(crate) fn run_as_wanted(world: &World, is_judged: impl Fn(&ServiceView) -> bool) -> Result<(), String> {
     let mut living = living(world);
     let up = world.up();
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };
     let drained = drained(world, &view);
     for service in view.services.iter() {
         let runs = living.remove(&service.name).unwrap_or_default();
-        if is_cron(service) {
+        if is_cron(service) || !is_judged(service) {
             continue;
         }
         check(world, service, &runs, &drained).map_err(|text| format!("`{}`: {text}", service.name))?;
@@ -124,16 +125,16 @@ fn wanted_places(world: &World, placement: &Placement) -> BTreeSet<(usize, u32)>
 }
 
 /// For programs that stay up, every node shows exactly the live runs as running, with the right host and run ID.
-pub(crate) fn are_shown_everywhere(world: &World) -> Result<(), String> {
+pub(crate) fn are_shown_everywhere(world: &World, is_judged: impl Fn(&ServiceView) -> bool) -> Result<(), String> {
     let up = world.up();
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };
     let stays = |service: &&Arc<ServiceView>| Program::of_args(&service.current.spec.args).is_some_and(Program::stays);
-    let services = view.services.iter().filter(|service| !is_cron(service));
+    let services = view.services.iter().filter(|service| !is_cron(service) && is_judged(service));
     let steady: BTreeSet<&ServiceName> = services.filter(stays).map(|service| &service.name).collect();
     let mut wanted = BTreeSet::new();
     for host in &world.hosts {
         for Kept { plan, .. } in host.keeper.living() {
-            if steady.contains(&plan.instance.service) {
+            if steady.contains(&plan.instance.service) && !plan.is_ledger_run {
                 wanted.insert((plan.instance, host.key, Some(plan.run)));
             }
         }

@@ -11,7 +11,7 @@ use narun_ledger::command::CronKey;
 use narun_ledger::question::{Account, Answer, Question};
 use narun_ledger::run::{GapReason, Run, RunStatus, Trigger};
 use narun_ledger::time::Slot;
-use narun_spec::{CatchUp, CronScope};
+use narun_spec::{CatchUp, Concurrency, CronScope};
 
 use crate::calm::is_drained;
 use crate::operations::Deployment;
@@ -85,6 +85,10 @@ pub(crate) async fn account(world: &mut World, host: usize, cron_job: CronKey) -
 
 /// Audits the histories of `specs` against the world, which must have been healed and quiet for a while.
 pub(crate) async fn audit(world: &mut World, specs: &[Spec]) -> Tally {
+    try_audit(world, specs).await.unwrap_or_else(|text| panic!("{text}"))
+}
+
+pub(crate) async fn try_audit(world: &mut World, specs: &[Spec]) -> Result<Tally, String> {
     let mut tally = Tally::default();
     for spec in specs {
         let scope = spec.deployment.cron.as_ref().map(|cron| cron.scope).unwrap_or_default();
@@ -102,16 +106,12 @@ pub(crate) async fn audit(world: &mut World, specs: &[Spec]) -> Tally {
             if account.is_none() && host.is_some_and(|host| is_drained(world, host)) {
                 continue;
             }
-            let Some(account) = account else {
-                panic!("the ledger knows nothing of `{name}` at {host:?}");
-            };
-            match (Audit { world, spec, host, at, account: &account }.run()) {
-                Ok(series) => tally.add(series),
-                Err(text) => panic!("`{name}` at {host:?}: {text}\n{:#?}", account.gaps),
-            }
+            let account = account.ok_or_else(|| format!("the ledger knows nothing of `{name}` at {host:?}"))?;
+            let series = Audit { world, spec, host, at, account: &account }.run();
+            tally.add(series.map_err(|text| format!("`{name}` at {host:?}: {text}; the gaps are {:?}", account.gaps))?);
         }
     }
-    tally
+    Ok(tally)
 }
 
 struct Audit<'a> {
@@ -217,6 +217,14 @@ impl Audit<'_> {
         }
     }
 
+    /// Whether the policy is `skip`, and the run of an earlier slot was open at this slot's deadline, or just before.
+    fn was_blocked(&self, slot: Slot, deadline: Duration) -> bool {
+        let skips = self.spec.deployment.cron.as_ref().is_some_and(|cron| cron.policy.concurrency == Concurrency::Skip);
+        let is_open =
+            |run: &Run| run.end.as_ref().is_none_or(|end| end.at.plus(TOLD_WITHIN) >= slot.wall().plus(deadline));
+        skips && self.account.runs.iter().any(|run| run.scheduled < slot.wall() && is_open(run))
+    }
+
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
         let name = self.host.map(|host| self.world.hosts[host].name.to_string());
         let stamps = self.world.stamps.of(&self.spec.deployment.service);
@@ -224,7 +232,7 @@ impl Audit<'_> {
     }
 
     fn stamps_are_on_record(&self, fates: &BTreeMap<Slot, Fate>) -> Result<(), String> {
-        for stamp in self.stamps() {
+        for stamp in self.stamps().filter(|stamp| !stamp.is_asked) {
             match fates.get(&stamp.slot) {
                 Some(Fate::Run(run)) if run.id.to_string() == stamp.run => {}
                 Some(Fate::Run(run)) => return Err(format!("{stamp:?} ran, and {run:?} is on record")),
@@ -248,7 +256,7 @@ impl Audit<'_> {
             Fate::Gap(GapReason::Missed | GapReason::CaughtUp(_)) => {
                 tally.missed += 1;
                 // A slot behind a backlog may miss its deadline without any fault.
-                let is_due = self.backlog().is_none();
+                let is_due = self.backlog().is_none() && !self.was_blocked(slot, deadline);
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());
                 }

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use narun_core::ids::BlobHash;
 use narun_crdt::snapshot::{Cause, Snapshot};
 
+use super::Check;
 use crate::world::World;
-
-pub(crate) const RESTORABLE: &str = "a complete snapshot is restorable";
 
 /// The snapshots that nodes have reported as complete, by root.
 #[derive(Default)]
@@ -32,13 +31,13 @@ impl Reported {
         self.living.retain(|root, _| !self.deleted.contains(root));
         let mut slots = BTreeSet::new();
         for snapshot in self.living.values() {
-            if !(0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot)) {
-                world.trace.violated(RESTORABLE, &format!("no host has all blobs of {}", snapshot.id));
-            }
-            if let Cause::Slot(slot) = snapshot.cause
-                && !slots.insert((&snapshot.volume, slot))
-            {
-                world.trace.violated("one snapshot per slot", &format!("{} at {slot}", snapshot.volume));
+            let is_whole = !snapshot.on_nodes || (0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot));
+            world
+                .trace
+                .check(Check::SnapshotsAreWhole, is_whole, || format!("no host has all blobs of {}", snapshot.id));
+            if let Cause::Slot(slot) = snapshot.cause {
+                let is_first = slots.insert((&snapshot.volume, snapshot.node, slot));
+                world.trace.check(Check::OneSnapshotPerSlot, is_first, || format!("{} at {slot}", snapshot.volume));
             }
         }
     }
@@ -51,7 +50,8 @@ impl Reported {
             roots.insert(snapshot.content.root);
             self.living.insert(snapshot.content.root, snapshot.clone());
             if it.source.holders.contains(&world.hosts[host].key) && !is_whole_on(world, host, snapshot) {
-                world.trace.violated(RESTORABLE, &format!("the holder n{host} lacks blobs of {}", snapshot.id));
+                let what = format!("the holder n{host} lacks blobs of {}", snapshot.id);
+                world.trace.verdict(Check::SnapshotsAreWhole, Err(what));
             }
         }
         // A node that has just started shows nothing.

@@ -401,6 +401,11 @@ impl Fabric {
         self.lock().weather
     }
 
+    /// Whether the link from `a` to `b` drops all traffic.
+    pub(crate) fn is_cut(&self, a: NodeKey, b: NodeKey) -> bool {
+        self.lock().wire(a, b).cut
+    }
+
     /// Whether bytes pass in both directions between two nodes, on their connection or on one that `a` dials on demand.
     pub(crate) fn passes(&self, a: NodeKey, b: NodeKey) -> bool {
         let mut state = self.lock();

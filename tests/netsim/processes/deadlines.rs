@@ -34,19 +34,27 @@ impl Keeper {
         });
     }
 
+    pub(crate) fn is_hung(&self) -> bool {
+        self.lock().is_hung
+    }
+
     /// Makes the keeper hang until the node's client replaces it.
     pub(crate) fn hang(&self) {
-        self.lock().is_hung = true;
-        let keeper = self.clone();
+        if std::mem::replace(&mut self.lock().is_hung, true) {
+            return;
+        }
+        let (keeper, generation) = (self.clone(), self.lock().generation);
         let report = |keeper: &Self, is_silent| {
             keeper.lock().node.iter().for_each(|node| node.put(Input::Process(ProcessEvent::KeeperSilent(is_silent))));
         };
         tokio::spawn(async move {
             sleep(SILENT_AFTER).await;
-            report(&keeper, true);
+            report(&keeper, keeper.is_hung());
             sleep(KILLED_AFTER - SILENT_AFTER).await;
             report(&keeper, false);
-            keeper.die(true);
+            if keeper.lock().generation == generation {
+                keeper.die(true);
+            }
         });
     }
 }

@@ -108,7 +108,7 @@ async fn a_run_is_launched_stopped_kept_and_forgotten_once_acknowledged() {
     assert_eq!(bench.keeper.held(), 1);
     node.acknowledge(run);
     assert_eq!(bench.keeper.held(), 0);
-    assert_eq!(bench.trace.violations(), Vec::<String>::new());
+    assert_eq!(bench.trace.violations(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,10 +176,10 @@ async fn a_second_run_of_an_instance_and_unverified_bytes_are_found() {
     let bench = bench();
     let (mut node, _events) = bench.node();
     node.launch(bench.plan(1, Program::Runs));
-    assert!(bench.trace.violations()[0].starts_with("verified bytes only: on n0: web-0"));
+    assert!(bench.trace.violations()[0].invariant == Check::OnlyVerifiedBytes.text());
     bench.have_program();
     node.launch(bench.plan(3, Program::Runs));
-    assert!(bench.trace.violations()[1].starts_with("one run an instance: on n0: web-0"));
+    assert!(bench.trace.violations()[1].invariant == Check::OneRunPerInstance.text());
     bench.keeper.die(false);
     assert_eq!(bench.keeper.held(), 0);
 }

@@ -7,7 +7,7 @@ use narun_spec::ARGS_AND_ENV_LEN_MAX;
 
 use super::*;
 use crate::operations::anywhere;
-use crate::random_seeds::variable;
+use crate::seeds::variable;
 
 /// Overrides the number of changes to the largest spec.
 const CHANGES_VARIABLE: &str = "NARUN_SIM_CHANGES";

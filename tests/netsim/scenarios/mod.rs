@@ -35,8 +35,8 @@ use narun_engine::effect::Response;
 
 use crate::network::Mode;
 use crate::operations::{Deployment, Operation, service_name};
-use crate::random_seeds::{REST, SEED_VARIABLE, seeds};
-use crate::world::{Plan, World, simulate};
+use crate::seeds::{SEED_VARIABLE, seeds};
+use crate::world::{Plan, REST, World, simulate};
 use crate::{invariants, workload};
 
 /// Partitions some hosts from all others.

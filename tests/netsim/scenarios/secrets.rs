@@ -13,7 +13,7 @@ async fn store(world: &mut World, host: usize, name: &SecretName) {
     let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
     let asked = world.ask(host, Request::SealFor(Box::new(new.clone()))).await;
     let Some(Ok(Response::ToSeal { version, readers, .. })) = asked else { panic!("{asked:?}") };
-    let sealed = sealed_for(&readers);
+    let sealed = sealed_for(&readers, "value");
     let readers = readers.into_iter().map(|(reader, _)| reader).collect();
     let stored = world.ask(host, Request::PutSecret(Box::new(SealedSecret { new, version, readers, sealed }))).await;
     assert_eq!(stored, Some(Ok(Response::SecretStored { version })));

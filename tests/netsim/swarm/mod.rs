@@ -12,7 +12,7 @@ use narun_blobs::swarm::{Fault, Outcome, STALL_MAX};
 use self::links::{FAST, Tree};
 use self::transfer::{Host, Transfer, Trick};
 use crate::random::{millis, pick, stream};
-use crate::random_seeds::{seeds, variable};
+use crate::seeds::{seeds, variable};
 
 const SIZE: u64 = 64 << 20;
 

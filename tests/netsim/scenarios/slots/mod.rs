@@ -1,6 +1,8 @@
 //! Cron slots, each of which has exactly one run.
 
+mod apps;
 mod clocks;
+mod handovers;
 mod jobs;
 mod large;
 mod members;
@@ -16,9 +18,11 @@ mod time_limits;
 mod upgrades;
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
+use narun_engine::bugs::{Bug, Switch};
 use narun_ledger::command::CronKey;
 use narun_ledger::question::{Account, LedgerStatus};
 use narun_ledger::run::RunStatus;
@@ -162,4 +166,11 @@ fn every_second_has_its_run_on_three_nodes() {
         let Tally { slots, ran, .. } = audit(&mut world, &[spec]).await;
         assert!(slots == ran && slots >= 59, "{ran} of {slots}");
     });
+}
+
+/// Asserts that `test` fails with a message that contains `complaint` while the engine has `bug`.
+fn assert_caught(bug: Bug, test: fn(), complaint: &str) {
+    let _switch = Switch::on(bug);
+    let failure = catch_unwind(AssertUnwindSafe(test)).expect_err("the bug is not caught");
+    assert!(failure.downcast_ref::<String>().is_some_and(|text| text.contains(complaint)));
 }

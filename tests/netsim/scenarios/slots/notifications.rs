@@ -19,7 +19,7 @@ async fn add(world: &mut World, format: Format) {
     let new = NewSecret { name: secret, description: None, services: None, nodes: None };
     let asked = world.ask(0, Request::SealFor(Box::new(new.clone()))).await;
     let Some(Ok(Response::ToSeal { version, readers, .. })) = asked else { panic!("{asked:?}") };
-    let (sealed, readers) = (sealed_for(&readers), readers.into_iter().map(|(reader, _)| reader).collect());
+    let (sealed, readers) = (sealed_for(&readers, "value"), readers.into_iter().map(|(reader, _)| reader).collect());
     let every_seconds = (format == Format::Heartbeat).then_some(1);
     let target = Target { format, origin: String::new(), kinds: [].into(), names: [].into(), every_seconds };
     let sealed = Box::new(SealedSecret { new, version, readers, sealed });

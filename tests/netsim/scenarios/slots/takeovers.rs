@@ -2,6 +2,7 @@
 
 use narun_engine::input::Request;
 use narun_ledger::run::Run;
+use narun_spec::backup::{Backup, Failover};
 use narun_spec::{Concurrency, CronPolicy, OnNodeLoss};
 
 use super::*;
@@ -379,5 +380,21 @@ fn a_node_whose_ledger_cannot_be_written_ends_and_comes_back() {
         world.run_for(Duration::from_secs(10)).await;
         done(&mut world, leader, Operation::Start(service_name("tick"))).await;
         assert_eq!(audit(&mut world, &[spec]).await.missed, 0);
+    });
+}
+
+#[test]
+fn every_node_reports_a_singleton_that_keeps_failing() {
+    scenario_with_ledger("every_node_reports_a_singleton_that_keeps_failing", 3, async |mut world| {
+        let program = Program::Ends { code: 3, after_ms: 100 };
+        let mut failing = Deployment::new("db", "a", anywhere(1)).volume("data").program(program);
+        failing.volumes[0].backup = Some(Backup { schedule: Some("0 0 29 2 *".to_owned()), ..Backup::default() });
+        failing.failover = Some(Failover { after_seconds: 10 });
+        deployed(&mut world, 0, failing).await;
+        world.run_for(Duration::from_secs(60)).await;
+        for host in 0..3 {
+            let codes: Vec<_> = world.view(host).problems.iter().map(|problem| problem.code.words().0).collect();
+            assert_eq!(codes, ["crash-loop"], "at n{host}");
+        }
     });
 }

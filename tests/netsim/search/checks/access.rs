@@ -1,0 +1,114 @@
+//! A token does no more than it was given, and secrets stay private.
+
+use narun_core::confinement::Reach;
+use narun_core::ids::ServiceName;
+use narun_crdt::notification::Format;
+use narun_engine::input::Request;
+use narun_engine::view::View;
+use narun_spec::ServiceSpec;
+
+use super::{Verdicts, verdict};
+use crate::invariants::Check;
+use crate::search::history::{History, Release, Token};
+use crate::search::names::{PASSWORD, team_of};
+use crate::search::operations::{Kind, subject_of};
+use crate::search::runs::Run;
+use crate::world::World;
+
+/// The requests that the manual reserves for the role `admin`.
+const RESERVED: [Kind; 15] = [
+    Kind::CreateToken,
+    Kind::RevokeToken,
+    Kind::PutTokenRule,
+    Kind::DeleteTokenRule,
+    Kind::CreateTicket,
+    Kind::RevokeTicket,
+    Kind::Leave,
+    Kind::RemoveNode,
+    Kind::AddressNode,
+    Kind::Upgrades,
+    Kind::Settings,
+    Kind::Notify,
+    Kind::BackupTargets,
+    Kind::ChangeAcme,
+    Kind::SetApiRoute,
+];
+
+/// The verdicts that apply if a token's request succeeds at `host`, which shows `view`.
+pub(in crate::search) fn judge(
+    token: &Token,
+    request: &Request,
+    host: usize,
+    view: &View,
+    history: &History,
+) -> Verdicts {
+    let (kind, subject, grant) = (Kind::of(request), subject_of(request), &token.grant);
+    let is_foreign = grant.is_scoped() && !subject.is_empty() && team_of(&subject) != Some(token.team);
+    let account = view.certificates.settings.external_account.as_ref();
+    let trespass = match () {
+        () if token.revoked_at.contains(&host) => Some("it was revoked"),
+        () if request.is_reading() => None,
+        () if matches!(request, Request::RevokeToken { id } if *id == token.id) => None,
+        () if RESERVED.contains(&kind) => Some("it is no administrator's"),
+        () if is_foreign => Some("that is outside its scope"),
+        () if account.is_some_and(|it| it.secret.as_str() == subject)
+            && matches!(kind, Kind::DeleteSecret | Kind::PutSecret) =>
+        {
+            Some("the settings of an administrator use that")
+        }
+        () => None,
+    };
+    let what = || format!("{} {subject} succeeds, although {}", kind.name(), trespass.unwrap_or_default());
+    let mut verdicts = vec![verdict(Check::TokensStayWithinGrants, trespass.is_none(), what)];
+    let specs: Vec<&ServiceSpec> = match request {
+        Request::Deploy(deploy) if !deploy.dry_run => vec![&deploy.spec],
+        Request::Up(up) if !up.dry_run => up.parts.iter().map(|part| &part.spec).collect(),
+        _ => Vec::new(),
+    };
+    let claimed = specs.into_iter().filter(|spec| grant.is_scoped() && claims(spec).next().is_some());
+    verdicts.extend(claimed.map(|spec| (Check::ClaimsHaveOwners, judge_claims(spec, host, view, history))));
+    verdicts
+}
+
+/// What only one service can have.
+fn claims(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    let ports = spec.ports.iter().filter_map(|port| Some(format!("the port {}", port.port?)));
+    spec.traffic.routes.iter().map(|route| format!("the host {}", route.host)).chain(ports)
+}
+
+fn judge_claims(spec: &ServiceSpec, host: usize, view: &View, history: &History) -> Result<(), String> {
+    let is_foreign = |name: &ServiceName| team_of(name.as_str()) != team_of(spec.name.as_str());
+    let living = view.services.iter().map(|service| (&*service.current.spec, ""));
+    let deleted = history.deleted.iter().filter(|((at, name), _)| *at == host && view.service(name.as_str()).is_none());
+    let had = |claim: &String| {
+        view.service(spec.name.as_str()).is_some_and(|own| claims(&own.current.spec).any(|it| it == *claim))
+    };
+    for (other, state) in living.chain(deleted.map(|(_, spec)| (&**spec, ", which can be restored"))) {
+        let taken = claims(spec).find(|claim| !had(claim) && claims(other).any(|theirs| theirs == *claim));
+        if let Some(claim) = taken.filter(|_| is_foreign(&other.name)) {
+            return Err(format!("{} takes {claim} of {}{state}", spec.name, other.name));
+        }
+    }
+    Ok(())
+}
+
+/// A program that a token has deployed runs as one of the token's users, without privileges.
+pub(in crate::search) fn started(world: &World, run: &Run, release: &Release) {
+    let Some(grant) = &release.grant else { return };
+    let confinement = &run.plan.confinement;
+    let is_ordinary = confinement.user.as_ref().is_some_and(|user| grant.run_as.contains(user))
+        && confinement.capabilities.is_none()
+        && confinement.reach != Some(Reach::Host);
+    world.trace.check(Check::TokensStayWithinGrants, is_ordinary, || {
+        format!("{} runs with {confinement:?}", run.plan.instance)
+    });
+}
+
+pub(in crate::search) fn check_notifications(world: &World) {
+    for delivery in world.hosts.iter().flat_map(|host| host.receiver.received(Format::Webhook)) {
+        for notice in &delivery.message.notices {
+            let what = || format!("{} of {}: {}", notice.about.code, notice.about.name(), notice.message);
+            world.trace.check(Check::SecretsStayPrivate, !notice.message.contains(PASSWORD), what);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Programs find the rows that they have written.
+//!
+//! Every instance with volumes writes a row each second. A *store* is what its user thinks of as the instance's data:
+//! one path of one instance, whatever the volume and the service are called by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{ServiceName, VolumeId};
+use narun_crdt::notification::{Format, State};
+use narun_engine::view::VolumeView;
+use narun_spec::Placement;
+
+use super::{Verdicts, verdict};
+use crate::invariants::Check;
+use crate::search::faults::Fault;
+use crate::search::history::{History, Release};
+use crate::search::operations::Kind;
+use crate::search::runs::{Run, Runs};
+use crate::volumes::Rows;
+use crate::world::World;
+
+/// The role, the index and the path, and the host if several hosts have an instance with that index.
+type StoreKey = (String, u32, String, Option<usize>);
+
+struct Store {
+    /// The rows that the last start found, and those written since.
+    rows: Rows,
+    volume: VolumeId,
+    /// The copies on which instances have started, in order: each a host, and the volume's installation there.
+    copies: Vec<(usize, u64)>,
+}
+
+#[derive(Default)]
+pub(in crate::search) struct Data {
+    stores: BTreeMap<StoreKey, Store>,
+    next_row: u64,
+    /// The services of which a failover has dropped rows, each with whether that was reported.
+    dropped: BTreeMap<ServiceName, bool>,
+}
+
+fn key(run: &Run, release: &Release, path: &str) -> StoreKey {
+    let has_one_home = match &release.spec.placement {
+        Placement::Cluster { .. } => true,
+        Placement::Named(places) => places.len() == 1,
+        Placement::EachNode { .. } => false,
+    };
+    (release.role.clone(), run.plan.instance.index, path.to_owned(), (!has_one_home).then_some(run.host))
+}
+
+impl Data {
+    /// Compares what a new instance finds in its volumes with what was written.
+    pub(in crate::search) fn started(&mut self, world: &World, history: &History, run: &Run, release: &Release) {
+        for given in &run.plan.volumes {
+            let found = world.hosts[run.host].keeper.with_volumes(|volumes| {
+                volumes.present.get(&given.id).map(|volume| (volume.rows.clone(), volume.installation))
+            });
+            let Some((rows, installation)) = found else { continue };
+            let (key, copy) = (key(run, release, &given.path), (run.host, installation));
+            let mut copies = Vec::new();
+            if let Some(store) = self.stores.remove(&key).filter(|store| !store.rows.is_empty()) {
+                if rows.is_empty() && installation == 0 {
+                    world
+                        .trace
+                        .verdict(Check::NoEmptyVolume, judge_empty(world, history, run, release, &store, &given.id));
+                } else if store.volume == given.id {
+                    self.judge_rows(world, history, run, &store, &rows);
+                    judge_copy(world, history, run, &store, copy);
+                    copies = store.copies;
+                }
+            }
+            copies.push(copy);
+            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies });
+        }
+    }
+
+    fn judge_rows(&mut self, world: &World, history: &History, run: &Run, store: &Store, rows: &Rows) {
+        let (service, missing) = (run.service(), store.rows.difference(rows).count());
+        if history.rewound.contains(service) || history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes]) {
+            return;
+        }
+        let is_disturbed = !history.faults.is_empty() || history.has_any(&[Kind::End]) || history.had_departure();
+        if missing > 0 && is_disturbed && history.releases_of(service).any(|it| it.spec.failover.is_some()) {
+            self.dropped.insert(service.clone(), false);
+            return;
+        }
+        let what = || format!("{} on n{} lacks {missing} rows{}", store.volume, run.host, cause(history, run, store));
+        world.trace.check(Check::RowsSurvive, missing == 0, what);
+    }
+
+    /// Lets every instance write a row, and looks for lost volumes and for reports of dropped rows.
+    pub(in crate::search) fn each_second(&mut self, world: &World, history: &History, runs: &Runs) {
+        for run in runs.0.values().filter(|run| run.is_instance() && run.program.serves()) {
+            let Some(release) = history.release(run.service(), &run.plan.args) else { continue };
+            for given in &run.plan.volumes {
+                self.next_row += 1;
+                let write = |rows: &mut Rows| rows.insert(self.next_row);
+                world.hosts[run.host]
+                    .keeper
+                    .with_volumes(|it| it.present.get_mut(&given.id).map(|it| write(&mut it.rows)));
+                let store = self.stores.get_mut(&key(run, release, &given.path));
+                let is_here = |store: &&mut Store| store.copies.last().is_some_and(|(host, _)| *host == run.host);
+                store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
+            }
+        }
+        for host in &world.hosts {
+            for id in host.keeper.with_volumes(|volumes| std::mem::take(&mut volumes.destroyed)) {
+                let what = || format!("{} has removed {id} within a day", host.name);
+                world.trace.check(Check::LastCopiesStay, history.purged.contains(&id.instance.service), what);
+            }
+        }
+        for (service, is_reported) in self.dropped.iter_mut().filter(|(_, is_reported)| !**is_reported) {
+            *is_reported = is_loss_reported(world, service);
+        }
+    }
+
+    pub(in crate::search) fn verdicts(&self, history: &History) -> Verdicts {
+        let judge = |(service, is_reported): (&ServiceName, &bool)| {
+            let what = || format!("a failover has dropped rows of {service}");
+            verdict(Check::LossesAreReported, *is_reported || history.has(service, &[Kind::Delete]), what)
+        };
+        self.dropped.iter().map(judge).collect()
+    }
+}
+
+fn judge_empty(
+    world: &World,
+    history: &History,
+    run: &Run,
+    release: &Release,
+    store: &Store,
+    id: &VolumeId,
+) -> Result<(), String> {
+    let services = [run.service(), &store.volume.instance.service];
+    let asks = [Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes];
+    let was_asked = services.iter().any(|it| history.has(it, &asks) || history.rewound.contains(*it));
+    let was_warned = release.notes.iter().any(|note| note.contains(&format!("volume `{}`", store.volume.name)));
+    // A departure lists the volumes that stay behind.
+    let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
+    let was_left =
+        store.copies.last().is_some_and(|(host, _)| history.departing.contains(host) || !world.is_member(*host));
+    if was_asked
+        || was_warned
+        || (was_left && !(release.spec.failover.is_some() && world.runs(run.host) && has_snapshot()))
+    {
+        return Ok(());
+    }
+    let has_vanished = history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
+    let knows_other_copy = || {
+        let is_other = |it: &VolumeView| it.id == *id && it.node_key != world.hosts[run.host].key;
+        !world.runs(run.host) || has_vanished || world.view(run.host).volumes.iter().any(is_other)
+    };
+    let cause = match () {
+        () if id.instance.service != store.volume.instance.service => format!(", after {} was renamed", services[1]),
+        () if id.name != store.volume.name => format!(", in place of the volume `{}`", store.volume.name),
+        () if was_left && !has_vanished => ", although it has a snapshot of the node that left".to_owned(),
+        () if store.copies.iter().all(|(host, _)| *host != run.host) && !knows_other_copy() => {
+            ", because that node has not heard of its volume elsewhere".to_owned()
+        }
+        () => cause(history, run, store),
+    };
+    Err(format!("{id} on n{} is empty{cause}", run.host))
+}
+
+/// What has happened to the hosts of a store.
+fn cause(history: &History, run: &Run, store: &Store) -> String {
+    let hosts: BTreeSet<usize> = store.copies.iter().map(|(host, _)| *host).collect();
+    match history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(host) if hosts.contains(host))) {
+        true => ", after its directory has vanished".to_owned(),
+        false if hosts.contains(&run.host) && hosts.len() == 1 => String::new(),
+        false => format!(", and was on the hosts {hosts:?} before"),
+    }
+}
+
+/// A singleton never returns to a copy of its data that it has left, unless users ask for that.
+fn judge_copy(world: &World, history: &History, run: &Run, store: &Store, copy: (usize, u64)) {
+    let service = run.service();
+    let is_guarded = history.releases_of(service).all(|release| release.spec.singleton)
+        && !history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes]);
+    if is_guarded && store.copies.last() != Some(&copy) {
+        let what = || format!("{service} runs on {copy:?} after {:?}", store.copies);
+        world.trace.check(Check::NoReturn, !store.copies.contains(&copy), what);
+    }
+}
+
+/// Whether a problem or a notification tells of data that a service has lost.
+fn is_loss_reported(world: &World, service: &ServiceName) -> bool {
+    let is_about = |name: &str| name.starts_with(service.as_str());
+    let is_in_status = world.up().into_iter().any(|host| {
+        let problems = world.view(host).problems.clone();
+        problems.iter().any(|it| is_about(&it.subject) && it.code.words().0 == "volume-kept-aside")
+    });
+    let mut notices =
+        world.hosts.iter().flat_map(|host| host.receiver.received(Format::Webhook)).flat_map(|it| it.message.notices);
+    is_in_status || notices.any(|notice| notice.state == State::Occurred && is_about(notice.about.name()))
+}

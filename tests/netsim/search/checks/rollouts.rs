@@ -1,0 +1,207 @@
+//! What must hold throughout rollouts, judged by what the keepers did.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::{BlobHash, RunId, ServiceName};
+use narun_engine::apps::view::AppOutcome;
+use narun_engine::services::rollbacks::ROLLBACK;
+use narun_engine::view::{InstanceView, ServiceView};
+use narun_spec::RunMode;
+
+use crate::invariants::Check;
+use crate::program::mark_in;
+use crate::search::faults::Fault;
+use crate::search::history::{History, Release};
+use crate::search::names::team_of;
+use crate::search::operations::Kind;
+use crate::search::runs::{Run, Runs};
+use crate::world::World;
+
+/// How long a run must live to have been ready: the shortest uptime that narun requires, less two steps of the world.
+const HEALTHY_AFTER: Duration = Duration::from_millis(400);
+
+/// The requests that may stop the only instance of a service.
+const STOPPING: [Kind; 8] = [
+    Kind::Stop,
+    Kind::StopWithRuns,
+    Kind::Delete,
+    Kind::DeleteApp,
+    Kind::Scale,
+    Kind::RestartInstance,
+    Kind::Rebalance,
+    Kind::Up,
+];
+
+type Sections = (Arc<Vec<Arc<ServiceView>>>, Arc<Vec<InstanceView>>);
+
+#[derive(Default)]
+pub(in crate::search) struct Rollouts {
+    /// The mark and the launch hash of each `preDeploy` command.
+    commands: BTreeSet<(String, BlobHash)>,
+    /// The releases of which an instance has started, and those of which one has run well.
+    started: BTreeSet<(ServiceName, String)>,
+    healthy: BTreeSet<(ServiceName, String)>,
+    /// The runs that their nodes have shown as ready.
+    ready: BTreeSet<RunId>,
+    rollbacks: BTreeSet<(ServiceName, String)>,
+    /// What each host showed at the last check.
+    shown: BTreeMap<usize, Sections>,
+}
+
+impl Rollouts {
+    /// Checks what has happened since the last call, which must be at most one step of the world ago.
+    pub(in crate::search) fn check(&mut self, world: &World, history: &History, runs: &Runs) {
+        for host in &world.hosts {
+            let (commands, stops) = host.keeper.with_evidence(|evidence| evidence.take());
+            for (service, mark, launch_hash) in commands {
+                // A restart after a failure is a new revision, with another launch hash.
+                let is_first = self.commands.insert((mark.clone(), launch_hash))
+                    && !self.started.contains(&(service.clone(), mark.clone()));
+                if history.was_always_plain(&service) && !history.has(&service, &[Kind::Delete, Kind::DeleteApp]) {
+                    world
+                        .trace
+                        .check(Check::PreDeployOnce, is_first, || format!("{service} {mark} again on {}", host.name));
+                }
+            }
+            for (service, run, is_alone) in stops.into_iter().filter(|(_, run, _)| self.ready.contains(run)) {
+                let is_undisturbed = history.was_always_plain(&service)
+                    && history.releases_of(&service).all(|release| release.spec.updates.start_first)
+                    && history
+                        .releases_of(&service)
+                        .zip(history.releases_of(&service).skip(1))
+                        .all(|(one, next)| one.spec.placement == next.spec.placement)
+                    && !history.has(&service, &STOPPING)
+                    && !history.has_any(&[
+                        Kind::ChangeSecret,
+                        Kind::DrainNode,
+                        Kind::End,
+                        Kind::DrainForShutdown,
+                        Kind::Leave,
+                        Kind::RemoveNode,
+                    ]);
+                if is_undisturbed {
+                    world
+                        .trace
+                        .check(Check::ReadyStays, !is_alone, || format!("{run:?} of {service} on {}", host.name));
+                }
+            }
+        }
+        for run in runs.0.values().filter(|run| run.is_instance() && run.since.elapsed() >= HEALTHY_AFTER) {
+            let is_checked =
+                || history.release(run.service(), &run.plan.args).is_some_and(|it| it.spec.health.is_some());
+            if run.since.elapsed() < 2 * HEALTHY_AFTER
+                && (run.program != crate::program::Program::Sick || !is_checked())
+            {
+                self.healthy.insert((run.service().clone(), run.mark()));
+            }
+        }
+        world.up().into_iter().for_each(|host| self.check_view(world, history, host));
+    }
+
+    fn check_view(&mut self, world: &World, history: &History, host: usize) {
+        let view = world.view(host);
+        let before = self.shown.insert(host, (view.services.clone(), view.instances.clone()));
+        if before.as_ref().is_none_or(|(_, instances)| !Arc::ptr_eq(instances, &view.instances)) {
+            let own = view.instances.iter().filter(|one| one.node_key == world.hosts[host].key);
+            self.ready.extend(own.filter(|one| one.ready).filter_map(|one| one.run));
+        }
+        if before.is_some_and(|(services, _)| Arc::ptr_eq(&services, &view.services)) {
+            return;
+        }
+        // The rollback of a deleted app restores its last revision, and an app is healthy without its stopped parts.
+        let is_judged = |name| {
+            let is_stopped_part =
+                view.apps.owners.contains_key(name) && history.has(name, &[Kind::Stop, Kind::StopWithRuns]);
+            history.was_always_plain(name) && !history.has(name, &[Kind::DeleteApp]) && !is_stopped_part
+        };
+        for service in view.services.iter().filter(|service| is_judged(&service.name)) {
+            for revision in service.history.iter().filter(|it| it.cause == ROLLBACK && it.spec.mode == RunMode::Service)
+            {
+                if self.rollbacks.insert((service.name.clone(), revision.id.clone())) && !revision.stopped {
+                    let target = (service.name.clone(), mark_in(&revision.spec.args));
+                    let what = || format!("{} of {} returns to {}", revision.id, service.name, target.1);
+                    world.trace.check(Check::TargetWasHealthy, self.healthy.contains(&target), what);
+                }
+            }
+        }
+    }
+
+    /// Checks an instance that has just started.
+    pub(in crate::search) fn started(
+        &mut self,
+        world: &World,
+        history: &History,
+        runs: &Runs,
+        run: &Run,
+        release: &Release,
+    ) {
+        let (service, mark) = (run.service(), run.mark());
+        let is_new = self.started.insert((service.clone(), mark.clone()));
+        if run.plan.lease_until.is_some() {
+            let hosts: Vec<_> =
+                runs.instances(service).filter(|it| it.plan.lease_until.is_some()).map(|it| it.host).collect();
+            world.trace.check(Check::OneSingleton, hosts.len() == 1, || format!("{service} runs on {hosts:?}"));
+        }
+        if release.follows_pre_deploy || (!release.is_part && !release.spec.pre_deploy.is_empty()) {
+            let has_run = self.commands.iter().any(|(of, _)| *of == mark);
+            // An edit can give a part a command of its own, for which the other parts do not wait.
+            let is_awaited = |other: &Run| other.service() == service || history.was_always_plain(other.service());
+            let mut commands = runs.0.values().filter(|other| !other.plan.instead.is_empty());
+            let is_running = is_new && commands.any(|other| other.mark() == mark && is_awaited(other));
+            // A deleted part can be restored without its app.
+            if history.was_always_plain(service) && !(release.is_part && history.has(service, &[Kind::Restore])) {
+                world.trace.check(Check::PreDeployFirst, has_run && !is_running, || {
+                    format!("{} runs {mark}", run.plan.instance)
+                });
+            }
+        }
+        if release.is_part && world.runs(run.host) {
+            check_return(world, history, run);
+        }
+    }
+}
+
+/// An instance of an automatic rollback gets the code and the secrets that its part ran before the failed `up`.
+fn check_return(world: &World, history: &History, run: &Run) -> Option<()> {
+    let (view, service) = (world.view(run.host), run.service());
+    let (failed, before) = history.before_up.get(team_of(service.as_str())?)?;
+    let app = view.apps.all.get(&view.apps.owners.get(service)?.app)?;
+    let rollback = &app.current.revision;
+    let is_of_rollback = rollback.undoes.is_some() && rollback.parent == Some(*failed);
+    let part = rollback.part(service).filter(|part| is_of_rollback && view.apps.owners[service].stamp == part.stamp)?;
+    let (mark, values) = before
+        .get(&part.service)
+        .filter(|_| run.plan.revision == view.service(service.as_str()).map_or(0, |it| it.current.number))?;
+    let own_values = |values: &[String]| {
+        run.plan
+            .secrets
+            .iter()
+            .zip(values)
+            .filter(|(it, _)| it.name.as_str().ends_with("PASSWORD"))
+            .map(|(_, value)| value.clone())
+            .collect::<Vec<_>>()
+    };
+    let result = match () {
+        () if run.mark() != *mark => {
+            let is_incomplete = |it: &narun_engine::apps::view::AppRevisionView| {
+                it.revision.tag == *mark && it.outcome != AppOutcome::Healthy
+            };
+            let cause = match () {
+                () if app.history.iter().any(is_incomplete) => ", whose revision had not completed",
+                () if history.had_fault(|fault| matches!(fault, Fault::Partition(_))) => {
+                    ", whose revision had not completed on both sides of a partition"
+                }
+                () => "",
+            };
+            Err(format!("{service} returns to {} instead of {mark}{cause}", run.mark()))
+        }
+        () if own_values(&run.values()) != own_values(values) => {
+            Err(format!("{service} keeps the secrets of the failed deploy"))
+        }
+        () => Ok(()),
+    };
+    world.trace.verdict(Check::FailedDeployChangesNothing, result);
+    Some(())
+}

@@ -1,0 +1,177 @@
+//! Operations on apps. An app has a database, a web service that depends on it, a worker, and at times a fourth part.
+
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+use serde_json::json;
+
+use narun_core::ids::ServiceName;
+use narun_engine::apps::{AppRollback, NewPart, Up};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_spec::ServiceSpec;
+use narun_spec::inherit::Given;
+
+use super::secrets::{password, secret_name, store};
+use super::services::{release_of, upload};
+use crate::operations::service_name;
+use crate::search::files::{AppFile, Part, Template};
+use crate::search::history::Release;
+use crate::search::script::Area;
+use crate::search::user::User;
+
+/// The first name of each part, and the name that it gets when it is renamed.
+const NAMES: [(&str, &str); 4] = [(STORE, "vault"), (FRONT, "face"), ("queue", "line"), (EXTRA, "bonus")];
+const STORE: &str = "store";
+const FRONT: &str = "front";
+const EXTRA: &str = "extra";
+
+pub(in crate::search) async fn up(mut user: User) -> Option<()> {
+    let last = user.with_history(|history| history.app_files.get(user.team).cloned());
+    let mut file = last.filter(|_| user.careful.is_none()).unwrap_or_else(|| template(&mut user));
+    let mark = format!("m{}", user.with_history(|history| history.next()));
+    if file.password.is_some() && user.dares(0.3) {
+        file.password = Some(password(&mut user));
+    } else {
+        change(&mut user, &mut file, &mark);
+    }
+    deploy(&mut user, file, mark).await
+}
+
+fn template(user: &mut User) -> AppFile {
+    let password = user.stream.random_bool(0.6).then(|| password(user));
+    let mut parts: Vec<Part> = NAMES[..3].iter().map(|(role, _)| part(user, role, password.is_some())).collect();
+    if user.stream.random_bool(0.7) {
+        parts[1].file.fields.insert("preDeploy".to_owned(), json!(["ends", "0", "400"]));
+    }
+    AppFile { parts, password }
+}
+
+fn part(user: &mut User, role: &'static str, has_password: bool) -> Part {
+    let template = match role {
+        STORE => Template::Database,
+        FRONT if user.setup.has(Area::Traffic) => Template::Web,
+        _ => Template::Worker,
+    };
+    let mut file = user.author().template(template);
+    file.fields.remove("preDeploy");
+    if role == STORE && !user.setup.has(Area::Volumes) {
+        file.fields.retain(|field, _| !["failover", "singleton"].contains(&field.as_str()));
+        file.fields["volumes"] = json!([{"name": "data", "path": "data"}]);
+    }
+    if let Some(routes) = file.fields.get_mut("routes") {
+        *routes = json!([{"host": format!("app.{}.test", user.team), "tls": "off"}]);
+    }
+    if has_password && role != STORE {
+        file.fields.insert("env".to_owned(), json!({"PASSWORD": {"secret": format!("{}.PASSWORD", user.team)}}));
+    }
+    Part { name: role, role, file }
+}
+
+/// Gives the app new code, which may be broken, and now and then adds, removes, renames or edits a part.
+fn change(user: &mut User, app: &mut AppFile, mark: &str) {
+    if user.dares(0.3) && app.parts.pop_if(|part| part.role == EXTRA).is_none() {
+        app.parts.push(part(user, EXTRA, app.password.is_some()));
+    }
+    let chosen = user.stream.random_range(0..app.parts.len());
+    let mut is_changed = false;
+    if user.setup.has_edits && user.dares(0.3) {
+        let Part { name, role, file } = &mut app.parts[chosen];
+        match NAMES.iter().find(|(first, _)| first == role).filter(|_| user.dares(0.3)) {
+            Some((first, second)) => *name = if name == first { second } else { first },
+            None => user.author().edit(file),
+        }
+        is_changed = true;
+    }
+    for (place, Part { role, file, .. }) in app.parts.iter_mut().enumerate() {
+        if *role == STORE && !file.mark.is_empty() && !(is_changed && place == chosen) {
+            continue;
+        }
+        file.program = crate::program::Program::Runs;
+        if place == chosen && *role != STORE && user.dares(0.9) {
+            file.program = user.author().program(file);
+        }
+        if let Some(command) = file.fields.get_mut("preDeploy") {
+            *command = json!(["ends", u8::from(user.dares(0.2)).to_string(), "400"]);
+        }
+        user.author().release(file, mark.to_owned());
+    }
+}
+
+/// What `narun up -y` does: a dry run, the upload, the secrets, and the deploy.
+async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
+    let (app, secret) = (user.app(), secret_name(&format!("{}.PASSWORD", user.team)));
+    let last = user.with_history(|history| history.app_files.get(user.team).and_then(|last| last.password.clone()));
+    let is_new = file.password != last || user.view().secrets.iter().all(|known| known.name != secret);
+    let secrets = file.password.iter().map(|_| (secret.clone(), is_new)).collect();
+    let (parts, releases): (Vec<NewPart>, Vec<Release>) =
+        file.parts.iter().map(|part| new_part(user, &file, part)).unzip();
+    for Part { name, file, .. } in &file.parts {
+        user.say(&format!("{name} as {}, {:?}: {}", file.mark, file.program, json!(file.fields)));
+    }
+    let check = Up { app, tag, commit: None, parts, secrets, remove: all_parts(user), dry_run: true };
+    let Response::AppRevised(checked) = user.send(Request::Up(Box::new(check.clone()))).await? else { return None };
+    user.with_history(|history| {
+        for (release, part) in releases.into_iter().zip(&file.parts) {
+            let notes = checked.parts.iter().flat_map(|part| part.notes.clone()).collect();
+            let key = (release.spec.name.clone(), part.file.mark.clone());
+            history.releases.entry(key).or_insert(Release { notes, ..release });
+        }
+    });
+    user.journal.add_parts(check.parts.iter().map(|part| part.spec.name.clone()));
+    for part in &check.parts {
+        upload(user, &part.images).await;
+    }
+    if let Some(value) = file.password.as_ref().filter(|_| is_new) {
+        store(user, secret, value).await?;
+    }
+    let changes = user.with_history(|history| history.changes_of(user.team));
+    let up = Up { secrets: Default::default(), dry_run: false, ..check };
+    let Response::AppRevised(revised) = user.send(Request::Up(Box::new(up))).await? else { return None };
+    user.with_history(|history| {
+        history.app_files.insert(user.team, file);
+        if let Some(id) = revised.id.filter(|_| revised.changed && history.changes_of(user.team) == changes + 1) {
+            history.before_up.insert(user.team, (id, user.running.clone()));
+        }
+    });
+    Some(())
+}
+
+fn new_part(user: &User, app: &AppFile, Part { name, role, file }: &Part) -> (NewPart, Release) {
+    let (release, images) = release_of(user, &part_name(user, name), file);
+    let has_pre_deploy = |part: &Part| part.role == FRONT && part.file.fields.contains_key("preDeploy");
+    let part = NewPart {
+        name: service_name(name),
+        spec: ServiceSpec::clone(&release.spec),
+        images,
+        files: Vec::new(),
+        depends_on: (*role == FRONT).then(|| service_name(app.parts[0].name)).into_iter().collect(),
+        has_pre_deploy: *role == FRONT && file.fields.contains_key("preDeploy"),
+        stopped: false,
+        given: Given::in_file(&json!(file.fields).to_string()),
+    };
+    let follows_pre_deploy = *role != STORE && app.parts.iter().any(has_pre_deploy);
+    (part, Release { role: part_name(user, role).to_string(), is_part: true, follows_pre_deploy, ..release })
+}
+
+fn part_name(user: &User, name: &str) -> ServiceName {
+    service_name(&format!("{}-{name}", user.team))
+}
+
+fn all_parts(user: &User) -> BTreeSet<ServiceName> {
+    NAMES.iter().flat_map(|(first, second)| [part_name(user, first), part_name(user, second)]).collect()
+}
+
+pub(super) async fn roll_back(user: User) -> Option<()> {
+    let rollback = AppRollback { app: user.app(), revision: None, remove: all_parts(&user), dry_run: false };
+    user.ask(Request::RollBackApp(Box::new(rollback))).await
+}
+
+pub(super) async fn down(user: User) -> Option<()> {
+    let view = user.view();
+    user.send(Request::DeleteApp { app: user.app(), keep_data: None }).await?;
+    let parts = view.services.iter().filter(|service| all_parts(&user).contains(&service.name));
+    let parts = parts.map(|service| ((user.host, service.name.clone()), service.current.spec.clone()));
+    user.with_history(|history| history.deleted.extend(parts));
+    Some(())
+}
