@@ -61,6 +61,12 @@ for package in "${conda_packages[@]}"; do
     PATH=$PATH:$installed/$package/bin
 done
 
+# Released versions, for the upgrade tests. They are skipped without them.
+if [[ -z ${NARUN_TEST_RELEASES-} && -d ../shared/releases ]]; then
+    NARUN_TEST_RELEASES=$(realpath ../shared/releases)
+    export NARUN_TEST_RELEASES
+fi
+
 missing_packages() {
     local entry program packages
     for entry in "${programs[@]}"; do

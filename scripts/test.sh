@@ -4,7 +4,7 @@
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
 #   scripts/test.sh --all         all tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
-#   scripts/test.sh --long        all tests with larger simulations, then the sandbox and the packages in virtual machines
+#   scripts/test.sh --long        all tests with larger simulations, new seeds, the chaos test, and virtual machines
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
 #   scripts/test.sh -O ARG...     the same in the optimized build of --all, for many seeds
 #
@@ -25,12 +25,6 @@ test_seconds_max=1200
 
 # Property tests try the same cases each time, so that a change is judged by what it changes. Another number tries others.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
-
-# Released versions, for the upgrade tests. They are skipped without them.
-if [[ -z ${NARUN_TEST_RELEASES-} && -d ../shared/releases ]]; then
-    NARUN_TEST_RELEASES=$(realpath ../shared/releases)
-    export NARUN_TEST_RELEASES
-fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -59,13 +53,15 @@ optimized() {
     run_selected
 }
 
-# Every quarter of an hour of every calendar, clusters of 200 nodes, 20,000 slots under overlapping faults, and eight hours
-# of cluster time under lasting faults. Virtual machines need root.
+# Every quarter of an hour of every calendar, clusters of 200 nodes, 1,000 new seeds of the search, and at least half an
+# hour of chaos with a new seed. The chaos test and the virtual machines need root.
 long() {
     test_seconds_max=$((12 * 3600))
-    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SEEDS=200 NARUN_SIM_SLOTS=20000 NARUN_SIM_HOURS=8 \
-        NARUN_TRIAL_SLOTS=14000 optimized 'quick|all'
+    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_TRIAL_SLOTS=14000 optimized 'quick|all'
     summarize ''
+    NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
+        --exact search::tests::seeds --nocapture
+    tests/chaos/run --minutes 30 --require-coverage
     scripts/vm.sh setup systemd
     NARUN_BIN=${CARGO_TARGET_DIR:-target}/debug/narun DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/package.sh
     scripts/package-tests.sh

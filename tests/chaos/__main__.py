@@ -16,7 +16,7 @@ from .buckets import start_buckets
 from .cluster import Cluster
 from .known import can_continue
 from .network import start_router
-from .plan import Plan
+from .plan import FIRST_STEPS, Plan
 from .programs import Programs
 from .report import Report
 from .setup import set_up
@@ -27,6 +27,8 @@ from .world import World
 
 # A run of a given duration replaces its cluster after this many steps, to draw other settings.
 STEPS_PER_CLUSTER = 12
+# With `--require-coverage`, a run takes up to this many times its duration, and its clusters then take fewer steps.
+OVERTIME_FACTOR = 4
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -40,7 +42,11 @@ def parse_arguments() -> argparse.Namespace:
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--minutes", type=float, default=4, help="start no step after this time [default: 4]")
     length.add_argument("--steps", type=int, help="run this many steps instead, however long they take")
-    parser.add_argument("--require-coverage", action="store_true", help="fail if one of the report's counts is zero")
+    parser.add_argument(
+        "--require-coverage",
+        action="store_true",
+        help=f"continue while a count of the report is zero, and fail after {OVERTIME_FACTOR} times the duration",
+    )
     parser.add_argument(
         "--logs", type=Path, metavar="DIR", help="save the full timeline and the logs of each cluster here"
     )
@@ -48,11 +54,13 @@ def parse_arguments() -> argparse.Namespace:
 
 
 class Run:
-    """Clusters, one after the other. The seed of each determines the seed of the next."""
+    """Clusters, one after the other."""
 
     def __init__(self, arguments: argparse.Namespace, programs: Programs) -> None:
         self.steps_left: float = float("inf") if arguments.steps is None else arguments.steps
-        self.deadline = time.time() + 60 * arguments.minutes if arguments.steps is None else float("inf")
+        seconds = 60 * arguments.minutes if arguments.steps is None else float("inf")
+        self.deadline = time.time() + seconds
+        self.coverage_deadline = time.time() + seconds * (OVERTIME_FACTOR if arguments.require_coverage else 1)
         self.programs = programs
         self.report = Report(arguments.logs)
         self.directory = Path(os.environ[isolation.DIRECTORY_VARIABLE])
@@ -63,7 +71,15 @@ class Run:
 
     @property
     def is_over(self) -> bool:
-        return self.steps_left <= 0 or time.time() > self.deadline
+        return self.steps_left <= 0 or time.time() > (self.coverage_deadline if self.uncovered else self.deadline)
+
+    @property
+    def uncovered(self) -> set[str]:
+        return set(self.report.uncovered()) - (set() if self.programs.packed_release else {"operation upgrade"})
+
+    @property
+    def steps_per_cluster(self) -> int:
+        return STEPS_PER_CLUSTER if time.time() < self.deadline else len(FIRST_STEPS)
 
     def test_cluster(self, plan: Plan) -> None:
         if plan.settings.starts_on_release and not self.programs.packed_release:
@@ -74,7 +90,7 @@ class Run:
         world = self.create_world(plan)
         try:
             number = 0
-            while self.test_step(world, plan, number) and not self.is_over and number < STEPS_PER_CLUSTER:
+            while self.test_step(world, plan, number) and not self.is_over and number < self.steps_per_cluster:
                 number += 1
             self.report.save_logs(world, plan.seed)
         finally:
@@ -126,12 +142,11 @@ def main() -> int:
     plan = Plan(random.randrange(1_000_000) if arguments.seed is None else arguments.seed)
     run.test_cluster(plan)
     while not run.is_over:
-        plan = Plan(plan.next_seed())
+        plan = plan.successor(run.uncovered)
         run.test_cluster(plan)
     run.report.print_summary()
-    uncovered = [name for name in run.report.uncovered() if programs.packed_release or name != "operation upgrade"]
-    if arguments.require_coverage and uncovered:
-        print(f"FAILED: not covered: {', '.join(uncovered)}")
+    if arguments.require_coverage and run.uncovered:
+        print(f"FAILED: not covered: {', '.join(sorted(run.uncovered))}")
         return 1
     return 1 if run.report.failures else 0
 

@@ -1,5 +1,6 @@
 """What a seed chooses. A step depends only on the seed and its number, not on what happened before."""
 
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from random import Random
 
@@ -11,6 +12,9 @@ from .settings import Settings
 SHARE = 0.5
 FAULT_PROBABILITY = 0.5
 SECOND_FAULT_PROBABILITY = 0.25
+# The next cluster is the one of so many whose first steps have the most operations and faults that have not run yet.
+CANDIDATES = 200
+FIRST_STEPS = (1, 2, 3)
 
 
 @dataclass(frozen=True)
@@ -36,8 +40,19 @@ class Plan:
     def random(self, *purpose: object) -> Random:
         return Random(repr((self.seed, *purpose)))
 
-    def next_seed(self) -> int:
-        return self.random("next").randrange(1_000_000)
+    def successor(self, uncovered: AbstractSet[str]) -> "Plan":
+        random = self.random("next")
+        candidates = [Plan(random.randrange(1_000_000)) for _ in range(CANDIDATES)]
+        return max(candidates, key=lambda plan: plan.novelty(uncovered))
+
+    def novelty(self, uncovered: AbstractSet[str]) -> float:
+        """Earlier steps count more, because a known failure can end the cluster."""
+        found: dict[str, float] = {}
+        for number in reversed(FIRST_STEPS):
+            step = self.step(number)
+            names = {f"operation {name}" for name in step.operations} | {f"fault {name}" for name in step.faults}
+            found |= dict.fromkeys(names & uncovered, 1 / number)
+        return sum(found.values())
 
     def step(self, number: int) -> PlannedStep:
         if number == 1 and self.settings.starts_on_release:

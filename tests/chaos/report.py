@@ -18,7 +18,7 @@ TIMELINE_LINES = 30
 STATE_COMMANDS = (("status",), ("app", "info", APP), ("volume", "transfers"), ("volume", "snapshots", "list"))
 KINDS: dict[str, Collection[str]] = {"operation": OPERATIONS, "fault": FAULTS, "check": CHECKS}
 HEADINGS = {
-    "operation": "operations that had their intended outcome",
+    "operation": "operations that had their intended outcome, or a known failure",
     "fault": "faults",
     "check": "checks that had something to check",
 }
@@ -41,6 +41,8 @@ class Report:
         for finding in step.findings:
             if known := identify(finding):
                 self.known[known[0].name] += 1
+                # As long as this failure exists, it may keep the operation from having its intended outcome.
+                self.coverage |= Counter(f"operation {name}" for name in step.operations if not step.faults)
                 print(f"    known failure `{known[0].name}` (seed {seed}, step {step.number}): {finding.symptom[:200]}")
         for finding in unknown:
             self.failures.append(f"{command}  # {finding.check}: {finding.symptom[:200]}")
