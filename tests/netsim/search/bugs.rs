@@ -68,5 +68,5 @@ found! {
 fn a_return_to_replaced_data() {
     let scripts =
         scripts(&["lost host"], 18_225).filter(|script| script.setup.stretch > 1 && script.setup.founders >= 3);
-    hunt(|| engine::Switch::on(engine::Bug::GenerationIgnored.into()), Check::NoReturn, scripts);
+    hunt(|| engine::Switch::on(engine::Bug::GenerationIgnored), Check::NoReturn, scripts);
 }

@@ -294,7 +294,12 @@ impl Story {
             self.certificates.check(world, &history);
         }
         drop(history);
-        let host = self.world.up().first().copied().filter(|_| self.setup.has(Area::Work) && self.next_second % 5 == 0);
+        let host = self
+            .world
+            .up()
+            .first()
+            .copied()
+            .filter(|_| self.setup.has(Area::Work) && self.next_second.is_multiple_of(5));
         if let Some(user) = host.and_then(|host| self.user(host, self.visitors.clone())) {
             self.spawn(work::note_slots(user));
         }
