@@ -55,7 +55,7 @@ pub(crate) struct Calm {
     suspended: BTreeMap<ServiceName, Vec<(Duration, u32)>>,
     /// The times of faults, measured from the start of the world.
     faults: BTreeSet<Duration>,
-    /// Whether any departure has begun. One that fails can leave the voters in the middle of a change.
+    /// Whether any departure has started. One that fails can leave the voters in the middle of a change.
     pub(crate) may_change_voters: bool,
 }
 

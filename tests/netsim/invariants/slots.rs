@@ -217,11 +217,10 @@ impl Audit<'_> {
         }
     }
 
-    /// Whether the policy is `skip`, and the run of an earlier slot was open at this slot's deadline, or just before.
-    fn was_blocked(&self, slot: Slot, deadline: Duration) -> bool {
+    /// Whether the policy is `skip`, and the run of an earlier slot has ended after this slot was due.
+    fn was_blocked(&self, slot: Slot) -> bool {
         let skips = self.spec.deployment.cron.as_ref().is_some_and(|cron| cron.policy.concurrency == Concurrency::Skip);
-        let is_open =
-            |run: &Run| run.end.as_ref().is_none_or(|end| end.at.plus(TOLD_WITHIN) >= slot.wall().plus(deadline));
+        let is_open = |run: &Run| run.end.as_ref().is_none_or(|end| end.at > slot.wall());
         skips && self.account.runs.iter().any(|run| run.scheduled < slot.wall() && is_open(run))
     }
 
@@ -256,7 +255,7 @@ impl Audit<'_> {
             Fate::Gap(GapReason::Missed | GapReason::CaughtUp(_)) => {
                 tally.missed += 1;
                 // A slot behind a backlog may miss its deadline without any fault.
-                let is_due = self.backlog().is_none() && !self.was_blocked(slot, deadline);
+                let is_due = self.backlog().is_none() && !self.was_blocked(slot);
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());
                 }

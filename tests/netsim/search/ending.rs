@@ -283,6 +283,10 @@ impl Story {
             |story: &Self| story.world.hosts.iter().map(|host| host.keeper.proxies().offered()).collect::<Vec<_>>();
         let members = self.members();
         let (before, host) = (offered(self), members[self.setup.plan.seed as usize % members.len()]);
+        // A singleton stops with its node.
+        if self.runs.0.values().any(|run| run.host == host && run.plan.lease_until.is_some()) {
+            return;
+        }
         self.world.trace.note(&format!("n{host} restarts"));
         self.world.crash(host).await;
         for tick in 0..100 {

@@ -64,7 +64,7 @@ pub(super) struct History {
     /// The hosts that have asked to join, and those whose departure has no known outcome.
     pub(super) joining: BTreeSet<usize>,
     pub(super) departing: BTreeSet<usize>,
-    /// Whether any departure has begun.
+    /// Whether any departure has started.
     pub(super) has_tried_departure: bool,
     /// Whether the current one is a removal by another node.
     pub(super) is_removing: bool,

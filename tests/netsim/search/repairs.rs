@@ -36,7 +36,7 @@ pub(super) async fn reset(user: User) -> Option<()> {
     if user.setup.has(Area::Traffic) {
         user.send(Request::SetApiRoute(None)).await?;
     }
-    // A secret that is stored anew is no longer limited to some nodes.
+    // A secret that is deleted and stored again loses its restriction to some nodes.
     let is_disturbed = |name: &str| user.history.lock().disturbed.contains(name);
     for secret in view.secrets.iter().filter(|it| is_disturbed(it.name.as_str()) || it.readers.is_empty()) {
         user.send(Request::DeleteSecret { name: secret.name.clone(), force: true }).await?;

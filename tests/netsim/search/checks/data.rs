@@ -182,7 +182,7 @@ fn judge_copy(world: &World, history: &History, run: &Run, store: &Store, copy: 
     }
 }
 
-/// Whether a problem or a notification tells of data that a service has lost.
+/// Whether a problem or a notification reports data that a service has lost.
 fn is_loss_reported(world: &World, service: &ServiceName) -> bool {
     let is_about = |name: &str| name.starts_with(service.as_str());
     let is_in_status = world.up().into_iter().any(|host| {

@@ -108,7 +108,7 @@ pub(super) async fn revoke_ticket(user: User) -> Option<()> {
     user.ask(Request::RevokeTicket { ticket: ticket_id(&secret) }).await
 }
 
-/// Presents a proof to a member, as a node does that is treated as a stranger. A removed node gets a response.
+/// Presents a proof to a member, as a node does that is treated as a non-member. A removed node gets a response.
 pub(super) async fn prove(mut user: User) -> Option<()> {
     user.token = None;
     let (key, Response::MembershipProof(shown)) = (user.machines[user.host].key, user.send(Request::Prove).await?)

@@ -87,7 +87,7 @@ async fn any_run(user: &mut User, state: &str) -> Option<WorkflowRun> {
 
 /// Approves or rejects a run. Two users who decide at once are at different nodes, and disagree half of the time.
 pub(super) async fn decide(mut user: User) -> Option<()> {
-    // Whoever approves a restored run takes the risk that its step has run before.
+    // A user who approves a restored run accepts that its step has run before.
     let id = any_run(&mut user, "waiting").await.filter(|run| !run.is_restored)?.new.id;
     let is_approved = user.dares(0.7) || user.host.is_multiple_of(2);
     user.node().decide(id, is_approved).await?;
