@@ -409,9 +409,31 @@ impl Document {
     ///   revisions.
     /// - A deleted revision cannot be current while a live revision exists.
     /// - If all revisions turn out to be deleted, the object is deleted.
+    /// - A repair that chose a revision yields to a later revision whose author had seen that one.
     ///
     /// Every node that has merged the same changes makes the same repair.
     pub fn settle(&mut self) -> bool {
+        self.settle_current() | self.settle_deletion()
+    }
+
+    fn settle_current(&mut self) -> bool {
+        let writes = self.doc.get_all(ROOT, "current").unwrap_or_default();
+        let revision = |value: &Value<'_>| RevisionId::parse(value.as_str()?);
+        let Some(((winner, _), losers)) = writes.split_last() else { return false };
+        let Some(winner) = revision(winner) else { return false };
+        let has_seen_winner = |write: &ObjId| {
+            let change = self.doc.hash_for_opid(write);
+            change.is_some_and(|it| self.doc.keys_at(ROOT, &[it]).any(|key| parse_revision_key(&key) == Some(winner)))
+        };
+        let later = losers.iter().filter(|(value, write)| revision(value) > Some(winner) && has_seen_winner(write));
+        let Some(later) = later.filter_map(|(value, _)| revision(value)).max() else { return false };
+        let heads = self.heads();
+        let heads: Vec<&[u8]> = heads.iter().map(|head| &head.0[..]).collect();
+        self.edit_by_rule(rule("narun/superseded/1", &heads), |tx| tx.put(ROOT, "current", later.to_string()));
+        true
+    }
+
+    fn settle_deletion(&mut self) -> bool {
         let content = self.content();
         let mut past = self.past(&content);
         if content.deleted_at.is_none() && !content.current.is_some_and(|id| past.buried.contains(&id)) {
@@ -791,6 +813,24 @@ mod tests {
         }
         put(&mut one, 1, b"c");
         assert_eq!(one.content().outlived, None, "it is told until the next change");
+    }
+
+    #[test]
+    fn undoing_a_deletion_does_not_undo_a_later_deploy() {
+        let mut deleted = Document::default();
+        put(&mut deleted, 1, b"a");
+        let mut deployed = deleted.clone();
+        // A longer history wins in Automerge.
+        (0..3).for_each(|body| drop(put(&mut deleted, 1, &[body])));
+        deleted.delete(actor(1), Wall(9));
+        put(&mut deployed, 2, b"b");
+        deleted.apply(&deployed.save()).unwrap();
+        assert!(deleted.settle());
+        let last = put(&mut deployed, 2, b"c");
+        deleted.apply(&deployed.save()).unwrap();
+        deleted.settle();
+        assert_eq!((deleted.content().current, deleted.content().deleted_at), (Some(last), None));
+        assert!(!deleted.settle());
     }
 
     #[test]
