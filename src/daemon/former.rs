@@ -6,10 +6,19 @@
 
 use std::fs;
 use std::io;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
 
 use narun_core::layout::Layout;
+use narun_core::plan::ProcessEvent;
 use narun_core::time::Wall;
 use narun_crdt::trust::Gone;
+use narun_exec::keeper::SHUTDOWN_GRACE_MAX;
+use narun_exec::keeper::client::KeeperClient;
+use narun_secrets::vault::Vault;
+
+use crate::RunError;
 
 /// The hint for a former member.
 pub(crate) const HINT: &str =
@@ -21,6 +30,20 @@ pub(crate) fn explain(layout: &Layout, gone: &Gone) {
     if let Err(error) = fs::write(layout.gone(), format!("{gone}\n{HINT}\n")) {
         tracing::warn!(%error, "cannot write {}", layout.gone().display());
     }
+}
+
+/// Stops the instances of a node that exited after it had recorded the end of its membership, but before it had stopped
+/// them.
+pub(crate) async fn stop_instances(layout: &Layout) -> Result<(), RunError> {
+    if !layout.keeper_socket().exists() {
+        return Ok(());
+    }
+    let exe = std::env::current_exe().map_err(RunError::OwnProgram)?;
+    let vault = Arc::new(Vault::load_or_create(&layout.secrets_key())?);
+    let (ignored, _) = mpsc::channel::<ProcessEvent>(1);
+    let (keeper, _) = KeeperClient::connect_or_start(layout, exe, vault, ignored).await?;
+    keeper.shutdown(SHUTDOWN_GRACE_MAX).await;
+    Ok(())
 }
 
 /// Moves the keys, the databases and the explanation into a separate directory.

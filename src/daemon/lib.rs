@@ -67,6 +67,7 @@ pub async fn start(options: StartOptions, process: &Process) -> Result<Option<Su
     }
     let prepared = Prepared::prepare(&options).await?;
     if let Some(gone) = prepared.gone()? {
+        former::stop_instances(&prepared.layout).await?;
         return Err(RunError::Gone { gone });
     }
     let (founding, welcome, fresh) = match prepared.cluster()? {

@@ -345,9 +345,18 @@ impl World {
             if let Some(running) = &self.hosts[host].running {
                 running.life.extinguish();
             }
-            if !self.runs(host) && !dead.contains(&host) && self.hosts[host].belongs() {
-                self.start(host).await;
+            if !dead.contains(&host) {
+                self.ensure_started(host).await;
             }
+        }
+    }
+
+    /// Starts a node unless it runs. Like the binary, a former member only stops the instances that it has left.
+    pub(crate) async fn ensure_started(&mut self, host: usize) {
+        match self.runs(host) {
+            false if self.hosts[host].belongs() => self.start(host).await,
+            false if !self.hosts[host].keeper.living().is_empty() => self.hosts[host].keeper.die(false),
+            _ => {}
         }
     }
 

@@ -62,6 +62,15 @@ fn one_that_was_removed_while_it_was_down_is_told_at_the_join_server() {
     assert!(!lives(kept));
     let network = cluster[0].json(&["status"]);
     assert_eq!(network["nodes"].as_array().expect("nodes").len(), 2, "{network}");
+
+    // This is the state of a node that has crashed after it recorded its removal.
+    let left = cluster[0].running("agent", 2).into_iter().find(|one| one.node == "n3").expect("one on each").pid();
+    cluster[1].crash();
+    for file in ["catalog.redb", "identity.key"] {
+        fs::copy(removed.data_dir().join(file), cluster[1].data_dir().join(file)).expect("a copy");
+    }
+    cluster[1].fails(&["start"]).refused(1, &["narun join"]);
+    assert!(!lives(left));
 }
 
 #[test]

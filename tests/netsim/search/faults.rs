@@ -159,12 +159,6 @@ fn fuse(stream: &mut Stream) -> Fuse {
     }
 }
 
-async fn start(world: &mut World, host: usize) {
-    if !world.runs(host) && world.hosts[host].belongs() {
-        world.start(host).await;
-    }
-}
-
 /// Applies a fault to the world.
 pub(super) async fn strike(world: &mut World, fault: Fault) {
     let key = |host: usize| world.hosts[host].key;
@@ -177,10 +171,10 @@ pub(super) async fn strike(world: &mut World, fault: Fault) {
                 world.kill(host).await;
             }
         }
-        Fault::Start(host) => start(world, host).await,
+        Fault::Start(host) => world.ensure_started(host).await,
         Fault::StartAll => {
             for host in 0..world.hosts.len() {
-                start(world, host).await;
+                world.ensure_started(host).await;
             }
         }
         Fault::Stall(host, is_stalled) => world.stall(host, is_stalled),
