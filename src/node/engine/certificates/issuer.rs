@@ -99,13 +99,17 @@ impl Certificates {
         record.failure.as_ref().map(|failure| timing::retry_at(failure, self.in_force())).unwrap_or_default()
     }
 
-    /// Until when the CA is left alone, after a failure that all hosts would have.
-    fn paused_until(&self) -> Wall {
+    /// The records with a failure that all hosts would have.
+    pub(super) fn general_failures(&self) -> impl Iterator<Item = &Record> {
         let is_general = |record: &&Record| {
             record.failure.as_ref().is_some_and(|it| matches!(it.cause, Cause::Unavailable | Cause::Registration))
         };
-        let records = self.ordered().filter_map(|host| self.records.get(host));
-        records.filter(is_general).map(|record| self.retry_at(record)).max().unwrap_or_default()
+        self.ordered().filter_map(|host| self.records.get(host)).filter(is_general)
+    }
+
+    /// Until when the CA is left alone.
+    fn paused_until(&self) -> Wall {
+        self.general_failures().map(|record| self.retry_at(record)).max().unwrap_or_default()
     }
 
     /// The record with a user's new request for a renewal, if there is one.

@@ -186,7 +186,7 @@ fn many_hosts_do_not_flood_a_ca_that_is_down() {
     let hosts: Vec<String> = (0..30).map(|n| format!("h{n}.example.com")).collect();
     world.deploy(&hosts.iter().map(|host| format!("{{host: {host}}}")).collect::<Vec<_>>().join(", ")).unwrap();
     world.wait(50 * SECOND);
-    assert_eq!((world.ca.requests, world.problems().len()), (1, 1));
+    assert_eq!((world.ca.requests, world.problems().len()), (1, super::view::LISTED_MAX));
     world.ca.error = None;
     world.until(|world| hosts.iter().all(|host| world.serves(host)));
     assert!(world.ca.accounts == 1 && world.ca.orders_by_host().values().all(|count| *count == 1));

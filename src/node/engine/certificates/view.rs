@@ -16,7 +16,7 @@ pub(super) const NO_INGRESS: &str = "no node accepts HTTPS from clients";
 pub(super) const OWN_HINT: &str = "give the route your own certificate with `tls: {secret: NAME}`, or set `tls: off`";
 
 /// How many hosts are listed as problems, per code. More of them have a common cause.
-const LISTED_MAX: usize = 20;
+pub(super) const LISTED_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CertificatesView {
@@ -111,8 +111,15 @@ impl Engine {
     pub(super) fn show_certificates(&mut self) {
         let (all, now) = (&self.certificates, self.now.wall);
         let (mut hosts, mut failing, mut expiring, mut changes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let outage = all.general_failures().filter_map(|it| it.failure.as_ref()).find(|it| timing::is_lasting(it));
         for (name, host) in &all.hosts {
             let mut row = self.certificate_row(name, host);
+            // No order is attempted for the other hosts meanwhile, so they have no failure of their own.
+            let is_waiting = row.view.state == CertificateState::Pending && row.view.secret.is_none();
+            if let Some(failure) = outage.filter(|_| is_waiting) {
+                row.view.error = Some(failure.message.clone());
+                row.fail(format!("cannot get a certificate: {}", failure.message), hint(failure, name));
+            }
             let problem = |code, (message, hint)| Problem { subject: name.clone(), code, message, hint };
             failing.extend(row.failing.take().map(|it| problem(ProblemCode::CertificateFailing, it)));
             expiring.extend(expiry(&mut row, now).map(|it| problem(ProblemCode::CertificateExpiring, it)));
