@@ -28,7 +28,7 @@ use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
 use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
 use narun_ledger_core::run::Fence;
-use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing};
+use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing, Volume};
 
 use crate::EngineConfig;
 use crate::cluster::reports::Reports;
@@ -937,7 +937,12 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Settle
         if let Some(before) = before.filter(ran_well) {
             return Supervisor::new(target(before)).remembering(Some(before));
         }
-        match lost.get(index).copied().filter(ran_well) {
+        // This node has no data for a volume that the current revision has dropped.
+        let has_its_volumes = |one: &&InstanceReport| {
+            let is_kept = |volume: &Volume| asked.service.current.spec.volumes.iter().any(|it| it.name == volume.name);
+            asked.satisfied_by(one.launch_hash).is_some_and(|rev| rev.spec.volumes.iter().all(is_kept))
+        };
+        match lost.get(index).copied().filter(ran_well).filter(has_its_volumes) {
             Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),
             _ => Supervisor::new(asked.current.desired().target).remembering(before),
         }
