@@ -293,14 +293,12 @@ impl Engine {
                 self.runs.firing.heard(self.now, &answer);
                 let (before, rules) = (self.runs.clock_ahead(), self.runs.runner.rules());
                 self.runs.runner.answered(self.now, id, answer);
+                self.runs.silence.look(self.now.mono);
                 self.dirty.cluster |= self.runs.runner.rules() != rules;
                 // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
-            LedgerEvent::Update => {
-                self.runs.runner.has_updates();
-                self.runs.silence.look(self.now.mono);
-            }
+            LedgerEvent::Update => self.runs.runner.has_updates(),
             LedgerEvent::Status(standing) => {
                 self.runs.standing = standing;
                 self.dirty.problems = true;

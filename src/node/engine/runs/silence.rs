@@ -27,7 +27,7 @@ impl Silence {
         Self { cron_job: None, due: Some(now + LOOK_EVERY) }
     }
 
-    /// Schedules a check after a clock step, or after an update that may have given this node a lease.
+    /// Schedules a check after a clock step, or after a response that may have given this node a lease.
     pub(super) fn look(&mut self, now: Mono) {
         self.due.get_or_insert(now + LOOK_EVERY);
     }
