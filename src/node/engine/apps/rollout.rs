@@ -109,7 +109,10 @@ impl Engine {
             return match changed.iter().all(|part| self.is_part_ready(part)) {
                 _ if current.is_completed => Verdict::Completed,
                 true => Verdict::Ready(changed.len()),
-                false => self.awaited_in_vain(app).map_or(Verdict::RollingOut, Verdict::Failed),
+                false => self
+                    .taken_part(app)
+                    .or_else(|| self.awaited_in_vain(app))
+                    .map_or(Verdict::RollingOut, Verdict::Failed),
             };
         };
         let is_kept =
@@ -127,6 +130,16 @@ impl Engine {
         }
         plan.undoes = Some(failure);
         Verdict::Undo(Box::new(plan))
+    }
+
+    /// A part whose name has gone to a service outside the app, by a concurrent change.
+    fn taken_part(&self, app: &App) -> Option<Failure> {
+        let is_taken = |Part { service, .. }: &&Part| {
+            self.services.get(service).is_some() && self.apps.part_of(service).is_none_or(|of| of.app != app.name)
+        };
+        let Part { service, revision, .. } = app.current.revision.parts.iter().find(is_taken)?;
+        let reason = format!("`{service}` was created outside the app at the same time; delete it");
+        Some(Failure { service: service.clone(), revision: *revision, reason })
     }
 
     /// A part that a user has deleted or stopped while others wait. No rollback follows, because that would undo it.
