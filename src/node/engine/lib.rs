@@ -448,7 +448,7 @@ impl Engine {
             self.hears_first,
             self.dry_runs.next_deadline(),
             self.programs.next_deadline(),
-            self.leftovers.next_deadline(),
+            self.leftovers.next_deadline().filter(|_| self.instances.is_known()),
             self.transfers.next_deadline(),
             self.acks.next_deadline(),
             self.unsynced.next_deadline(),

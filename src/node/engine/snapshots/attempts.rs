@@ -244,6 +244,11 @@ impl Engine {
 
     /// Applies the keeper's response to an attempt. Returns any other event.
     pub(crate) fn apply_snapshot_process(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+        if matches!(event, ProcessEvent::KeeperLost) {
+            // The next keeper may report before the attempts are settled.
+            let waiting = self.snapshots.attempts.open.iter_mut().filter(|run| run.asked.is_some());
+            waiting.for_each(|run| run.deadline = Some(self.now.mono));
+        }
         let ProcessEvent::Checked { run: name, error } = &event else { return Some(event) };
         let Some((at, mut run)) = self.snapshots.take(|run| run.asked == Some(*name)) else { return Some(event) };
         (run.asked, run.deadline) = (None, None);
