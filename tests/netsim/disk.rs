@@ -127,9 +127,9 @@ impl Platter {
             Speed::Slow => random::millis(&mut self.stream, 100, 3_000),
         };
         // Group commit: batches that arrive during a sync share the next sync.
-        let after =
-            self.unsynced.back().map_or(Duration::ZERO, |last| last.due.saturating_duration_since(Instant::now()));
-        let due = Instant::now() + after + if after.is_zero() { span } else { span / 4 };
+        let mut syncs = self.unsynced.iter().map(|batch| batch.due).filter(|due| *due > Instant::now());
+        let running = syncs.next().unwrap_or_else(Instant::now);
+        let due = syncs.find(|due| *due > running).unwrap_or(running + span);
         self.unsynced.push_back(Batch { changes, due });
     }
 }
