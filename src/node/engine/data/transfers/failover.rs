@@ -154,14 +154,17 @@ impl Engine {
         }
         // The reports of a removed node are gone, so only a transfer or a snapshot shows that it had the volumes.
         let last = self.transfers.all.get(&instance).and_then(|custody| custody.switched.as_ref());
-        let last = last.filter(|last| last.origin == origin).map(|last| (last.started, last.to));
+        let last = last.filter(|last| last.origin == origin);
         let ids = service.current.spec.volumes.iter().map(|it| VolumeId {
             instance: instance.clone(),
             origin,
             name: it.name.clone(),
         });
         let snapshots = ids.filter_map(|id| self.snapshots.of(&id).next_back().map(|it| (it.at, it.node)));
-        snapshots.chain(last).max().map(|(_, node)| node).filter(|node| !self.cluster.is_member(node))
+        // The node that a move leaves takes snapshots after the move has started.
+        let snapshots = snapshots.filter(|(_, node)| last.is_none_or(|last| last.from != Some(*node)));
+        let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max();
+        newest.map(|(_, node)| node).filter(|node| !self.cluster.is_member(node))
     }
 
     /// The snapshots and the node of a failover from the node `lost`.
