@@ -470,6 +470,11 @@ impl Engine {
         if let Some(hold) = self.schedule_hold(id) {
             return Verdict::Fail(hold.to_string());
         }
+        // A service that has become a schedule may still be stopping, in the same directory.
+        if rev.spec.mode != RunMode::Service && self.instances.is_active(&id.service, id.index) {
+            let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
+            return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
+        }
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
             return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
