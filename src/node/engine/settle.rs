@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
 use narun_crdt::catalog::DocKey;
@@ -462,10 +462,14 @@ impl Engine {
         self.copies.apply(self.now.mono, event, &mut self.rng);
         self.dirty.copies |= is_listing;
         self.dirty.mark_blobs(hash);
-        let concerned = self.services.iter().filter(|service| match hash {
-            Some(hash) => self.is_needed_by(service, &hash),
-            None => true,
-        });
+        match hash {
+            Some(hash) => self.mark_services_needing(&hash),
+            None => self.dirty.services.extend(self.services.iter().map(|service| service.name.clone())),
+        }
+    }
+
+    pub(crate) fn mark_services_needing(&mut self, hash: &BlobHash) {
+        let concerned = self.services.iter().filter(|service| self.is_needed_by(service, hash));
         let concerned: Vec<ServiceName> = concerned.map(|service| service.name.clone()).collect();
         self.dirty.services.extend(concerned);
     }

@@ -291,6 +291,12 @@ impl Copies {
         }
     }
 
+    /// What [`Copies::trouble`] depends on for each awaited fetch: whether it has failed, and whether it is in progress.
+    pub(crate) fn awaited_fetches(&self) -> BTreeMap<BlobHash, (bool, bool)> {
+        let awaited = self.fetches.iter().filter(|(_, fetch)| fetch.urgency == Urgency::Awaited);
+        awaited.map(|(hash, fetch)| (*hash, (fetch.error.is_some(), fetch.is_under_way()))).collect()
+    }
+
     /// Starts the fetches and creates the executables that are due. `needs` holds the referenced blobs among `scope`,
     /// or all of them without one. A scope includes the [`Copies::active`] blobs. `is_keeper` selects those of which
     /// this node should hold a replica.

@@ -56,6 +56,7 @@ impl Engine {
         }
         let mut needs = self.needs_among(scope.as_ref());
         self.add_pins(scope.as_ref(), &mut needs);
+        let before = self.copies.awaited_fetches();
         let snapshots = &self.snapshots;
         let is_keeper = |hash: &_, nodes: &_| snapshots.pins(hash) || replica_nodes(hash, nodes).contains(&me);
         for effect in self.copies.settle(now, scope.as_ref(), &needs, is_keeper) {
@@ -63,6 +64,11 @@ impl Engine {
                 // A holder must not lose a snapshot's document in a crash.
                 Effect::Fetch { hash, .. } if snapshots.pins(hash) => out.act_when_durable(effect),
                 _ => out.act(effect),
+            }
+        }
+        for (hash, state) in self.copies.awaited_fetches() {
+            if before.get(&hash).is_some_and(|before| *before != state) {
+                self.mark_services_needing(&hash);
             }
         }
         if self.knows_references() {
