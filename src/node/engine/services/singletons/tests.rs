@@ -83,6 +83,14 @@ fn its_lease_is_let_go_of_once_nothing_runs_here() {
 }
 
 #[test]
+fn a_leaving_node_keeps_its_session_while_a_singleton_runs() {
+    let mut solo = running();
+    let mut out = Out::default();
+    solo.node.engine.close_session(&mut out);
+    assert!(out.is_empty() && solo.node.engine.lease_of(&name("one")).is_some());
+}
+
+#[test]
 fn what_an_earlier_boot_started_ends_before_this_one_has_a_session() {
     let mut solo = running();
     let plan = solo.launched[0].clone();
