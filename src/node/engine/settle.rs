@@ -10,8 +10,8 @@ use narun_core::plan::ProcessEvent;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{Facts, HashPart, Report, Subject};
 use narun_crdt::shared_file::{Content, Pinned};
-use narun_spec::Placement;
 use narun_spec::schedule::Zone;
+use narun_spec::{Placement, RunMode};
 
 use crate::Engine;
 use crate::blobs::demand::Use;
@@ -31,6 +31,9 @@ const ROUNDS_MAX: usize = 16;
 /// How long a starting node waits to reach a member before it starts any program. A node that was removed in the
 /// meantime, or is a copy, learns that from the member. Reachable members respond within milliseconds.
 pub(crate) const HEARS_FIRST: Duration = Duration::from_secs(2);
+
+/// How often a service checks whether the runs of the schedule that it replaces have exited.
+const RUNS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
@@ -297,7 +300,14 @@ impl Engine {
         let wants = self.services.get(name).is_some_and(Service::wants_instances);
         // A member in reach knows within moments whether the service was deleted or changed in the meantime.
         let may_be_stale = self.hears_first.is_some() || (!self.caught_up && self.cluster.is_heard());
+        // A schedule that has become a service shares its directories with the runs in progress.
+        let was_schedule = |service: &Service| service.history.iter().any(|rev| rev.spec.mode != RunMode::Service);
+        let has_runs = wants
+            && self.services.get(name).is_some_and(was_schedule)
+            && self.runs.stop_programs(self.now.mono, name, out);
+        self.deadlines.extend(has_runs.then(|| (name.clone(), self.now.mono + RUNS_POLL_INTERVAL)));
         let waits = (may_be_stale && wants)
+            || has_runs
             || (!self.caught_up && self.may_be_elsewhere(name))
             || self.waits_for_sync(name)
             || self.leftovers.is_removing(name)

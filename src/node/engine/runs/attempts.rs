@@ -24,9 +24,9 @@ use crate::effect::Effect;
 use crate::instances::launch::{LocalResources, Program, Start, program_for};
 use crate::instances::supervisor::Target;
 use crate::out::Out;
-use crate::services::Rev;
 use crate::services::failures::Process;
 use crate::services::pre_deploy::permits;
+use crate::services::{Rev, Service};
 use deadlines::{Handed, LAUNCHED_WITHIN};
 
 /// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during
@@ -65,6 +65,8 @@ struct Attempt {
     fetching_at: Option<Mono>,
     /// The process, once the attempt is handed to the keeper.
     process: Option<Process>,
+    /// Whether that process is the program itself, and not its `preDeploy` command.
+    is_program: bool,
 }
 
 #[derive(Debug)]
@@ -132,6 +134,7 @@ impl Attempts {
                 build_dir: None,
                 fetching_at: None,
                 process: None,
+                is_program: false,
             },
         );
     }
@@ -146,6 +149,13 @@ impl Attempts {
     pub(super) fn running(&self, id: &InstanceId) -> Option<RunId> {
         let is_it = |(_, one): &(&RunId, &Attempt)| one.id == *id && matches!(one.phase, Phase::Handed(_));
         self.all.iter().find(is_it).map(|(name, _)| *name)
+    }
+
+    /// The runs of a schedule that have a process.
+    pub(super) fn programs_of(&self, service: &ServiceName) -> Vec<RunId> {
+        let is_it =
+            |one: &Attempt| one.id.service == *service && one.is_program && matches!(one.phase, Phase::Handed(_));
+        self.all.iter().filter(|(_, one)| is_it(one)).map(|(name, _)| *name).collect()
     }
 
     pub(super) fn step_tokens(&self) -> impl Iterator<Item = (RunId, &StepToken)> {
@@ -238,6 +248,7 @@ impl Attempts {
                             build_dir: plan.build_dir(),
                             fetching_at: None,
                             process: Some(process_of(plan)),
+                            is_program: plan.instead.is_empty(),
                         },
                     );
                 }
@@ -405,6 +416,7 @@ impl Engine {
                         attempt.token = StepToken::of(&plan);
                         attempt.work_dir.clone_from(&plan.work_dir);
                         attempt.process = Some(process_of(&plan));
+                        attempt.is_program = plan.instead.is_empty();
                         plan.timeout_seconds = Some(attempt.timeout_seconds);
                         plan.start_by = Some(self.now.mono + LAUNCHED_WITHIN);
                         attempt.stop = plan.stop;
@@ -469,6 +481,9 @@ impl Engine {
         // A waiting attempt would keep the volumes in use.
         if let Some(hold) = self.schedule_hold(id) {
             return Verdict::Fail(hold.to_string());
+        }
+        if rev.spec.mode != RunMode::Service && self.services.get(&id.service).is_some_and(Service::wants_instances) {
+            return Verdict::Fail(format!("`{}` is no longer a schedule", id.service));
         }
         // A service that has become a schedule may still be stopping, in the same directory.
         if rev.spec.mode != RunMode::Service && self.instances.is_active(&id.service, id.index) {

@@ -143,6 +143,13 @@ impl Runs {
         self.attempts.are_of(cron)
     }
 
+    /// Stops the runs of a schedule on this node. Returns whether any has yet to exit.
+    pub(crate) fn stop_programs(&mut self, now: Mono, cron: &ServiceName, out: &mut Out) -> bool {
+        let runs = self.attempts.programs_of(cron);
+        runs.iter().for_each(|run| self.attempts.stop(now, *run, out));
+        !runs.is_empty()
+    }
+
     /// Updates the plan of a spec. `service` is `None` if it was deleted.
     pub(crate) fn set_spec(&mut self, now: Wall, name: &ServiceName, service: Option<&Service>) {
         match service.and_then(|service| spec_of(service, now)) {
@@ -357,9 +364,13 @@ impl Engine {
         }
     }
 
-    /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent.
+    /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent. While a
+    /// singleton runs here, the session must expire instead, which the keeper enforces.
     pub(crate) fn close_session(&mut self, out: &mut Out) {
-        if let Some(act) = self.runs.runner.close() {
+        let is_in_use = |lease: &LeaseKey| matches!(lease, LeaseKey::Singleton(name) if self.instances.has(name));
+        if self.runs.runner.singletons().keys().any(is_in_use) {
+            self.runs.stop_claiming();
+        } else if let Some(act) = self.runs.runner.close() {
             self.carry_out(act, out);
         }
     }
