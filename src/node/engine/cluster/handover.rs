@@ -324,6 +324,12 @@ impl Engine {
                 format!("the departure of `{name}` was cancelled; it stays a member"),
             ));
         }
+        // The user has confirmed the loss of the volumes that were there before.
+        if let Some(instance) = self.arrivals(&node).next().filter(|_| self.is_up(&node)) {
+            let text = format!("`{name}` stays a member: the volumes of `{instance}` are on their way there");
+            let hint = "wait until they have arrived and move them again, or cancel the move or restore";
+            return Verdict::Refuse(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        }
         let Some((_, standing)) = self.handover.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
             return Verdict::Wait;
         };

@@ -387,10 +387,16 @@ impl Engine {
         }
     }
 
-    /// Why an attempt that has yet to read its volumes cannot continue.
+    /// Why an attempt cannot continue.
     fn why_aborted(&self, run: &Run) -> Option<&'static str> {
         let is_here = |id: &VolumeId| self.known.volumes_on(&self.me).iter().any(|held| held.id == *id);
-        if !matches!(run.stage, Stage::Waiting | Stage::Before | Stage::FirstPass | Stage::Stopping | Stage::LastPass) {
+        if let (Stage::Copying(..), Cause::Move(to)) = (&run.stage, run.report.cause) {
+            // Its only holder may be the reason for which the move was given up.
+            (!self.is_moving_to(run.instance(), &to)).then_some("the move has ended")
+        } else if !matches!(
+            run.stage,
+            Stage::Waiting | Stage::Before | Stage::FirstPass | Stage::Stopping | Stage::LastPass
+        ) {
             None
         } else if self.is_ending {
             Some("the node is shutting down")

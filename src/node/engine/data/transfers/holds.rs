@@ -125,6 +125,16 @@ impl Engine {
             || here.any(|held| self.replaced(&self.me, held).is_some())
     }
 
+    /// The instances that a restore or move is bringing to a node.
+    pub(crate) fn arrivals<'a>(&'a self, node: &'a NodeKey) -> impl Iterator<Item = &'a InstanceId> {
+        let all = self.transfers.all.iter();
+        all.filter(|(_, custody)| custody.open().is_some_and(|open| open.to == *node)).map(|(instance, _)| instance)
+    }
+
+    pub(crate) fn is_moving_to(&self, instance: &InstanceId, node: &NodeKey) -> bool {
+        self.transfers.open(instance).is_some_and(|open| open.kind == Kind::Move && open.to == *node)
+    }
+
     /// Why a run of a schedule cannot start on this node.
     pub(crate) fn schedule_hold(&self, instance: &InstanceId) -> Option<Withheld> {
         let service = self.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
