@@ -54,7 +54,9 @@ impl Snapshots {
 impl Engine {
     pub(super) fn tidy_snapshots(&mut self, out: &mut Out) {
         self.expire_attempts();
-        if !self.may_change_snapshots() || self.snapshots.documents.is_empty() {
+        // The last changes of a leaving node may reach no member, which would then list what the bucket has removed.
+        let is_leaving = self.handover.announced().contains(&self.me) || !self.cluster.is_member(&self.me);
+        if !self.may_change_snapshots() || is_leaving || self.snapshots.documents.is_empty() {
             return;
         }
         let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
