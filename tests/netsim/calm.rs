@@ -68,6 +68,11 @@ impl Calm {
 
     /// Whether `present` of the `voters` can decide. A change of the voters also needs a majority of those that remain.
     pub(crate) fn is_majority(&self, present: usize, voters: usize) -> bool {
+        // An even number is a change in progress. A voter that it removes can have the longest log, and then neither
+        // votes for others nor stands for election.
+        if self.may_change_voters && voters.is_multiple_of(2) {
+            return present == voters;
+        }
         2 * present > voters + usize::from(self.may_change_voters && present < voters)
     }
 

@@ -135,7 +135,8 @@ fn read(host: &str, plan: &LaunchPlan, began: Duration) -> Result<Stamp, &'stati
         run: get("NARUN_RUN_ID")?.to_owned(),
         slot: Slot(u64::try_from(scheduled.timestamp()).map_err(|_| "a time after 1970")?),
         fence: number("NARUN_FENCE")?,
-        attempt: u32::try_from(number("NARUN_JOB_ATTEMPT")?).map_err(|_| "a small number of attempts")?,
+        attempt: u32::try_from(number("NARUN_JOB_ATTEMPT_NUMBER").or_else(|_| number("NARUN_JOB_ATTEMPT"))?)
+            .map_err(|_| "a small number of attempts")?,
         began,
         ended: None,
         is_each_node: env.get(EACH_NODE.0) == Some(&EACH_NODE.1),

@@ -29,12 +29,17 @@ pub(crate) fn run_as_wanted(world: &World, is_judged: impl Fn(&ServiceView) -> b
     let up = world.up();
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };
     let drained = drained(world, &view);
+    let is_movable = |service: &&ServiceView| {
+        matches!(service.current.spec.placement, Placement::Cluster { .. }) && !service.current.spec.has_volumes()
+    };
+    let movable = view.services.iter().map(|it| &**it).filter(is_movable).filter_map(|it| living.get(&it.name));
+    let moving: BTreeSet<usize> = movable.flatten().map(|(host, _)| *host).collect();
     for service in view.services.iter() {
         let runs = living.remove(&service.name).unwrap_or_default();
         if is_cron(service) || !is_judged(service) {
             continue;
         }
-        check(world, service, &runs, &drained).map_err(|text| format!("`{}`: {text}", service.name))?;
+        check(world, service, &runs, &drained, &moving).map_err(|text| format!("`{}`: {text}", service.name))?;
     }
     match living.first_key_value() {
         Some((service, runs)) => Err(format!("`{service}` is unknown to all, and {} of it live", runs.len())),
@@ -52,6 +57,7 @@ fn check(
     service: &ServiceView,
     runs: &[(usize, Kept)],
     drained: &BTreeSet<usize>,
+    moving: &BTreeSet<usize>,
 ) -> Result<(), String> {
     let open = world.up().iter().any(|host| !drained.contains(host));
     let spec = &service.current.spec;
@@ -81,8 +87,8 @@ fn check(
     let (wanted, left): (BTreeSet<_>, BTreeSet<_>) =
         wanted_places(world, &spec.placement).into_iter().partition(|(host, _)| !drained.contains(host));
     // Instances pinned to a drained host stop after the movable ones have moved, which is impossible if all hosts are
-    // drained.
-    let may = if open { wanted.clone() } else { &wanted | &left };
+    // drained, or if their replacements fail.
+    let may = &wanted | &left.into_iter().filter(|(host, _)| !open || moving.contains(host)).collect();
     let right = if complete { wanted.is_subset(&places) && places.is_subset(&may) } else { places.is_subset(&may) };
     complain(right, &places, &format!("{wanted:?}"))
 }

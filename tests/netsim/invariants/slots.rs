@@ -198,8 +198,8 @@ impl Audit<'_> {
             own.since(now).max(now.since(own)) > Duration::from_secs(1)
         });
         let behind = now.since(self.account.cursor.wall());
-        // Sequential catch-up may never clear its backlog.
-        let backlog = self.backlog().unwrap_or_default();
+        // Sequential catch-up may never clear its backlog, and decides no slot during a run and its retries.
+        let backlog = self.backlog().map_or(Duration::ZERO, |window| window + OPEN_MAX);
         if !is_wrong && behind > backlog + BEHIND_MAX + Duration::from_secs(self.spec.every) {
             return Err(format!("its slots are decided up to {}, {behind:?} ago", self.account.cursor));
         }

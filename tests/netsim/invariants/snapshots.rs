@@ -31,7 +31,10 @@ impl Reported {
         self.living.retain(|root, _| !self.deleted.contains(root));
         let mut slots = BTreeSet::new();
         for snapshot in self.living.values() {
-            let is_whole = !snapshot.on_nodes || (0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot));
+            // One that is in a bucket is complete before any node has all its blobs.
+            let is_whole = !snapshot.on_nodes
+                || !snapshot.buckets.is_empty()
+                || (0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot));
             world
                 .trace
                 .check(Check::SnapshotsAreWhole, is_whole, || format!("no host has all blobs of {}", snapshot.id));

@@ -208,7 +208,9 @@ impl Story {
 
     /// Waits until all checks have held for a while, and records their verdicts then or at the deadline.
     async fn settle(&mut self, phase: Phase) {
-        let limit = if phase == Phase::Repaired { 2 * REST } else { REST };
+        // An update of a service on all nodes stops one instance at a time.
+        let rest = REST.max(CALM * self.members().len() as u32);
+        let limit = if phase == Phase::Repaired { 2 * rest } else { rest };
         let (deadline, mut held_since, mut next_repair) = (self.now() + limit, self.now(), self.now());
         if self.largest_group().is_empty() && phase == Phase::Lasting {
             return;

@@ -41,10 +41,17 @@ pub(super) const KNOWN: &[Known] = &[
     },
     Known {
         name: "an instance starts empty on a node that has not heard of its volume elsewhere",
-        checks: &[Check::NoEmptyVolume],
+        checks: &[Check::NoEmptyVolume, Check::RowsSurvive],
         symptoms: &["has not heard of its volume"],
         needs: &[],
         seed: 4048,
+    },
+    Known {
+        name: "a volume that returns to a specification is empty if the instance has moved meanwhile",
+        checks: &[Check::NoEmptyVolume],
+        symptoms: &["after a revision without it has moved"],
+        needs: &[],
+        seed: 10825,
     },
     Known {
         name: "a renamed part starts on an empty volume",
@@ -122,6 +129,13 @@ pub(super) const KNOWN: &[Known] = &[
         symptoms: &["certificate-failing", "the challenge got no response"],
         needs: &["wrong DNS"],
         seed: 6024,
+    },
+    Known {
+        name: "the issuer's role stays with a node that cannot reach the CA",
+        checks: &[Check::RoutesServe],
+        symptoms: &["while another node cannot reach the CA"],
+        needs: &["CA firewall"],
+        seed: 7401,
     },
     Known {
         name: "a closed tunnel port is no problem",

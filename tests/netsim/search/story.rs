@@ -268,8 +268,9 @@ impl Story {
             self.snapshots.check(world);
         }
         if self.setup.has(Area::Upgrades) {
-            let trials: Vec<usize> =
-                world.up().into_iter().filter(|it| world.hosts[*it].binaries.state().trial.is_some()).collect();
+            let is_staying = |host: &usize| world.is_member(*host) && !history.departing.contains(host);
+            let is_on_trial = |host: &usize| world.hosts[*host].binaries.state().trial.is_some();
+            let trials: Vec<usize> = world.up().into_iter().filter(is_staying).filter(is_on_trial).collect();
             if !trials.is_empty() && !history.disturbed.contains("upgrade") {
                 world.trace.check(Check::OneUpgradeAtATime, trials.len() == 1, || format!("{trials:?} are on trial"));
             }

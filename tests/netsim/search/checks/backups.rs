@@ -12,6 +12,7 @@ use super::{Scene, Verdicts, verdict};
 use crate::invariants::Check;
 use crate::invariants::snapshots::is_whole_on;
 use crate::operations::service_name;
+use crate::search::faults::Fault;
 use crate::search::names::BUCKETS;
 use crate::search::operations::Kind;
 
@@ -102,7 +103,8 @@ fn judge_retention(scene: &Scene, (home, id): (usize, &VolumeId), backup: &Backu
     }
     let scheduled = listed(scene, id).filter(|snapshot| matches!(snapshot.cause, Cause::Slot(_)));
     let holders = |it| scene.well.iter().filter(|host| **host != home && is_whole_on(scene.world, **host, it)).count();
-    let (count, wanted) = (scheduled.clone().count(), (scene.well.len() - 1).min(2));
+    let others = scene.well.iter().filter(|host| !scene.world.hosts[**host].keeper.volumes().contains(id));
+    let (count, wanted) = (scheduled.clone().count(), others.count().min(2));
     // The newest snapshot is listed a moment before the oldest is deleted.
     let holds = count <= backup.keep.last as usize + 1 && scheduled.clone().all(|it| holders(it) >= wanted);
     let what =
@@ -139,6 +141,10 @@ fn judge_failover(scene: &Scene, service: &ServiceView, verdicts: &mut Verdicts)
 /// Every listed snapshot is somewhere, or there is a problem about its volume.
 pub(super) fn judge_listed(scene: &Scene, verdicts: &mut Verdicts) {
     let world = scene.world;
+    // A node that is cut off can delete a snapshot without the others hearing of it.
+    if !scene.is_whole && !scene.history.had_fault(|fault| matches!(fault, Fault::BucketEmptied(_))) {
+        return;
+    }
     for snapshot in scene.view.snapshots.all.iter().map(|it| &it.source.snapshot) {
         let is_on_nodes = snapshot.on_nodes && (0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot));
         let exists = is_on_nodes || snapshot.buckets.iter().any(|bucket| world.buckets.has(bucket, snapshot));

@@ -19,6 +19,8 @@ use crate::search::runs::{Run, Runs};
 use crate::volumes::Rows;
 use crate::world::World;
 
+const NOT_HEARD: &str = ", because a node has not heard of its volume elsewhere";
+
 /// The role, the index and the path, and the host if several hosts have an instance with that index.
 type StoreKey = (String, u32, String, Option<usize>);
 
@@ -28,6 +30,10 @@ struct Store {
     volume: VolumeId,
     /// The copies on which instances have started, in order: each a host, and the volume's installation there.
     copies: Vec<(usize, u64)>,
+    /// A host that created the volume at about the same time, unknown to the host that these rows were written on.
+    rival: Option<usize>,
+    /// The hosts that have listed the last copy.
+    known_to: BTreeSet<usize>,
 }
 
 #[derive(Default)]
@@ -54,10 +60,13 @@ impl Data {
             let found = world.hosts[run.host].keeper.with_volumes(|volumes| {
                 volumes.present.get(&given.id).map(|volume| (volume.rows.clone(), volume.installation))
             });
+            // A host that has not heard of its removal continues with its own copy.
+            let found = found.filter(|(_, installation)| world.is_member(run.host) || *installation > 0);
             let Some((rows, installation)) = found else { continue };
             let (key, copy) = (key(run, release, &given.path), (run.host, installation));
-            let mut copies = Vec::new();
-            if let Some(store) = self.stores.remove(&key).filter(|store| !store.rows.is_empty()) {
+            let (before, mut copies) = (self.stores.remove(&key), Vec::new());
+            let rival = before.as_ref().and_then(|store| store.rival.or_else(|| rival_of(run, store)));
+            if let Some(store) = before.filter(|store| !store.rows.is_empty()) {
                 if rows.is_empty() && installation == 0 {
                     world
                         .trace
@@ -69,7 +78,7 @@ impl Data {
                 }
             }
             copies.push(copy);
-            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies });
+            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, known_to: BTreeSet::new() });
         }
     }
 
@@ -101,6 +110,11 @@ impl Data {
                 let is_here = |store: &&mut Store| store.copies.last().is_some_and(|(host, _)| *host == run.host);
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
+        }
+        for Store { volume, copies, known_to, .. } in self.stores.values_mut() {
+            let home = copies.last().map(|(host, _)| world.hosts[*host].key);
+            let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
+            known_to.extend(world.up().into_iter().filter(|host| world.view(*host).volumes.iter().any(is_last)));
         }
         for host in &world.hosts {
             for id in host.keeper.with_volumes(|volumes| std::mem::take(&mut volumes.destroyed)) {
@@ -145,20 +159,23 @@ fn judge_empty(
         return Ok(());
     }
     let has_vanished = history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
-    let knows_other_copy = || {
-        let is_other = |it: &VolumeView| it.id == *id && it.node_key != world.hosts[run.host].key;
-        !world.runs(run.host) || has_vanished || world.view(run.host).volumes.iter().any(is_other)
-    };
+    let is_new_here = store.copies.iter().all(|(host, _)| *host != run.host);
+    let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));
     let cause = match () {
         () if id.instance.service != store.volume.instance.service => format!(", after {} was renamed", services[1]),
         () if id.name != store.volume.name => format!(", in place of the volume `{}`", store.volume.name),
+        () if (was_left || is_new_here) && !has_vanished && !store.known_to.contains(&run.host) => NOT_HEARD.to_owned(),
         () if was_left && !has_vanished => ", although it has a snapshot of the node that left".to_owned(),
-        () if store.copies.iter().all(|(host, _)| *host != run.host) && !knows_other_copy() => {
-            ", because that node has not heard of its volume elsewhere".to_owned()
-        }
+        () if is_new_here && !has_vanished && was_dropped => ", after a revision without it has moved".to_owned(),
         () => cause(history, run, store),
     };
     Err(format!("{id} on n{} is empty{cause}", run.host))
+}
+
+/// The other host of a store that has no rows yet, if the host of `run` has not heard of that copy.
+fn rival_of(run: &Run, store: &Store) -> Option<usize> {
+    let is_unknown = store.rows.is_empty() && !store.known_to.contains(&run.host);
+    store.copies.last().map(|(host, _)| *host).filter(|host| *host != run.host && is_unknown)
 }
 
 /// What has happened to the hosts of a store.
@@ -166,6 +183,7 @@ fn cause(history: &History, run: &Run, store: &Store) -> String {
     let hosts: BTreeSet<usize> = store.copies.iter().map(|(host, _)| *host).collect();
     match history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(host) if hosts.contains(host))) {
         true => ", after its directory has vanished".to_owned(),
+        false if store.rival == Some(run.host) => NOT_HEARD.to_owned(),
         false if hosts.contains(&run.host) && hosts.len() == 1 => String::new(),
         false => format!(", and was on the hosts {hosts:?} before"),
     }

@@ -57,8 +57,11 @@ impl Rollouts {
             let (commands, stops) = host.keeper.with_evidence(|evidence| evidence.take());
             for (service, mark, launch_hash) in commands {
                 // A restart after a failure is a new revision, with another launch hash.
+                // So is an `up` of the same code with a shared file that has changed, or under another sandbox.
+                let has_files = history.releases_of(&service).any(|release| release.spec.files().next().is_some());
+                let may_differ = has_files || history.has_any(&[Kind::Settings, Kind::CreateToken]);
                 let is_first = self.commands.insert((mark.clone(), launch_hash))
-                    && !self.started.contains(&(service.clone(), mark.clone()));
+                    && (may_differ || !self.started.contains(&(service.clone(), mark.clone())));
                 if history.was_always_plain(&service) && !history.has(&service, &[Kind::Delete, Kind::DeleteApp]) {
                     world
                         .trace

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::ServiceName;
-use narun_engine::view::ServiceView;
+use narun_engine::view::{InstanceView, ServiceView};
 use narun_spec::backup::Consistency;
-use narun_spec::{Place, Placement, RunMode};
+use narun_spec::{Place, Placement, Restart, RunMode};
 
 use super::{Scene, Verdicts, verdict};
 use crate::calm::is_drained;
@@ -90,8 +90,22 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         let app_of = |service: &ServiceName| scene.view.apps.owners.get(service).map(|of| &of.app);
         let mut parts = scene.view.apps.owners.keys().filter(|other| app_of(other) == app_of(name));
         let is_waiting = scene.view.instances_of(name).iter().any(|one| one.pending.is_some() || one.error.is_some());
+        // One with `restart: never` is awaited until it exits, however long that takes.
+        let is_awaited = |part| {
+            let runs_once = |it: &ServiceView| it.current.spec.supervision.restart == Restart::Never;
+            scene.view.service(ServiceName::as_str(part)).is_some_and(|it| runs_once(it))
+                && scene.runs.instances(part).next().is_some()
+        };
+        let is_cut_off = |part: &ServiceName| {
+            let is_away = |one: &InstanceView| !scene.well.iter().any(|it| scene.world.hosts[*it].key == one.node_key);
+            scene.has_problem("node-down") && scene.view.instances_of(part).iter().any(is_away)
+        };
         let is_explained = scene.is_reported(name)
-            || (is_waiting && parts.any(|part| scene.is_reported(part)))
+            || (is_waiting
+                && parts
+                    .any(|part| scene.is_reported(part) || (part != name && (is_awaited(part) || is_cut_off(part)))))
+            // A node that has started alone takes nothing over, and a setting can delay that.
+            || (is_cut_off(name) && (scene.well.len() == 1 || scene.history.has_any(&[Kind::Settings])))
             || (needs_ledger && scene.has_problem("ledger-unavailable"))
             || scene.well.iter().any(|host| is_drained(*host) && has_volume(*host));
         verdicts.push(verdict(Check::ServiceFailuresAreReported, is_explained, what));
@@ -136,7 +150,7 @@ fn parts_match(scene: &Scene) -> Result<(), String> {
             if current.id != app.current.id {
                 return Err(format!("`{name}` has the revisions {} and {}", current.id, app.current.id));
             }
-            let is_kept = |service: &ServiceName| !scene.history.has(service, &[Kind::Delete]);
+            let is_kept = |service: &ServiceName| !scene.history.has(service, &[Kind::Delete, Kind::Restore]);
             let listed = current.revision.parts.iter().map(|part| (&part.service, part.stamp.0));
             let listed: BTreeSet<_> = listed.filter(|(service, _)| is_kept(service)).collect();
             let owned =

@@ -61,5 +61,6 @@ pub(super) async fn put_rule(mut user: User) -> Option<()> {
 }
 
 pub(super) async fn delete_rule(user: User) -> Option<()> {
+    put_rule(user.clone()).await;
     user.ask(Request::DeleteTokenRule { name: service_name("ci") }).await
 }
