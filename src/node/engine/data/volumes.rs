@@ -230,9 +230,8 @@ impl Engine {
             let is_wanted = |service: &Service| {
                 let assignments = self.assignments.get(&service.name).into_iter().flatten();
                 service.current.spec.volumes.iter().any(|volume| volume.name == *name)
-                    && assignments
-                        .into_iter()
-                        .any(|assignment| assignment.index == instance.index && assignment.node == Some(*node))
+                    // A singleton has no node while nobody holds its lease.
+                    && assignments.into_iter().any(|it| it.index == instance.index && it.node.is_none_or(|it| it == *node))
             };
             let state = match service {
                 _ if self.settings.discarded(node).contains(held) => VolumeState::Deleting,

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
-use narun_core::ids::NodeName;
+use narun_core::ids::{InstanceId, NodeName, VolumeId};
 use narun_core::plan::Kept;
 
 use super::*;
-use crate::input::{Input, Request};
+use crate::input::{FilesEvent, Input, Request};
 use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::{BINARY, Node};
+use crate::view::VolumeState;
 
 const ONE: &str = "{name: one, tag: v1, singleton: true, replicas: 1}";
 
@@ -88,6 +89,17 @@ fn a_leaving_node_keeps_its_session_while_a_singleton_runs() {
     let mut out = Out::default();
     solo.node.engine.close_session(&mut out);
     assert!(out.is_empty() && solo.node.engine.lease_of(&name("one")).is_some());
+}
+
+#[test]
+fn its_volume_is_not_unused_while_nobody_holds_the_lease() {
+    let mut solo = SoloCluster::with("{name: one, tag: v1, singleton: true, volumes: [{name: data, path: data}]}");
+    solo.is_dark = true;
+    solo.wait(Duration::from_secs(20));
+    let instance = InstanceId { service: name("one"), index: 0 };
+    let present = [VolumeId { instance, origin: 0, name: "data".parse().unwrap() }].into();
+    solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    assert_eq!(solo.node.engine.view().volumes[0].state, VolumeState::Idle);
 }
 
 #[test]
