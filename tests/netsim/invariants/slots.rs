@@ -40,6 +40,8 @@ pub(crate) struct Spec {
     pub(crate) taken: (Wall, Wall),
     /// Whether the spec may be suspended; during the audit, whether it is.
     pub(crate) is_suspended: bool,
+    /// Whether a node may have been ineligible for a while, during which it has no slots of its own.
+    pub(crate) had_drains: bool,
 }
 
 /// Slot counts by outcome.
@@ -152,7 +154,7 @@ impl Audit<'_> {
                 Some(fate) => self.look(slot, fate, &mut tally).map_err(|text| format!("{slot}: {text}"))?,
                 // No slot is due before the deploy. A node with a slow clock that determined a majority's time may
                 // still run some of these slots; a node that returns from a drain starts at the deploy.
-                None if self.host.is_some() && slot < begin => {}
+                None if self.host.is_some() && (slot < begin || self.spec.had_drains) => {}
                 None => return Err(format!("{slot} has no record")),
             }
             slot = Slot(slot.0 + self.spec.every);

@@ -249,7 +249,12 @@ impl Story {
             broken.map(|service| service.name.clone()).filter(|name| apps.insert(app(name))).collect::<Vec<_>>()
         });
         let Some(user) = self.administrator() else { return };
-        broken.into_iter().flatten().for_each(|service| self.spawn(repairs::redeploy(user.clone(), service)));
+        // A deploy would undo the stop that a pending deletion needs.
+        let is_free = |service: &ServiceName| {
+            let mut pending = problems.iter().filter(|it| it.code.words().0 == "volume-deletion-pending");
+            pending.all(|it| !it.subject.starts_with(service.as_str()))
+        };
+        broken.into_iter().flatten().filter(is_free).for_each(|it| self.spawn(repairs::redeploy(user.clone(), it)));
         problems.iter().for_each(|problem| self.spawn(repairs::follow_hint(user.clone(), problem.clone())));
     }
 
