@@ -821,8 +821,10 @@ mod tests {
         put(&mut deleted, 1, b"a");
         let mut deployed = deleted.clone();
         // A longer history wins in Automerge.
-        (0..3).for_each(|body| drop(put(&mut deleted, 1, &[body])));
-        deleted.delete(actor(1), Wall(9));
+        for body in 0..3 {
+            put(&mut deleted, 1, &[body]);
+        }
+        deleted.delete(actor(1, 1), Wall(9));
         put(&mut deployed, 2, b"b");
         deleted.apply(&deployed.save()).unwrap();
         assert!(deleted.settle());

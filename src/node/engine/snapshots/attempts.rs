@@ -392,7 +392,7 @@ impl Engine {
         let is_here = |id: &VolumeId| self.known.volumes_on(&self.me).iter().any(|held| held.id == *id);
         if let (Stage::Copying(..), Cause::Move(to)) = (&run.stage, run.report.cause) {
             // Its only holder may be the reason for which the move was given up.
-            (!self.is_moving_to(run.instance(), &to)).then_some("the move has ended")
+            self.has_move_ended(run.instance(), &to).then_some("the move has ended")
         } else if !matches!(
             run.stage,
             Stage::Waiting | Stage::Before | Stage::FirstPass | Stage::Stopping | Stage::LastPass

@@ -131,8 +131,10 @@ impl Engine {
         all.filter(|(_, custody)| custody.open().is_some_and(|open| open.to == *node)).map(|(instance, _)| instance)
     }
 
-    pub(crate) fn is_moving_to(&self, instance: &InstanceId, node: &NodeKey) -> bool {
-        self.transfers.open(instance).is_some_and(|open| open.kind == Kind::Move && open.to == *node)
+    /// Whether the move of an instance to a node has finished, or was cancelled or replaced.
+    pub(crate) fn has_move_ended(&self, instance: &InstanceId, node: &NodeKey) -> bool {
+        let is_it = |open: &Transfer| open.kind == Kind::Move && open.to == *node;
+        self.transfers.all.get(instance).is_some_and(|custody| !custody.open().is_some_and(is_it))
     }
 
     /// Why a run of a schedule cannot start on this node.
