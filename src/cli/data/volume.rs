@@ -179,7 +179,7 @@ impl Delete {
         let Some(Selection { mut rows, service, index, volume }) =
             select(client, (&instance, node.as_deref()), is_state).await?
         else {
-            note(format!("no volumes for `{instance}`: nothing to delete"));
+            note(format!("no {}volumes for `{instance}`: nothing to delete", if unused { "unused " } else { "" }));
             return output.answer(&VolumesDeleted { deleted: Vec::new() }, String::new);
         };
         if !rows.iter().all(|row| is_deleted(&row.state)) {
