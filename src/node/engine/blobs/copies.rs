@@ -291,7 +291,7 @@ impl Copies {
         }
     }
 
-    /// What [`Copies::trouble`] depends on for each awaited fetch: whether it has failed, and whether it is in progress.
+    /// What [`Copies::trouble`] depends on: whether each awaited fetch has failed, and whether it is in progress.
     pub(crate) fn awaited_fetches(&self) -> BTreeMap<BlobHash, (bool, bool)> {
         let awaited = self.fetches.iter().filter(|(_, fetch)| fetch.urgency == Urgency::Awaited);
         awaited.map(|(hash, fetch)| (*hash, (fetch.error.is_some(), fetch.is_under_way()))).collect()

@@ -93,7 +93,7 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         // One with `restart: never` is awaited until it exits, however long that takes.
         let is_awaited = |part| {
             let runs_once = |it: &ServiceView| it.current.spec.supervision.restart == Restart::Never;
-            scene.view.service(ServiceName::as_str(part)).is_some_and(|it| runs_once(it))
+            scene.view.service(ServiceName::as_str(part)).is_some_and(runs_once)
                 && scene.runs.instances(part).next().is_some()
         };
         let is_cut_off = |part: &ServiceName| {
