@@ -65,7 +65,7 @@ fn one_of_two_members_without_a_vote_stays_for_their_secret() {
 
 #[test]
 fn departures_that_rely_on_each_other_are_caught() {
-    let test = || (0..8).for_each(two_members_without_a_vote_leave);
+    let test = || (0..64).for_each(two_members_without_a_vote_leave);
     assert_caught(Bug::DeparturesNotOrdered, test, "the last reader of the secret");
 }
 
