@@ -154,7 +154,14 @@ impl Engine {
             ..draft
         };
         let change = if is_same && spec == *current.spec { PartChange::Unchanged } else { PartChange::Changed };
-        Ok(planned(spec, Some(draft), change, service.wants_instances() && !is_same))
+        let mut planned = planned(spec, Some(draft), change, service.wants_instances() && !is_same);
+        // Instances that keep running also keep their values, which the next `up` need not roll out again.
+        let running =
+            app.line().find_map(|rev| rev.revision.part(name).filter(|it| Some(it.stamp) == stamp_of(current)));
+        if let Some(running) = running.filter(|_| is_same) {
+            planned.part.secrets = running.secrets.clone();
+        }
+        Ok(planned)
     }
 
     /// A note for each secret that has a later value than the one that was rolled out to a part.

@@ -110,7 +110,7 @@ impl Engine {
                 _ if current.is_completed => Verdict::Completed,
                 true => Verdict::Ready(changed.len()),
                 false => self
-                    .taken_part(app)
+                    .foreign_part(app)
                     .or_else(|| self.awaited_in_vain(app))
                     .map_or(Verdict::RollingOut, Verdict::Failed),
             };
@@ -133,11 +133,11 @@ impl Engine {
     }
 
     /// A part whose name has gone to a service outside the app, by a concurrent change.
-    fn taken_part(&self, app: &App) -> Option<Failure> {
-        let is_taken = |Part { service, .. }: &&Part| {
+    fn foreign_part(&self, app: &App) -> Option<Failure> {
+        let is_foreign = |Part { service, .. }: &&Part| {
             self.services.get(service).is_some() && self.apps.part_of(service).is_none_or(|of| of.app != app.name)
         };
-        let Part { service, revision, .. } = app.current.revision.parts.iter().find(is_taken)?;
+        let Part { service, revision, .. } = app.current.revision.parts.iter().find(is_foreign)?;
         let reason = format!("`{service}` was created outside the app at the same time; delete it");
         Some(Failure { service: service.clone(), revision: *revision, reason })
     }

@@ -394,6 +394,24 @@ fn a_new_value_of_the_apps_secret_is_rolled_out_by_the_next_up() {
 }
 
 #[test]
+fn a_value_that_was_rolled_out_is_not_rolled_out_again_after_a_rollback() {
+    let mut cluster = SoloCluster::new(Node::founder());
+    let app = |tag| {
+        let db = "{args: [db], source: db, env: [{name: K, valueFromSecret: shop.K}]}";
+        request(tag, &format!("services: {{web: {{args: [web-VERSION]}}, db: {db}}}"))
+    };
+    for tag in ["v1", "v2"] {
+        set_secret(&mut cluster.node, "shop.K");
+        up(&mut cluster.node, app(tag)).unwrap();
+        assert_eq!(run(&mut cluster).len(), 2);
+    }
+    roll_back(&mut cluster.node, Some(1), &[]).unwrap();
+    assert_eq!(run(&mut cluster), ["web-v1"]);
+    up(&mut cluster.node, app("v3")).unwrap();
+    assert_eq!(run(&mut cluster), ["web-v3"]);
+}
+
+#[test]
 fn a_scope_covers_the_parts_of_its_app_and_nothing_else_with_such_a_name() {
     let mut cluster = SoloCluster::new(Node::founder());
     cluster.apply(Command::Upgrade);
