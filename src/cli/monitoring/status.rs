@@ -103,7 +103,8 @@ fn text(status: &wire::Status) -> String {
     if !status.network.is_empty() {
         out += "\nNetwork errors since this node started\n";
         for (name, count) in &status.network {
-            out += &format!("  {name}: {count}\n");
+            let note = if name.starts_with("strangers_") { " (from non-members, such as removed nodes)" } else { "" };
+            out += &format!("  {name}: {count}{note}\n");
         }
     }
     out

@@ -673,7 +673,7 @@ impl Instance {
 
     /// The log message for killing a program that was stopping.
     pub(super) fn kill_notice(&self) -> Option<String> {
-        match self.asked.map(|(_, at)| at.elapsed().as_secs()) {
+        match self.asked.map(|(_, at)| at.elapsed().as_secs_f64().round()) {
             Some(_) if self.is_timed_out && self.is_killed => None,
             Some(seconds) => Some(format!("killed: it had not stopped {seconds} s after it was asked to\n")),
             None if self.notified().is_stopping => {

@@ -218,7 +218,7 @@ impl Engine {
 
     /// A member's name, or the start of the key of a node that is not a member.
     pub(crate) fn shown(&self, node: &NodeKey) -> String {
-        self.name_of(node).map_or_else(|| node.short(), ToString::to_string)
+        self.name_of(node).or_else(|| self.former_name(node)).map_or_else(|| node.short(), ToString::to_string)
     }
 
     /// Whether a member is alive or only suspected.
@@ -317,7 +317,10 @@ impl Engine {
             *desired.entry(None).or_default() += 1;
         }
         let wanted = |(node, desired): (Option<NodeName>, u32)| {
-            let why = node.is_none().then(|| self.obstacles(service, None));
+            let why = node.is_none().then(|| match self.is_between_holders(service) {
+                true => "its lease has no holder, or the holder has not started it yet".to_owned(),
+                false => self.obstacles(service, None),
+            });
             WantedView { node, desired, why }
         };
         let (outcomes, failures) = (self.outcomes(service), self.failures_of(service));
@@ -486,6 +489,8 @@ impl Engine {
                 let hint = if self.is_left_to_majority(&service.name) {
                     "they may still run on the other nodes; restore the connection, or remove the nodes that are gone for \
                      good with `narun node remove`"
+                } else if self.services.get(&service.name).is_some_and(|it| self.is_between_holders(it)) {
+                    "this is brief during a deploy or a move; if it lasts, see the problems of its volumes and the ledger"
                 } else {
                     "add a node or a binary, label or uncordon a node, or deploy with other constraints"
                 };
@@ -511,7 +516,7 @@ impl Engine {
                 }
             }
         }
-        for one in instances.iter().filter(|one| one.wanted && !self.is_held_for_volumes(one)) {
+        for one in instances.iter().filter(|one| one.wanted && !self.is_waiting_to_start(one)) {
             let instance = format!("{}-{}", one.service, one.index);
             let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
             // Waiting for `preDeploy` is not a problem.

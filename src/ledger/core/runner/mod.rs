@@ -116,6 +116,8 @@ pub struct Runner {
     stopped_at: Option<u64>,
     cron_jobs: BTreeMap<CronKey, CronView>,
     singletons: BTreeMap<LeaseKey, Fence>,
+    /// The requested releases of singletons' leases, until a renewal shows their result.
+    releases: BTreeMap<LeaseKey, Release>,
     /// Outstanding requests, by ID.
     asked: BTreeMap<u64, Topic>,
     next_id: u64,
@@ -138,6 +140,17 @@ pub struct Runner {
     alarms: BTreeSet<(Mono, CronKey)>,
     alarm_of: BTreeMap<CronKey, Mono>,
     jobs: JobRunner,
+}
+
+/// The progress of the release of a singleton's lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Release {
+    Sent,
+    /// The command may or may not be applied. It is repeated after the next renewal.
+    Unclear,
+    Due,
+    /// The log index of the command.
+    Applied(u64),
 }
 
 /// The subject of a request. Where the response grants something, the topic includes the send time, because the grant's
@@ -195,6 +208,7 @@ impl Runner {
             stopped_at: None,
             cron_jobs: BTreeMap::new(),
             singletons: BTreeMap::new(),
+            releases: BTreeMap::new(),
             asked: BTreeMap::new(),
             next_id: 0,
             attempts: BTreeMap::new(),
@@ -223,11 +237,17 @@ impl Runner {
         self.session.sure_until()
     }
 
-    /// Releases the lease of a singleton that is not running here. `None` if the release was already requested, or if
+    /// Whether this node has requested the release of a lease. Another node may then hold it at any moment.
+    pub fn is_releasing(&self, lease: &LeaseKey) -> bool {
+        self.releases.contains_key(lease)
+    }
+
+    /// Releases the lease of a singleton that is not running here. `None` if the release is under way or done, or if
     /// this node does not hold the lease.
     pub fn release(&mut self, lease: &LeaseKey) -> Option<Act> {
-        let is_asked = self.asked.values().any(|topic| matches!(topic, Topic::Release(asked) if asked == lease));
-        let session = self.session.id().filter(|_| !is_asked && self.singletons.contains_key(lease))?;
+        let is_due = self.releases.get(lease).is_none_or(|release| *release == Release::Due);
+        let session = self.session.id().filter(|_| is_due && self.singletons.contains_key(lease))?;
+        self.releases.insert(lease.clone(), Release::Sent);
         let mut acts = Vec::new();
         let command = Command::Release { lease: lease.clone(), session };
         self.ask(Topic::Release(lease.clone()), Question::Propose(command), &mut acts);
@@ -346,8 +366,14 @@ impl Runner {
         match topic {
             Topic::Open => self.open_answered(now, &answer),
             Topic::Close => {}
-            // The next renewal shows the result.
-            Topic::Release(_) => self.session.hurry(),
+            Topic::Release(lease) => {
+                self.releases.entry(lease).and_modify(|release| match answer {
+                    Answer::Applied { index, .. } => *release = Release::Applied(index),
+                    _ => *release = Release::Unclear,
+                });
+                // The next renewal shows the result.
+                self.session.hurry();
+            }
             Topic::Renew(asked) => self.renewal_answered(now, asked, answer),
             Topic::Decide(key, decide, asked) => self.decision_answered(now, asked, &key, decide, &answer),
             Topic::Started { cron_job, run, attempt } => self.start_answered(now, &cron_job, run, attempt, &answer),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use narun_core::ids::RunId;
 use narun_core::time::Mono;
 
-use super::{CronView, Runner};
+use super::{CronView, Release, Runner};
 use crate::command::{CronKey, LeaseKey};
 use crate::question::{CronUpdate, NodeUpdate};
 use crate::run::Fence;
@@ -46,6 +46,19 @@ impl Runner {
             // The lease was granted at or before this index, and the next holder gets it later.
             self.singletons.entry(lease).or_insert(Fence(update.upto));
         }
+        self.releases.retain(|lease, release| {
+            let Some(fence) = self.singletons.get_mut(lease) else { return false };
+            match *release {
+                // The lease has been granted again, possibly after another node has held it.
+                Release::Applied(index) if index <= update.upto => {
+                    *fence = Fence(update.upto);
+                    return false;
+                }
+                Release::Unclear => *release = Release::Due,
+                Release::Sent | Release::Due | Release::Applied(_) => {}
+            }
+            true
+        });
         for cron_job in update.cron_jobs {
             self.take_cron_job(cron_job, update.upto);
         }

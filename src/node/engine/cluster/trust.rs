@@ -178,6 +178,10 @@ impl Engine {
         self.trust_state.gone.iter().map(|(key, gone)| (*key, gone.name.clone())).collect()
     }
 
+    pub(crate) fn former_name(&self, node: &NodeKey) -> Option<&NodeName> {
+        self.trust_state.gone.get(node).map(|gone| &gone.name)
+    }
+
     pub(crate) fn departed(&self) -> Vec<super::departed::Departed> {
         self.trust_state.gone.iter().filter_map(|(key, gone)| super::departed::Departed::of(key, gone)).collect()
     }

@@ -64,10 +64,10 @@ impl Engine {
         let views = self.volume_views();
         consequences.extend(volumes.map(|held| {
             let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
+            let service = self.services.get(&held.id.instance.service);
             let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
                 true => "stays on that disk and is lost to the cluster; no instance uses it",
                 false if self.snapshots.of(&held.id).next().is_some() => {
-                    let service = self.services.get(&held.id.instance.service);
                     match service.is_some_and(|service| service.current.spec.failover.is_some()) {
                         true => "stays on that disk; `failover` starts its service from the newest snapshot",
                         false => {
@@ -76,11 +76,17 @@ impl Engine {
                         }
                     }
                 }
+                false if service.is_some_and(|service| self.awaits_removed_volumes(service)) => {
+                    "stays on that disk and is lost to the cluster; its service stays stopped"
+                }
                 false => {
                     "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume"
                 }
             };
-            self.of_volume(Fate::Lost, (&node, held), what)
+            match service.and_then(|service| self.earlier_copy(service, &held.id.instance, &node)) {
+                Some(copy) => self.of_volume(Fate::Lost, (&node, held), &format!("{what}; {copy}")),
+                None => self.of_volume(Fate::Lost, (&node, held), what),
+            }
         }));
         let deleted = self.known.deleted_volumes_on(&node).iter();
         consequences
@@ -128,7 +134,7 @@ impl Engine {
                 (false, _, NodeOperation::Drain) => {
                     (Fate::Stops, "is bound to the node and stops until it is uncordoned")
                 }
-                (false, true, _) if service.is_spread() => {
+                (false, true, _) if service.is_spread() && service.current.spec.failover.is_none() => {
                     (Fate::Stops, "stops, and starts elsewhere without its data")
                 }
                 (false, ..) => (Fate::Stops, "is bound to the node and stops"),

@@ -182,7 +182,7 @@ impl Engine {
         let is_singleton = runner.singletons().contains_key(&LeaseKey::Singleton(name.clone()))
             || self.services.get(name).is_some_and(|service| service.current.spec.singleton);
         let left = || runner.sure_until().map_or(Duration::ZERO, |until| until.since(self.now.mono) / 2);
-        (is_singleton && self.lease_of(name).is_none()).then(left)
+        (is_singleton && self.held_lease(name).is_none()).then(left)
     }
 
     /// While no instance of a service is ready, its new requests are held. A drain that delays a replacement then gets

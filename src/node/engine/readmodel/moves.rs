@@ -123,6 +123,12 @@ impl Engine {
         matches!(place, Place::Node(name) if self.cluster.by_name(name).is_some())
     }
 
+    /// Whether a singleton that no node reports has a node that can run it.
+    pub(super) fn is_between_holders(&self, service: &Service) -> bool {
+        let mut members = self.cluster.members().keys();
+        service.current.spec.singleton && members.any(|node| self.why_not(service, node).is_empty())
+    }
+
     /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
     pub(crate) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
         let nodes: Vec<&NodeKey> = self.cluster.members().keys().filter(|node| Some(*node) != but).collect();

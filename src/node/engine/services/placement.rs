@@ -86,11 +86,14 @@ pub enum Withheld {
     Outdated,
     /// The ledger has not confirmed the generation of a singleton's volumes yet.
     Unconfirmed,
+    /// Another node still runs a revision of a singleton that needs no lease.
+    Predecessor,
 }
 
 impl Withheld {
-    pub(crate) fn is_for_volumes(&self) -> bool {
-        !matches!(self, Self::Drained | Self::Unmet(_))
+    /// Whether the node itself is the cause, and not the state of volumes or of other instances.
+    pub(crate) fn is_caused_by_node(&self) -> bool {
+        matches!(self, Self::Drained | Self::Unmet(_))
     }
 }
 
@@ -103,6 +106,7 @@ impl fmt::Display for Withheld {
             Self::Moved(node) => write!(f, "its volumes have moved to `{node}`"),
             Self::Outdated => f.write_str("another node has a later generation of its volumes"),
             Self::Unconfirmed => f.write_str("the ledger has not confirmed that its volumes are current"),
+            Self::Predecessor => f.write_str("it waits for the instances of its previous revision to exit"),
             Self::Unmet(obstacles) => {
                 let told: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
                 f.write_str(&told.join("; "))

@@ -9,15 +9,16 @@
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::Mono;
+use narun_crdt::roster::Report;
 use narun_ledger_core::command::LeaseKey;
 use narun_ledger_core::run::Fence;
 
 use super::Service;
-use super::placement::Assignment;
+use super::placement::{Assignment, Withheld};
 use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
@@ -25,8 +26,9 @@ use crate::out::Out;
 /// The state of singletons at the last settle.
 #[derive(Debug, Default)]
 pub(crate) struct Singletons {
-    /// The singletons whose leases were certainly held.
-    held: BTreeSet<ServiceName>,
+    /// The singletons whose leases were certainly held, and whether this node was to run each. It keeps any other
+    /// lease only until the instance has exited.
+    held: BTreeMap<ServiceName, bool>,
     /// The lease expiry last sent to the keeper.
     told: Option<Mono>,
     /// Runs from an earlier boot. They must exit before this boot opens a session, because that frees their leases for
@@ -57,12 +59,16 @@ impl Singletons {
 }
 
 impl Engine {
+    /// Until when no other node can hold a singleton's lease, and the lease's fence.
+    pub(crate) fn held_lease(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
+        let (lease, runner) = (LeaseKey::Singleton(name.clone()), self.runs.runner());
+        let fence = *runner.singletons().get(&lease).filter(|_| !runner.is_releasing(&lease))?;
+        Some((runner.sure_until().filter(|until| *until > self.now.mono)?, fence))
+    }
+
     /// Until when this node may run a singleton, and with which fence. `None` if it may not.
     pub(crate) fn lease_of(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
-        let lease = LeaseKey::Singleton(name.clone());
-        let fence = *self.runs.runner().singletons().get(&lease)?;
-        let until = self.runs.runner().sure_until().filter(|until| *until > self.now.mono)?;
-        self.leases.is_wanted(&lease, &self.me).then_some((until, fence))
+        self.held_lease(name).filter(|_| self.leases.is_wanted(&LeaseKey::Singleton(name.clone()), &self.me))
     }
 
     /// A singleton's only assignment: this node if it holds the lease, otherwise the node that reports running it.
@@ -72,7 +78,20 @@ impl Engine {
             None => self.running_elsewhere(&service.name),
         };
         let name = node.and_then(|node| self.name_of(&node)).cloned();
-        vec![Assignment { index: 0, name, node, withheld: None }]
+        let withheld = (node == Some(self.me) && self.awaits_predecessor(service)).then_some(Withheld::Predecessor);
+        vec![Assignment { index: 0, name, node, withheld }]
+    }
+
+    /// Whether the singleton has not started here, and another node still runs a revision that needs no lease.
+    fn awaits_predecessor(&self, service: &Service) -> bool {
+        let runs = |report: &Report, is_singleton: bool| {
+            let mut running = report.instances.iter().filter(|one| one.pid.is_some());
+            let revisions = || service.history.iter().filter(|rev| rev.spec.singleton == is_singleton);
+            running.any(|one| revisions().any(|rev| rev.launch_hash == one.launch_hash))
+        };
+        let mut others = self.known.reports(&service.name).filter(|(node, _)| **node != self.me && !self.is_lost(node));
+        others.any(|(_, report)| runs(report, false))
+            && !self.known.report(&service.name, &self.me).is_some_and(|report| runs(report, true))
     }
 
     /// The other node that reports running a singleton, or failing to. The last report of a lost node yields to its
@@ -87,17 +106,18 @@ impl Engine {
 
     /// Marks the services whose lease was gained or lost.
     pub(crate) fn look_at_singletons(&mut self) {
-        let held: BTreeSet<ServiceName> = {
+        let held: BTreeMap<ServiceName, bool> = {
             let names = self.runs.runner().singletons().keys().filter_map(|lease| match lease {
                 LeaseKey::Singleton(name) => Some(name),
                 LeaseKey::Cron(_) => None,
             });
-            names.filter(|name| self.lease_of(name).is_some()).cloned().collect()
+            let held = names.filter(|name| self.held_lease(name).is_some());
+            held.map(|name| (name.clone(), self.lease_of(name).is_some())).collect()
         };
-        if held != self.singletons.held {
-            self.dirty.services.extend(held.symmetric_difference(&self.singletons.held).cloned());
-            self.singletons.held = held;
-        }
+        let before = std::mem::replace(&mut self.singletons.held, held);
+        let held = &self.singletons.held;
+        let changed = before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name));
+        self.dirty.services.extend(changed.cloned());
     }
 
     /// Sends lease extensions to the keeper, and releases leases that should move to another node.
@@ -105,7 +125,7 @@ impl Engine {
         let sure = self.runs.runner().sure_until();
         if self.singletons.told != sure {
             self.singletons.told = sure;
-            let runs = self.singletons.held.iter().flat_map(|name| self.instances.runs_of(name));
+            let runs = self.singletons.held.keys().flat_map(|name| self.instances.runs_of(name));
             for run in runs {
                 out.act_all(sure.map(|until| Effect::Extend { run, until }));
             }
@@ -113,7 +133,9 @@ impl Engine {
         let leases: Vec<LeaseKey> = self.runs.runner().singletons().keys().cloned().collect();
         for lease in leases {
             let LeaseKey::Singleton(name) = &lease else { continue };
-            if !self.leases.is_wanted(&lease, &self.me) && !self.instances.has(name) {
+            // A release without a response may still be applied, so it is completed even if the lease is wanted again.
+            let is_unwanted = !self.leases.is_wanted(&lease, &self.me) || self.runs.runner().is_releasing(&lease);
+            if is_unwanted && !self.instances.has(name) {
                 self.release(&lease, out);
             }
         }

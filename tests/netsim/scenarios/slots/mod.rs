@@ -13,6 +13,7 @@ mod policies;
 mod prepared;
 mod restores;
 mod returns;
+mod singletons;
 mod takeovers;
 mod time_limits;
 mod upgrades;

@@ -167,6 +167,12 @@ impl Engine {
         newest.map(|(_, node)| node).filter(|node| !self.cluster.is_member(node))
     }
 
+    /// Whether a service would stay stopped, and not start empty, if the node with its volumes were removed.
+    pub(crate) fn awaits_removed_volumes(&self, service: &Service) -> bool {
+        let last = self.transfers.all.get(&only_instance(&service.name)).and_then(|custody| custody.switched.as_ref());
+        service.current.spec.failover.is_some() && last.is_some_and(|it| it.origin == service.current.revision.origin)
+    }
+
     /// The snapshots and the node of a failover from the node `lost`.
     pub(super) fn plan_failover(&self, service: &Service, lost: NodeKey) -> Result<(Vec<Source>, NodeKey), Blocked> {
         let (spec, instance) = (&service.current.spec, only_instance(&service.name));

@@ -184,7 +184,7 @@ impl Engine {
     }
 
     /// Whether a node is known to be down, or is no member.
-    pub(super) fn is_lost(&self, node: &NodeKey) -> bool {
+    pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
         self.is_gone(node) || self.cluster.status(node).0 == NodeStatus::Down
     }
 

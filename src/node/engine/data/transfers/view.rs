@@ -90,11 +90,12 @@ impl Engine {
         }
     }
 
-    /// Whether an instance is stopped because of its volumes. [`Engine::volume_problems`] reports what is not routine.
-    pub(crate) fn is_held_for_volumes(&self, one: &InstanceView) -> bool {
+    /// Whether an instance waits for its volumes or its predecessor. [`Engine::volume_problems`] reports what is not
+    /// routine.
+    pub(crate) fn is_waiting_to_start(&self, one: &InstanceView) -> bool {
         let mut assignments = self.assignments.get(&one.service).into_iter().flatten();
         let assignment = assignments.find(|it| it.index == one.index && it.node == Some(one.node_key));
-        assignment.and_then(|it| it.withheld.as_ref()).is_some_and(Withheld::is_for_volumes)
+        assignment.and_then(|it| it.withheld.as_ref()).is_some_and(|why| !why.is_caused_by_node())
     }
 
     pub(crate) fn volume_problems(&self) -> Vec<Problem> {
@@ -161,7 +162,8 @@ impl Engine {
     fn lost_problem(&self, service: &Service, index: u32, node: NodeKey) -> Problem {
         let (instance, shown) = (InstanceId { service: service.name.clone(), index }, self.shown(&node));
         let spec = &service.current.spec;
-        let state = if self.cluster.is_member(&node) { "is down" } else { "was removed" };
+        let is_removed = !self.cluster.is_member(&node);
+        let state = if is_removed { "was removed" } else { "is down" };
         let mut message = format!("its volumes are on `{shown}`, which {state}");
         let sources = self.newest_sources(service, &instance, Some(node));
         let snapshots: BTreeMap<Wall, SnapshotId> =
@@ -172,6 +174,7 @@ impl Engine {
         }
         let select = if is_unique(spec) { String::new() } else { format!(" --from {shown}") };
         let mut hint = match newest {
+            None if is_removed => "deploy it without `failover` to start it with empty volumes".to_owned(),
             _ if why_pinned(service, self.name_of(&node)).is_some() => "it runs again when the node returns".to_owned(),
             Some(_) => {
                 format!("`narun volume restore {instance}{select}` starts it from that snapshot on another node")
@@ -182,6 +185,9 @@ impl Engine {
             ),
             None => "it has no snapshot, and runs again when the node returns".to_owned(),
         };
+        if let Some(copy) = self.earlier_copy(service, &instance, &node).filter(|_| is_removed) {
+            hint = format!("{copy}; {hint}");
+        }
         match (self.transfers.open(&instance).filter(|open| !self.is_lost(&open.to)), spec.failover) {
             (Some(open), _) => hint = format!("a {} to `{}` is in progress", open.kind.word(), self.shown(&open.to)),
             (None, _) if self.is_switching_move(&instance) => {
@@ -204,6 +210,17 @@ impl Engine {
             (None, None) => {}
         }
         Problem { subject: instance.to_string(), code: ProblemCode::VolumesOutOfReach, message, hint }
+    }
+
+    /// How to recover the newest volumes of an instance that a member other than `lost` keeps as deleted.
+    pub(crate) fn earlier_copy(&self, service: &Service, instance: &InstanceId, lost: &NodeKey) -> Option<String> {
+        let copies = self.known.deleted_volumes().filter(|(node, held)| {
+            let is_kept = *node != lost && !self.settings.purged(node).contains(held);
+            is_kept && held.id.instance == *instance && held.id.origin == service.current.revision.origin
+        });
+        let (node, held) = copies.max_by_key(|(_, held)| held.since)?;
+        let (node, since) = (self.shown(node), held.since);
+        Some(format!("`narun volume undelete {instance} --node {node}` recovers the copy set aside at {since}"))
     }
 
     fn failure_problem(&self, service: &Service, instance: &InstanceId, custody: &Custody) -> Option<Problem> {

@@ -84,6 +84,22 @@ fn its_lease_is_let_go_of_once_nothing_runs_here() {
 }
 
 #[test]
+fn it_does_not_start_under_a_lease_whose_release_may_have_been_applied() {
+    let mut solo = running();
+    let node = NodeName::new("n1").unwrap();
+    solo.node.request(Request::DrainNode { node: node.clone() }).unwrap();
+    solo.wait(Duration::from_secs(2));
+    solo.is_dark = true;
+    solo.end(solo.launched[0].run, 0);
+    solo.node.request(Request::UncordonNode { node }).unwrap();
+    solo.wait(Duration::from_millis(300));
+    assert_eq!(solo.launched.len(), 1);
+    solo.is_dark = false;
+    solo.wait(Duration::from_secs(3));
+    assert_eq!(solo.launched.len(), 2);
+}
+
+#[test]
 fn a_leaving_node_keeps_its_session_while_a_singleton_runs() {
     let mut solo = running();
     let mut out = Out::default();
