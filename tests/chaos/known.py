@@ -33,6 +33,8 @@ DATA = (
         "empty-volume-after-unmounted-disk",
         "If `volumes/` is empty after a reboot, the database starts on an empty volume.",
         Match("rows", EMPTY_DATABASE, ANY, "unmounted-disk"),
+        # A restore fills the empty volume, which the disk hides when it returns.
+        Match("rows", r"\d+ of \d+ rows are missing, but not the oldest", "restore", "unmounted-disk"),
         repeat="--seed 6013 --steps 1",
     ),
     KnownFailure(
