@@ -17,12 +17,12 @@ use narun_ledger_core::workflow_run::commit::UnreportedWorkflow;
 use narun_spec::RunMode;
 use narun_spec::workflow::outline::Outline;
 
-use crate::Engine;
 use crate::blobs::names::named;
 use crate::compat::Feature;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
+use crate::{ClusterState, Engine};
 
 /// The interval between searches. Each costs the ledger's leader one query per node.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
@@ -76,22 +76,17 @@ fn problem(subject: &dyn Display, code: ProblemCode, message: String, hint: &str
 
 impl Engine {
     pub(crate) fn settle_checkup(&mut self, out: &mut Out) {
-        if self.checkup.due > self.now.mono {
+        if self.checkup.due > self.cluster.now.mono {
             return;
         }
-        self.checkup.due = self.now.mono + CHECK_EVERY;
-        if self.may_survey() {
+        self.checkup.due = self.cluster.now.mono + CHECK_EVERY;
+        if self.cluster.may_survey() {
             self.call(Call::Checkup, Question::Survey(SurveyScope::default()), out);
-        } else if self.may_ask_for_failures() {
+        } else if self.cluster.may_ask_for_failures() {
             self.call(Call::Checkup, Question::Failed, out);
         } else {
             self.search_problems();
         }
-    }
-
-    /// Whether a ledger that is not upgraded can report the failed runs of schedules.
-    pub(crate) fn may_ask_for_failures(&self) -> bool {
-        self.runs.runner().is_present() && !self.runs.is_ledger_silent() && self.all_support(Feature::FailedRunsQuery)
     }
 
     /// Searches now, and returns all problems.
@@ -102,18 +97,18 @@ impl Engine {
 
     pub(crate) fn search_problems(&mut self) {
         // Until then, anything could seem to be missing.
-        if !self.caught_up {
+        if !self.cluster.caught_up {
             return;
         }
         let mut problems = self.ledger_problems();
-        problems.extend(self.order_problems());
+        problems.extend(self.cluster.order_problems());
         problems.extend(self.schedule_problems());
         problems.extend(self.workflow_problems());
         problems.extend(self.job_problems());
-        problems.extend(self.secret_problems());
+        problems.extend(self.cluster.secret_problems());
         problems.extend(self.snapshot_problems());
         problems.extend(self.cluster_backup_problems());
-        problems.extend(self.lost_blobs());
+        problems.extend(self.cluster.lost_blobs());
         problems.extend(self.short_blobs());
         self.dirty.problems |= problems != self.checkup.problems;
         self.checkup.problems = problems;
@@ -125,35 +120,34 @@ impl Engine {
             let hint = "cancel what is not needed: `narun queue list` and `narun workflow runs` show unfinished work";
             problem(&"ledger", ProblemCode::LedgerFull, text, hint)
         });
-        let is_older =
-            |version: &str| self.runs.runner().is_upgraded() && self.feature_of_voters().is_missing_from(version);
-        let older = self.cluster.members().iter().filter_map(|(key, member)| {
-            let version = &self.known.facts(key).filter(|facts| is_older(&facts.version))?.version;
+        let is_older = |version: &str| {
+            self.cluster.runs.runner().is_upgraded() && self.cluster.feature_of_voters().is_missing_from(version)
+        };
+        let older = self.cluster.nodes.members().iter().filter_map(|(key, member)| {
+            let version = &self.cluster.reports.facts(key).filter(|facts| is_older(&facts.version))?.version;
             let text = format!("runs version {version}, which cannot vote in this cluster's upgraded ledger");
             Some(problem(&member.name, ProblemCode::OlderVersion, text, "upgrade narun on that node"))
         });
         full.chain(older).collect()
     }
 
-    fn order_problems(&self) -> impl Iterator<Item = Problem> {
-        self.services.iter().filter(|service| service.current.spec.updates.start_first).filter_map(|service| {
-            let hint = "run those nodes as root, or set `order: stop-first`";
-            Some(problem(&service.name, ProblemCode::StopsFirst, self.why_stops_first(&service.current.spec)?, hint))
-        })
-    }
-
     fn schedule_problems(&self) -> Vec<Problem> {
         let fires = |name: &ServiceName| {
-            let current = self.services.get(name).map(|service| &service.current);
+            let current = self.cluster.services.get(name).map(|service| &service.current);
             current.is_some_and(|rev| matches!(rev.spec.mode, RunMode::Cron(_)) && !rev.is_suspended())
         };
         let mut problems = Vec::new();
-        for service in self.services.iter().filter(|service| fires(&service.name)) {
+        for service in self.cluster.services.iter().filter(|service| fires(&service.name)) {
             let name = &service.name;
-            let why = match service.current.spec.secrets().into_iter().find(|it| !self.secrets.all().contains_key(*it))
+            let why = match service
+                .current
+                .spec
+                .secrets()
+                .into_iter()
+                .find(|it| !self.cluster.secrets.all().contains_key(*it))
             {
                 Some(secret) => format!("there is no secret `{secret}`"),
-                None if self.leases.candidates(name).any(|node| self.is_up(node)) => continue,
+                None if self.cluster.leases.candidates(name).any(|node| self.cluster.is_up(node)) => continue,
                 None if self.awaits_word_on_program(service) => continue,
                 None => self.obstacles(service, None),
             };
@@ -162,34 +156,16 @@ impl Engine {
             problems.push(problem(name, ProblemCode::ScheduleCannotRun, text, &hint));
         }
         let failed = self.checkup.survey.failed.iter().filter(|one| match one.cron_job.is_workflow {
-            true => self.workflows.get(&one.cron_job.name).is_some_and(|workflow| !workflow.file.is_paused),
+            true => self.cluster.workflows.get(&one.cron_job.name).is_some_and(|workflow| !workflow.file.is_paused),
             false => fires(&one.cron_job.name),
         });
-        problems.extend(failed.filter_map(|one| self.failed_run(one)));
+        problems.extend(failed.filter_map(|one| self.cluster.failed_run(one)));
         problems
     }
 
-    fn failed_run(&self, FailedCronJob { cron_job, run }: &FailedCronJob) -> Option<Problem> {
-        let (name, end) = (&cron_job.name, run.end.as_ref()?);
-        let node =
-            run.node.and_then(|node| self.name_of(&node).cloned().or_else(|| self.former_members().remove(&node)));
-        let on = node.map_or_else(String::new, |node| format!(" on {node}"));
-        let why = end.reason().or_else(|| end.code.map(|code| format!("exited with code {code}")));
-        let why = why.map_or_else(String::new, |why| format!(": {why}"));
-        let (due, outcome) = (format!("{}{on}", run.scheduled), format!("{}{why}", end.status.word()));
-        let text = Reason::LastRunFailed { due, outcome }.to_string();
-        let (code, hint) = match cron_job.is_workflow {
-            true => (ProblemCode::WorkflowFailed, format!("`narun workflow history {name}` lists its slots")),
-            false => {
-                let id = &run.id.to_string()[..10];
-                (ProblemCode::RunFailed, format!("`narun logs {name} --run {id}` shows its output"))
-            }
-        };
-        Some(problem(name, code, text, &hint))
-    }
-
     fn workflow_problems(&self) -> Vec<Problem> {
-        let is_active = |name: &ServiceName| self.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
+        let is_active =
+            |name: &ServiceName| self.cluster.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
         let failed = self.checkup.survey.failed_workflows.iter().filter(|one| is_active(&one.workflow));
         let failed = failed.map(|FailedWorkflow { workflow, run, at, step, error }| {
             let text = format!("a run of this workflow failed at {at}, in step `{step}`: {error}");
@@ -197,9 +173,9 @@ impl Engine {
             problem(workflow, ProblemCode::WorkflowFailed, text, &hint)
         });
         let triggered =
-            self.outlines().filter(|(name, outline)| is_active(name) && outline.triggers != Default::default());
+            self.cluster.outlines().filter(|(name, outline)| is_active(name) && outline.triggers != Default::default());
         let blocked = triggered.filter_map(|(name, outline)| {
-            let text = format!("this workflow cannot start: there is no {}", self.missing_for(outline)?);
+            let text = format!("this workflow cannot start: there is no {}", self.cluster.missing_for(outline)?);
             Some(problem(name, ProblemCode::WorkflowCannotStart, text, "create it, or deploy the workflow without it"))
         });
         let restored = self.checkup.survey.restored.iter().map(|(workflow, run)| {
@@ -208,7 +184,7 @@ impl Engine {
             problem(workflow, ProblemCode::RunRestored, text, &hint)
         });
         let unreported = self.checkup.survey.unreported.iter().filter_map(|UnreportedWorkflow { workflow, failed }| {
-            self.workflows.get(workflow)?.status_target()?;
+            self.cluster.workflows.get(workflow)?.status_target()?;
             let text =
                 format!("cannot set the commit status of run `{}`: {}", failed.workflow_run, failed.error.as_ref()?);
             let hint = "check `on.webhook.status` and its token; narun retries for some hours, and with the next run";
@@ -221,25 +197,12 @@ impl Engine {
         });
         blocked
             .chain(incomplete)
-            .chain(self.suspended_deploys())
+            .chain(self.cluster.suspended_deploys())
             .chain(self.unsaved_states())
             .chain(failed)
             .chain(restored)
             .chain(unreported)
             .collect()
-    }
-
-    /// The first thing that a workflow's steps need and that does not exist.
-    fn missing_for(&self, outline: &Outline) -> Option<String> {
-        let secret = outline.secrets.keys().find(|name| !self.secrets.all().contains_key(*name));
-        let file = outline.files.iter().find(|name| self.files.get(name).is_none());
-        let used = outline.uses.iter().find(|name| self.workflows.keys().all(|known| known.as_str() != *name));
-        let programs = if outline.images.is_empty() { Vec::new() } else { self.stored_programs() };
-        let image = outline.images.iter().find(|name| named(&programs, name).is_err());
-        (secret.map(|name| format!("secret `{name}`")))
-            .or(file.map(|name| format!("shared file `{name}`")))
-            .or(used.map(|name| format!("workflow `{name}`")))
-            .or(image.map(|name| format!("stored program `{name}`")))
     }
 
     fn job_problems(&self) -> Vec<Problem> {
@@ -266,41 +229,14 @@ impl Engine {
         stuck.chain(held).collect()
     }
 
-    fn secret_problems(&self) -> impl Iterator<Item = Problem> {
-        // Internal secrets are replaced.
-        let secrets = self.secrets.all().iter().filter(|(name, _)| name.area().is_none());
-        let lost = secrets.filter(|(_, secret)| secret.readers.iter().all(|reader| self.is_gone(&reader.node)));
-        lost.map(|(name, _)| {
-            let text = "no member can decrypt this secret: the nodes that could have left the cluster".to_owned();
-            let hint = format!("set its value again with `narun secret set '{name}' --nodes ''`, or delete it");
-            problem(name, ProblemCode::SecretUnreadable, text, &hint)
-        })
-    }
-
-    /// Current binaries and shared files that no member has, not even one that is down.
-    fn lost_blobs(&self) -> Vec<Problem> {
-        let is_lost =
-            |hash: &_, at| self.known.holders(hash).next().is_none() && self.now.wall.since(at) > HEARD_WITHIN;
-        let revisions = self.services.iter().map(|service| (&service.name, &service.current.revision));
-        let services = revisions
-            .filter(|(_, it)| it.images.iter().flat_map(|image| image.blobs()).any(|blob| is_lost(&blob.hash, it.at)));
-        let services = services.map(|(name, _)| {
-            problem(name, ProblemCode::BlobLost, "no node has its binary".to_owned(), "deploy the same file again")
-        });
-        let files = self.files.iter().filter(|(_, file)| is_lost(&file.content.hash, file.content.at));
-        let files = files.map(|(name, _)| {
-            problem(name, ProblemCode::BlobLost, "no node has this shared file".to_owned(), "add or deploy it again")
-        });
-        services.chain(files).collect()
-    }
-
     /// Blobs that have had fewer reachable copies than the reachable members allow.
     fn short_blobs(&mut self) -> Vec<Problem> {
         let holders = self.blob_holders();
-        let wanted = holders.open.iter().filter(|node| self.is_up(node)).count().min(COPIES);
-        let copies = |hash: &BlobHash| self.known.holders(hash).filter(|node| self.is_up(node)).count();
-        let is_short = |hash: &BlobHash| self.known.holders(hash).next().is_some() && copies(hash) < wanted;
-        let now = self.now.mono;
+        let wanted = holders.open.iter().filter(|node| self.cluster.is_up(node)).count().min(COPIES);
+        let copies =
+            |hash: &BlobHash| self.cluster.reports.holders(hash).filter(|node| self.cluster.is_up(node)).count();
+        let is_short = |hash: &BlobHash| self.cluster.reports.holders(hash).next().is_some() && copies(hash) < wanted;
+        let now = self.cluster.now.mono;
         let since = |hash| (hash, self.checkup.short_since.get(&hash).copied().unwrap_or(now));
         let short: BTreeMap<BlobHash, Mono> = self.needs().into_keys().filter(is_short).map(since).collect();
         let lasting = short.iter().filter(|(_, since)| now.since(**since) >= REPAIRED_WITHIN);
@@ -316,5 +252,79 @@ impl Engine {
         let problems = problems.collect();
         self.checkup.short_since = short;
         problems
+    }
+}
+
+impl ClusterState {
+    /// Whether a ledger that is not upgraded can report the failed runs of schedules.
+    pub(crate) fn may_ask_for_failures(&self) -> bool {
+        self.runs.runner().is_present() && !self.runs.is_ledger_silent() && self.all_support(Feature::FailedRunsQuery)
+    }
+
+    fn order_problems(&self) -> impl Iterator<Item = Problem> {
+        self.services.iter().filter(|service| service.current.spec.updates.start_first).filter_map(|service| {
+            let hint = "run those nodes as root, or set `order: stop-first`";
+            Some(problem(&service.name, ProblemCode::StopsFirst, self.why_stops_first(&service.current.spec)?, hint))
+        })
+    }
+
+    fn failed_run(&self, FailedCronJob { cron_job, run }: &FailedCronJob) -> Option<Problem> {
+        let (name, end) = (&cron_job.name, run.end.as_ref()?);
+        let node =
+            run.node.and_then(|node| self.name_of(&node).cloned().or_else(|| self.former_members().remove(&node)));
+        let on = node.map_or_else(String::new, |node| format!(" on {node}"));
+        let why = end.reason().or_else(|| end.code.map(|code| format!("exited with code {code}")));
+        let why = why.map_or_else(String::new, |why| format!(": {why}"));
+        let (due, outcome) = (format!("{}{on}", run.scheduled), format!("{}{why}", end.status.word()));
+        let text = Reason::LastRunFailed { due, outcome }.to_string();
+        let (code, hint) = match cron_job.is_workflow {
+            true => (ProblemCode::WorkflowFailed, format!("`narun workflow history {name}` lists its slots")),
+            false => {
+                let id = &run.id.to_string()[..10];
+                (ProblemCode::RunFailed, format!("`narun logs {name} --run {id}` shows its output"))
+            }
+        };
+        Some(problem(name, code, text, &hint))
+    }
+
+    /// The first thing that a workflow's steps need and that does not exist.
+    fn missing_for(&self, outline: &Outline) -> Option<String> {
+        let secret = outline.secrets.keys().find(|name| !self.secrets.all().contains_key(*name));
+        let file = outline.files.iter().find(|name| self.files.get(name).is_none());
+        let used = outline.uses.iter().find(|name| self.workflows.keys().all(|known| known.as_str() != *name));
+        let programs = if outline.images.is_empty() { Vec::new() } else { self.stored_programs() };
+        let image = outline.images.iter().find(|name| named(&programs, name).is_err());
+        (secret.map(|name| format!("secret `{name}`")))
+            .or(file.map(|name| format!("shared file `{name}`")))
+            .or(used.map(|name| format!("workflow `{name}`")))
+            .or(image.map(|name| format!("stored program `{name}`")))
+    }
+
+    fn secret_problems(&self) -> impl Iterator<Item = Problem> {
+        // Internal secrets are replaced.
+        let secrets = self.secrets.all().iter().filter(|(name, _)| name.area().is_none());
+        let lost = secrets.filter(|(_, secret)| secret.readers.iter().all(|reader| self.is_gone(&reader.node)));
+        lost.map(|(name, _)| {
+            let text = "no member can decrypt this secret: the nodes that could have left the cluster".to_owned();
+            let hint = format!("set its value again with `narun secret set '{name}' --nodes ''`, or delete it");
+            problem(name, ProblemCode::SecretUnreadable, text, &hint)
+        })
+    }
+
+    /// Current binaries and shared files that no member has, not even one that is down.
+    fn lost_blobs(&self) -> Vec<Problem> {
+        let is_lost =
+            |hash: &_, at| self.reports.holders(hash).next().is_none() && self.now.wall.since(at) > HEARD_WITHIN;
+        let revisions = self.services.iter().map(|service| (&service.name, &service.current.revision));
+        let services = revisions
+            .filter(|(_, it)| it.images.iter().flat_map(|image| image.blobs()).any(|blob| is_lost(&blob.hash, it.at)));
+        let services = services.map(|(name, _)| {
+            problem(name, ProblemCode::BlobLost, "no node has its binary".to_owned(), "deploy the same file again")
+        });
+        let files = self.files.iter().filter(|(_, file)| is_lost(&file.content.hash, file.content.at));
+        let files = files.map(|(name, _)| {
+            problem(name, ProblemCode::BlobLost, "no node has this shared file".to_owned(), "add or deploy it again")
+        });
+        services.chain(files).collect()
     }
 }

@@ -7,11 +7,11 @@ use narun_core::time::Mono;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::rules::Rules;
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Request;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// The first request ID. The runner's IDs count up from 0, and those of `preDeploy` from 2^63.
 const FIRST: u64 = 1 << 62;
@@ -67,6 +67,33 @@ impl Engine {
         out.act(Effect::AskLedger { id, question });
     }
 
+    pub(crate) fn call_answered(&mut self, call: Call, answer: Answer, out: &mut Out) {
+        self.checkup.note(&answer);
+        if let Answer::Survey(survey) = &answer {
+            self.reseal_plans(&survey.plans, out);
+        }
+        match (call, answer) {
+            (Call::ForRequest(id, request), Answer::Survey(survey)) => self.execute(id, *request, Some(&survey), out),
+            (Call::ForRequest(id, request), _) => self.execute(id, *request, None, out),
+            (Call::Checkup, _) => self.search_problems(),
+            (Call::Start(number), answer) => self.start_answered(number, answer, out),
+            (Call::Plan(run, step), answer) => self.plan_found((run, step), answer, out),
+            (Call::Voters(asked), answer) => self.handover.voters_answered(self.cluster.now.mono, asked, answer),
+            (Call::Departure(node, asked), answer) => self.handover.survey_answered(&node, asked, answer),
+            (Call::Depart(node, id), answer) => {
+                self.handover.depart_answered(self.cluster.now.mono, (&node, id), answer)
+            }
+            (Call::State(id), answer) => self.state_answered(id, answer, out),
+            (Call::Notifications(query), answer) => self.notifications_answered(query, answer, out),
+            (Call::Generation(call), answer) => self.generation_answered(call, answer, out),
+            (Call::Backup(volumes, slot), answer) => self.backup_claimed(volumes, slot, &answer),
+            (Call::Turn, answer) => self.turn_answered(&answer),
+            (Call::Ignored, _) => {}
+        }
+    }
+}
+
+impl ClusterState {
     /// Whether the rules of 0.13.0 are about to apply, or this node is about to learn that they do. Whatever depends on
     /// the rules waits, so that a new cluster or a restarted node never follows those of 0.12.1 for a moment.
     pub(crate) fn awaits_upgrade(&self) -> bool {
@@ -79,28 +106,5 @@ impl Engine {
     /// Whether the ledger knows surveys and has responded recently.
     pub(crate) fn may_survey(&self) -> bool {
         (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !self.runs.is_ledger_silent()
-    }
-
-    pub(crate) fn call_answered(&mut self, call: Call, answer: Answer, out: &mut Out) {
-        self.checkup.note(&answer);
-        if let Answer::Survey(survey) = &answer {
-            self.reseal_plans(&survey.plans, out);
-        }
-        match (call, answer) {
-            (Call::ForRequest(id, request), Answer::Survey(survey)) => self.execute(id, *request, Some(&survey), out),
-            (Call::ForRequest(id, request), _) => self.execute(id, *request, None, out),
-            (Call::Checkup, _) => self.search_problems(),
-            (Call::Start(number), answer) => self.start_answered(number, answer, out),
-            (Call::Plan(run, step), answer) => self.plan_found((run, step), answer, out),
-            (Call::Voters(asked), answer) => self.handover.voters_answered(self.now.mono, asked, answer),
-            (Call::Departure(node, asked), answer) => self.handover.survey_answered(&node, asked, answer),
-            (Call::Depart(node, id), answer) => self.handover.depart_answered(self.now.mono, (&node, id), answer),
-            (Call::State(id), answer) => self.state_answered(id, answer, out),
-            (Call::Notifications(query), answer) => self.notifications_answered(query, answer, out),
-            (Call::Generation(call), answer) => self.generation_answered(call, answer, out),
-            (Call::Backup(volumes, slot), answer) => self.backup_claimed(volumes, slot, &answer),
-            (Call::Turn, answer) => self.turn_answered(&answer),
-            (Call::Ignored, _) => {}
-        }
     }
 }

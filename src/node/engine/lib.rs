@@ -58,6 +58,7 @@ pub mod upgrades;
 pub mod view;
 
 mod checkup;
+mod cluster_state;
 pub mod instances;
 mod ledger_calls;
 mod out;
@@ -85,56 +86,37 @@ use narun_core::capacity::Capacity;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, SecretName, ServiceName};
 use narun_core::platform::Platform;
 use narun_core::proxy::ProxySettings;
-use narun_core::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Now};
 use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
-use narun_crdt::catalog::Catalog;
-use narun_crdt::document::Actor;
-use narun_crdt::roster::{HashPart, Roster};
+use narun_crdt::roster::HashPart;
 use narun_gossip_core::dissemination::Dissemination;
 use narun_gossip_core::membership::Membership;
 use narun_gossip_core::sync::Rounds;
 
-use access::tokens::Tokens;
-use apps::Apps;
-use blobs::copies::Copies;
-use blobs::demand::Demand;
 use blobs::retention;
 use catalog::acks::Acks;
 use catalog::housekeeping::Housekeeping;
-use catalog::workflows::Workflows;
 use checkup::Checkup;
 use cluster::absence::Absence;
-use cluster::addresses::Worked;
+use cluster::addresses::ReachedAddresses;
 use cluster::handover::Handover;
 use cluster::links::LinkWatch;
-use cluster::node_settings::Settings;
-use cluster::reports::Reports;
+
 use cluster::shutdown_drain::ShutdownDrain;
 use cluster::tickets::Tickets;
-use cluster::trust::TrustState;
-use cluster::{Availability, Cluster, network};
-use data::files::Files;
+use cluster::{Availability, network};
+use cluster_state::ClusterState;
 use data::leftovers::Leftovers;
-use data::secrets::Secrets;
 use data::volumes::Volumes;
 use effect::Turn;
-use input::{FilesEvent, HostState, Input};
-use instances::Instances;
+use input::{FilesEvent, Input};
 use instances::drain::NodeDrain;
 use ledger_calls::Calls;
 use out::Out;
-use readmodel::ReadModel;
-use runs::Runs;
-use runs::leases::Leases;
-use services::Services;
 use services::dry_runs::DryRuns;
 use services::failures::Failures;
-use services::placement::{Assignment, Drain};
-use services::placer::Placer;
 use services::pre_deploy::PreDeploys;
-use services::programs::Programs;
 use services::singletons::Singletons;
-use traffic::Traffic;
 use traffic::names::NameIndex;
 use traffic::proxy::Proxies;
 use view::View;
@@ -245,82 +227,41 @@ const OVER_REST: Duration = Duration::from_secs(60);
 
 /// The state and decision logic of one node.
 pub struct Engine {
-    config: EngineConfig,
-    me: NodeKey,
-    /// The version of narun that this node runs.
-    version: String,
-    /// The boot counter of this process.
-    boot: u64,
+    cluster: ClusterState,
     /// The last boot counter that the disk knows of.
     boot_before: u64,
     rng: ChaCha8Rng,
-    now: Now,
-    started_at: Wall,
-
-    catalog: Catalog,
-    roster: Roster,
     /// The version of the last stamp of this boot.
     stamped: u64,
     membership: Membership,
     dissemination: Dissemination,
     rounds: Rounds,
-    /// False until a starting node has learned what happened while it was down. Until then it starts nothing that
-    /// another node may have taken over.
-    caught_up: bool,
-    /// This node is shutting down with all its instances.
-    is_ending: bool,
-    /// The user whose request is being executed.
-    requester: Option<String>,
     /// Until this time, nothing is started unless a member has been reached. `None` once one has, or the time has
     /// passed.
     hears_first: Option<Mono>,
-
-    /// The health of this node's host.
-    host: HostState,
-
-    cluster: Cluster,
     links: LinkWatch,
-    trust_state: TrustState,
     /// Each member's availability and boot counter when services were last settled for all members.
-    standings: Vec<(NodeKey, Availability, u64)>,
+    availabilities: Vec<(NodeKey, Availability, u64)>,
     peers: Vec<Arc<Peer>>,
     /// The members' addresses when this node joined.
     welcomed: BTreeMap<NodeKey, Vec<String>>,
     /// The addresses at which this node has reached members.
-    worked: Worked,
-    known: Reports,
-    services: Services,
-    apps: Apps,
-    files: Files,
-    secrets: Secrets,
+    reached_addresses: ReachedAddresses,
     certificates: certificates::Certificates,
     notifications: notifications::Notifications,
-    run_settings: settings::RunSettings,
     states: states::States,
-    settings: Settings,
-    /// The drain progress of each drained member.
-    drains: BTreeMap<NodeKey, Drain>,
-    assignments: BTreeMap<ServiceName, Vec<Assignment>>,
-    placer: Placer,
-    demand: Demand,
-    copies: Copies,
     overfull: Option<retention::Overfull>,
     reports_overfull: bool,
     /// Whether this node lists its blobs in several records.
     holdings_in_parts: bool,
-    programs: Programs,
     leftovers: Leftovers,
     volumes: Volumes,
     snapshots: snapshots::Snapshots,
     targets: targets::Targets,
     transfers: transfers::Transfers,
-    instances: Instances,
-    traffic: Traffic,
     names: NameIndex,
     proxies: Proxies,
     node_drain: NodeDrain,
-    leases: Leases,
-    runs: Runs,
     failures: Failures,
     pre_deploys: PreDeploys,
     singletons: Singletons,
@@ -335,38 +276,38 @@ pub struct Engine {
     /// When each service's instances next need attention.
     deadlines: BTreeMap<ServiceName, Mono>,
     tickets: Tickets,
-    tokens: Tokens,
-    token_rules: BTreeMap<ServiceName, narun_crdt::access::TokenRule>,
-    workflows: Workflows,
     acks: Acks,
     unsynced: catalog::unsynced::Unsynced,
     housekeeping: Housekeeping,
     absence: Absence,
     /// Counts of rejected messages, by member and kind.
     refused: BTreeMap<(NodeKey, network::Refused), (u64, Mono)>,
-
     dirty: Dirty,
     /// How often a full settle found work that the dirty flags had missed.
     overlooked: u64,
-    read_model: ReadModel,
 }
 
 impl Engine {
     /// Applies a batch of inputs and settles.
     pub fn handle(&mut self, now: Now, inputs: Vec<Input>) -> Turn {
-        assert!(now.mono >= self.now.mono, "the boot clock went back from {:?} to {:?}", self.now.mono, now.mono);
-        self.now = now;
+        assert!(
+            now.mono >= self.cluster.now.mono,
+            "the boot clock went back from {:?} to {:?}",
+            self.cluster.now.mono,
+            now.mono
+        );
+        self.cluster.now = now;
         let mut out = Out::default();
         for input in inputs {
             self.apply(input, &mut out);
         }
         // A removed node reports nothing and starts nothing.
-        if !self.is_over() {
+        if !self.cluster.is_over() {
             self.settle(&mut out);
         }
         self.settle_end(&mut out);
         let turn = out.into_turn();
-        self.copies.occupied.note(&turn.now);
+        self.cluster.copies.occupied.note(&turn.now);
         turn
     }
 
@@ -376,7 +317,7 @@ impl Engine {
             Input::Synced(write) => self.apply_synced(write),
             Input::Network(event) => self.apply_network(event, out),
             Input::Process(event) => {
-                self.copies.occupied.apply(&event);
+                self.cluster.copies.occupied.apply(&event);
                 self.apply_process(event, out);
             }
             Input::Blob(narun_blobs_core::event::BlobEvent::ArchiveStored(attempt, stored)) => {
@@ -399,10 +340,10 @@ impl Engine {
             Input::Proxy(run, status) => self.apply_proxy_status(run, status),
             Input::ProxySilent(run) => self.apply_proxy_silence(run, out),
             Input::Host(state) => {
-                if state.unwritable != self.host.unwritable {
+                if state.unwritable != self.cluster.host.unwritable {
                     self.mark_all_services();
                 }
-                self.host = state;
+                self.cluster.host = state;
                 // Republish this node's facts.
                 self.dirty.cluster = true;
             }
@@ -412,8 +353,8 @@ impl Engine {
 
     /// The latest time at which the engine must be called with [`Input::Tick`].
     pub fn next_deadline(&self) -> Mono {
-        let now = self.now.mono;
-        if self.is_over() {
+        let now = self.cluster.now.mono;
+        if self.cluster.is_over() {
             // The node is only waiting for the disk, which has no deadline.
             return now + OVER_REST;
         }
@@ -421,25 +362,25 @@ impl Engine {
             Some(self.rounds.next_deadline()),
             self.membership.next_deadline(),
             self.dissemination.next_deadline(),
-            self.cluster.next_deadline(),
+            self.cluster.nodes.next_deadline(),
             self.links.next_deadline(),
-            self.copies.next_deadline(now),
+            self.cluster.copies.next_deadline(now),
             self.overfull.map(|overfull| overfull.look_at),
             self.deadlines.values().min().copied(),
             self.proxies.next_deadline(),
             self.node_drain_deadline(),
-            self.placer.next_deadline(),
-            self.certificates.next_deadline(self.now),
-            self.snapshots.next_deadline(self.now),
+            self.cluster.placer.next_deadline(),
+            self.certificates.next_deadline(self.cluster.now),
+            self.snapshots.next_deadline(self.cluster.now),
             self.notifications.next_deadline(),
-            self.targets.next_deadline(self.now),
+            self.targets.next_deadline(self.cluster.now),
             self.failures.next_deadline(),
             self.states.next_deadline(),
-            self.leases.next_deadline(),
-            self.runs.next_deadline().filter(|_| self.may_ask_ledger()),
+            self.cluster.leases.next_deadline(),
+            self.cluster.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.singletons_deadline(),
             self.pre_deploys.next_deadline(),
-            self.apps.next_deadline(),
+            self.cluster.apps.next_deadline(),
             self.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.handover.next_deadline(),
             self.upgrades.next_deadline(now),
@@ -447,8 +388,8 @@ impl Engine {
             Some(self.checkup.next_deadline()),
             self.hears_first,
             self.dry_runs.next_deadline(),
-            self.programs.next_deadline(),
-            self.leftovers.next_deadline().filter(|_| self.instances.is_known()),
+            self.cluster.programs.next_deadline(),
+            self.leftovers.next_deadline().filter(|_| self.cluster.instances.is_known()),
             self.transfers.next_deadline(),
             self.acks.next_deadline(),
             self.unsynced.next_deadline(),
@@ -459,20 +400,16 @@ impl Engine {
 
     /// The read model.
     pub fn view(&self) -> Arc<View> {
-        self.read_model.view()
-    }
-
-    fn actor(&self) -> Actor {
-        Actor { key: self.me, boot: self.boot }
+        self.cluster.read_model.view()
     }
 
     /// Whether the cluster has no other member.
     pub fn is_alone(&self) -> bool {
-        self.cluster.members().len() <= 1
+        self.cluster.nodes.members().len() <= 1
     }
 
     /// The root hashes of the catalog and the roster. Two engines with the same knowledge have the same roots.
     pub fn roots(&self) -> ([u8; 32], [u8; 32]) {
-        (self.catalog.tree().root(), self.roster.tree().root())
+        (self.cluster.catalog.tree().root(), self.cluster.roster.tree().root())
     }
 }

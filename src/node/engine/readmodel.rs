@@ -16,7 +16,6 @@ use narun_crdt::failure::Failure;
 use narun_crdt::roster::HashPart;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
-use crate::Engine;
 use crate::services::outcomes::Outcomes;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
@@ -24,6 +23,7 @@ use crate::view::{
     CopiesView, InstanceState, InstanceView, Me, NodeStatus, NodeView, Problem, ProblemCode, RevisionView, ServiceView,
     View, WantedView, clock_off,
 };
+use crate::{ClusterState, Engine};
 
 /// How long an overridden deletion or a rolled-back update is reported: long enough for a user to run `narun status`.
 pub(crate) const OUTLIVED_SHOWN: Duration = Duration::from_secs(24 * 3600);
@@ -142,7 +142,7 @@ fn keep<T: PartialEq>(old: &Arc<T>, new: Arc<T>) -> Arc<T> {
 
 impl Engine {
     /// Rebuilds the sections of the view that may have changed. Returns true if any did.
-    pub(crate) fn show(&mut self) -> bool {
+    pub(crate) fn update_view(&mut self) -> bool {
         let dirty = &mut self.dirty;
         let all = std::mem::take(&mut dirty.view);
         let rows = std::mem::take(&mut dirty.rows);
@@ -160,70 +160,56 @@ impl Engine {
         if !(some_nodes || some_holders || some_files || some_tickets || some_audit_entries || some_problems) {
             return false;
         }
-        let mut view = View::clone(&self.read_model.view);
+        let mut view = View::clone(&self.cluster.read_model.view);
         view.overlooked = self.overlooked;
-        view.apps = self.apps.view.clone();
+        view.apps = self.cluster.apps.view.clone();
         view.certificates = self.certificates.view();
         view.backup_targets = self.targets.view();
         view.snapshots = self.snapshots.view();
-        view.settings = self.run_settings.view();
+        view.settings = self.cluster.settings.view();
         view.notifications = self.notifications.view();
         if some_instances {
-            view.instances = Arc::new(self.instance_views());
+            view.instances = Arc::new(self.cluster.instance_views());
         }
         if some_nodes {
             view.nodes = self.node_views(&view.nodes, &view.instances);
-            view.routes = Arc::new(self.route_views());
-            view.leftover_runs = Arc::new(self.leftover_runs());
+            view.routes = Arc::new(self.cluster.route_views());
+            view.leftover_runs = Arc::new(self.cluster.leftover_runs());
         }
         if some_files {
-            view.files = Arc::new(self.files.views());
-            view.workflows = Arc::new(self.workflow_views());
+            view.files = Arc::new(self.cluster.files.views());
+            view.workflows = Arc::new(self.cluster.workflow_views());
         }
         if all {
-            view.secrets = Arc::new(self.secret_views());
+            view.secrets = Arc::new(self.cluster.secret_views());
         } else {
-            self.renew_secret_views(&mut view.secrets, &secret_rows);
+            self.cluster.renew_secret_views(&mut view.secrets, &secret_rows);
         }
         if some_files || some_instances {
             view.volumes = Arc::new(self.volume_views());
         }
         if some_holders {
-            view.copies = Arc::new(self.copies_view(&view.copies, &parts));
+            view.copies = Arc::new(self.cluster.copies_view(&view.copies, &parts));
         }
         if all {
-            view.former = Arc::new(self.former_members());
-            view.departed = Arc::new(self.departed());
-            view.is_ledger_upgraded = self.runs.runner().is_upgraded();
-            view.awaits_upgrade = self.awaits_upgrade();
+            view.former = Arc::new(self.cluster.former_members());
+            view.departed = Arc::new(self.cluster.departed());
+            view.is_ledger_upgraded = self.cluster.runs.runner().is_upgraded();
+            view.awaits_upgrade = self.cluster.awaits_upgrade();
             view.services = self.service_rows(&view.services);
         } else {
             self.renew_rows(&mut view.services, &rows);
         }
         if some_tickets {
-            view.tickets = Arc::new(self.tickets.view(self.now.wall));
-            view.tokens = Arc::new(self.token_views());
-            view.token_rules = Arc::new(self.token_rules.clone());
+            view.tickets = Arc::new(self.tickets.view(self.cluster.now.wall));
+            view.tokens = Arc::new(self.cluster.token_views());
+            view.token_rules = Arc::new(self.cluster.token_rules.clone());
         }
         if some_audit_entries {
-            view.audit_entries = Arc::new(self.known.audit_entries().clone());
+            view.audit_entries = Arc::new(self.cluster.reports.audit_entries().clone());
         }
         view.problems = Arc::new(self.problems(&view));
-        self.read_model.update(view)
-    }
-
-    pub(crate) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
-        self.cluster.members().get(key).map(|member| &member.name)
-    }
-
-    /// A member's name, or the start of the key of a node that is not a member.
-    pub(crate) fn shown(&self, node: &NodeKey) -> String {
-        self.name_of(node).or_else(|| self.former_name(node)).map_or_else(|| node.short(), ToString::to_string)
-    }
-
-    /// Whether a member is alive or only suspected.
-    pub(crate) fn is_up(&self, node: &NodeKey) -> bool {
-        matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect)
+        self.cluster.read_model.update(view)
     }
 
     /// All members by name. Unchanged rows keep their allocation, and so does an unchanged list, because a large
@@ -233,13 +219,13 @@ impl Engine {
         for instance in instances.iter().filter(|instance| instance.state == InstanceState::Running) {
             *running.entry(instance.node_key).or_default() += 1;
         }
-        let mut nodes: Vec<(&NodeKey, &Admission)> = self.cluster.members().iter().collect();
+        let mut nodes: Vec<(&NodeKey, &Admission)> = self.cluster.nodes.members().iter().collect();
         nodes.sort_by(|a, b| a.1.name.cmp(&b.1.name));
         let mut known = before.iter().peekable();
         let mut rows = Vec::with_capacity(nodes.len());
         for (key, member) in nodes {
-            let facts = self.known.facts(key);
-            let (status, since) = self.cluster.status(key);
+            let facts = self.cluster.reports.facts(key);
+            let (status, since) = self.cluster.nodes.status(key);
             let instances_here = running.get(key).copied().unwrap_or(0);
             let drain = self.drain_view(key, instances);
             while known.next_if(|row| row.name < member.name).is_some() {}
@@ -247,8 +233,8 @@ impl Engine {
                 row.key == *key
                     && (row.status, row.since, row.instances) == (status, since, instances_here)
                     && row.drain == drain
-                    && row.set_addresses == self.settings.addresses(key)
-                    && row.http == facts.and_then(|facts| http_of(facts, self.settings.addresses(key)))
+                    && row.set_addresses == self.cluster.node_settings.addresses(key)
+                    && row.http == facts.and_then(|facts| http_of(facts, self.cluster.node_settings.addresses(key)))
                     && shows(row, member, facts)
             });
             let view = || NodeView {
@@ -256,7 +242,7 @@ impl Engine {
                 name: member.name.clone(),
                 status,
                 since,
-                is_me: *key == self.me,
+                is_me: *key == self.cluster.me,
                 role: member.role,
                 os: facts.map(|facts| facts.platform.os.clone()),
                 arch: facts.map(|facts| facts.platform.arch.clone()),
@@ -268,11 +254,11 @@ impl Engine {
                 instances: instances_here,
                 capacity: facts.and_then(|facts| facts.capacity.clone()),
                 drain: drain.clone(),
-                set_addresses: self.settings.addresses(key).to_vec(),
+                set_addresses: self.cluster.node_settings.addresses(key).to_vec(),
                 zones: facts.and_then(|facts| facts.zones.clone()),
                 clock_ahead_ms: facts.and_then(|facts| facts.clock_ahead_ms),
                 programs: facts.map_or_else(BTreeMap::new, |facts| facts.programs.clone()),
-                http: facts.and_then(|facts| http_of(facts, self.settings.addresses(key))),
+                http: facts.and_then(|facts| http_of(facts, self.cluster.node_settings.addresses(key))),
                 proxy: facts.and_then(|facts| facts.proxy),
             };
             rows.push(same.cloned().unwrap_or_else(|| Arc::new(view())));
@@ -289,7 +275,7 @@ impl Engine {
             while known.next_if(|row| row.name < new.name).is_some() {}
             known.next_if(|row| ***row == new).cloned().unwrap_or_else(|| Arc::new(new))
         };
-        let rows: Vec<Arc<ServiceView>> = self.services.iter().map(row).collect();
+        let rows: Vec<Arc<ServiceView>> = self.cluster.services.iter().map(row).collect();
         let is_same = rows.len() == before.len() && rows.iter().zip(&**before).all(|(a, b)| Arc::ptr_eq(a, b));
         if is_same { before.clone() } else { Arc::new(rows) }
     }
@@ -297,7 +283,7 @@ impl Engine {
     /// Rebuilds only the named rows. A deploy changes one of up to ten thousand.
     fn renew_rows(&self, rows: &mut Arc<Vec<Arc<ServiceView>>>, names: &BTreeSet<ServiceName>) {
         for name in names {
-            let new = self.services.get(name).map(|service| self.service_view(service));
+            let new = self.cluster.services.get(name).map(|service| self.service_view(service));
             match (rows.binary_search_by(|row| row.name.cmp(name)), new) {
                 (Ok(place), Some(new)) if *rows[place] == new => {}
                 (Ok(place), Some(new)) => Arc::make_mut(rows)[place] = Arc::new(new),
@@ -310,7 +296,7 @@ impl Engine {
 
     fn service_view(&self, service: &Service) -> ServiceView {
         let mut desired: BTreeMap<Option<NodeName>, u32> = BTreeMap::new();
-        for assignment in self.assignments.get(&service.name).into_iter().flatten() {
+        for assignment in self.cluster.assignments.get(&service.name).into_iter().flatten() {
             *desired.entry(assignment.name.clone()).or_default() += 1;
         }
         if self.awaits_word_on_program(service) {
@@ -323,7 +309,7 @@ impl Engine {
             });
             WantedView { node, desired, why }
         };
-        let (outcomes, failures) = (self.outcomes(service), self.failures_of(service));
+        let (outcomes, failures) = (self.cluster.outcomes(service), self.cluster.failures_of(service));
         let revision = |rev: &Rev| revision_view(rev, &outcomes, failures.get(&rev.id).copied());
         ServiceView {
             name: service.name.clone(),
@@ -331,88 +317,6 @@ impl Engine {
             history: service.history.iter().map(revision).collect(),
             wanted: desired.into_iter().map(wanted).collect(),
         }
-    }
-
-    fn instance_views(&self) -> Vec<InstanceView> {
-        let wanting = self.assignments.keys();
-        let names: BTreeSet<&ServiceName> = self.known.reported_services().chain(wanting).collect();
-        names.into_iter().flat_map(|name| self.instance_views_of(name)).collect()
-    }
-
-    fn instance_views_of(&self, name: &ServiceName) -> Vec<InstanceView> {
-        let service = self.services.get(name);
-        let mut assignments: BTreeMap<(u32, NodeKey), &Assignment> = BTreeMap::new();
-        for assignment in self.assignments.get(name).into_iter().flatten() {
-            assignments.extend(assignment.node.map(|node| ((assignment.index, node), assignment)));
-        }
-        let mut views = Vec::new();
-        for (key, report) in self.known.reports(name) {
-            let Some(node) = self.name_of(key) else { continue };
-            for instance in &report.instances {
-                let mut view = self.blank_instance(name, instance.index, *key, node.clone());
-                fill(&mut view, instance);
-                view.wanted = assignments.remove(&(instance.index, *key)).is_some();
-                view.current = service.is_some_and(|service| service.current.launch_hash == instance.launch_hash);
-                views.push(view);
-            }
-        }
-        for ((index, key), assignment) in assignments {
-            let Some(node) = self.name_of(&key) else { continue };
-            let mut view = self.blank_instance(name, index, key, node.clone());
-            view.wanted = true;
-            view.current = true;
-            view.revision = service.map_or(0, |service| service.current.revision.number);
-            if let Some(withheld) = &assignment.withheld {
-                view.state = InstanceState::Stopped;
-                view.error = Some(withheld.to_string());
-            }
-            views.push(view);
-        }
-        views.sort_by(|a, b| (a.index, &a.node).cmp(&(b.index, &b.node)));
-        views
-    }
-
-    fn blank_instance(&self, service: &ServiceName, index: u32, node_key: NodeKey, node: NodeName) -> InstanceView {
-        InstanceView {
-            service: service.clone(),
-            index,
-            node_key,
-            node,
-            node_status: self.cluster.status(&node_key).0,
-            state: InstanceState::Pending,
-            ready: false,
-            revision: 0,
-            current: false,
-            wanted: false,
-            run: None,
-            pid: None,
-            started_at: None,
-            restarts: 0,
-            exit: None,
-            error: None,
-            retry_at: None,
-            pending: None,
-            enforced: Enforced::default(),
-            ports: Vec::new(),
-            unhealthy: None,
-            replaced: false,
-        }
-    }
-
-    fn copies_view(&self, old: &CopiesView, changed: &BTreeSet<HashPart>) -> CopiesView {
-        // A node that is down cannot take a replica, and a client should not wait for its repair.
-        let counts = |key: &NodeKey, member: &Admission| {
-            member.role.carries_work() && self.cluster.status(key).0 != NodeStatus::Down
-        };
-        let members = self.cluster.members().iter().filter(|(key, member)| counts(key, member)).count();
-        let named = |(hash, keys): (&BlobHash, &BTreeSet<NodeKey>)| {
-            let mut names: Vec<NodeName> = keys.iter().filter_map(|key| self.name_of(key).cloned()).collect();
-            names.sort();
-            (*hash, names)
-        };
-        let mut holders = old.holders.clone();
-        holders.extend(changed.iter().map(|part| (*part, Arc::new(self.known.holders_in(*part).map(named).collect()))));
-        CopiesView { wanted: u32::try_from(members.min(COPIES)).unwrap_or(u32::MAX), holders }
     }
 
     pub(crate) fn problems(&self, view: &View) -> Vec<Problem> {
@@ -426,7 +330,7 @@ impl Engine {
             let hint = "check that the host is up and reachable; run `narun start` there to resume the node";
             tell(&node.name, ProblemCode::OutOfReach, text, hint);
         }
-        for (name, code, text, hint) in self.link_problems() {
+        for (name, code, text, hint) in self.cluster.link_problems() {
             tell(&name, code, text, hint);
         }
         for node in nodes.iter().filter(|node| node.status != NodeStatus::Down) {
@@ -436,27 +340,27 @@ impl Engine {
                 tell(&node.name, ProblemCode::WrongClock, text, hint);
             }
         }
-        for (name, text) in zones_told(nodes, self.config.host_zones.as_deref()) {
+        for (name, text) in zones_told(nodes, self.cluster.config.host_zones.as_deref()) {
             let hint = "upgrade narun on that node: in zones whose rules changed, cron slots may be an hour off or differ between nodes";
             tell(&name, ProblemCode::OldTimeZones, text, hint);
         }
-        if let Some((name, text, hint)) = self.what_waits_for_the_clock() {
+        if let Some((name, text, hint)) = self.cluster.what_waits_for_the_clock() {
             tell(&name, ProblemCode::ClockRolledBack, text, hint);
         }
         for node in nodes.iter().filter(|node| node.status != NodeStatus::Down) {
-            for trouble in self.known.facts(&node.key).into_iter().flat_map(|facts| &facts.host_problems) {
+            for trouble in self.cluster.reports.facts(&node.key).into_iter().flat_map(|facts| &facts.host_problems) {
                 let kind = trouble.message.split(':').next().unwrap_or_default();
                 tell(&node.name, ProblemCode::Host(kind.to_owned()), trouble.message.clone(), &trouble.hint);
             }
         }
-        for name in self.services.unreadable() {
+        for name in self.cluster.services.unreadable() {
             let text = "written by a newer version of narun; its instances here are left as they are".to_owned();
             tell(name, ProblemCode::NewerVersion, text, "upgrade narun on this node");
         }
-        for service in self.services.iter() {
+        for service in self.cluster.services.iter() {
             let Some(deletion) = &service.outlived else { continue };
-            if self.now.wall.since(deletion.at) < OUTLIVED_SHOWN {
-                let by = deletion.by.and_then(|key| self.name_of(&key));
+            if self.cluster.now.wall.since(deletion.at) < OUTLIVED_SHOWN {
+                let by = deletion.by.and_then(|key| self.cluster.name_of(&key));
                 let by = by.map_or_else(String::new, |node| format!(" on `{node}`"));
                 let (at, kept, elsewhere) = (deletion.at, deletion.kept.number, &service.current.revision.author_name);
                 let text = format!(
@@ -466,12 +370,14 @@ impl Engine {
                 tell(&service.name, ProblemCode::DeletionOutlived, text, &hint);
             }
         }
-        for service in self.services.iter() {
+        for service in self.cluster.services.iter() {
             let revision = &service.current.revision;
             let (Some(reason), Some(like)) = (&revision.reason, revision.like) else { continue };
-            let is_said =
-                revision.app.as_ref().is_some_and(|of| self.apps.has_answered(&of.app, &service.name, revision.at));
-            if self.now.wall.since(revision.at) < OUTLIVED_SHOWN && !is_said {
+            let is_said = revision
+                .app
+                .as_ref()
+                .is_some_and(|of| self.cluster.apps.has_answered(&of.app, &service.name, revision.at));
+            if self.cluster.now.wall.since(revision.at) < OUTLIVED_SHOWN && !is_said {
                 let undone = revision.parent.map_or(0, |parent| parent.number);
                 let text =
                     format!("the update to revision {undone} failed and was rolled back to revision {like}: {reason}");
@@ -486,10 +392,10 @@ impl Engine {
                 let why = service.wanted.iter().find_map(|wanted| wanted.why.as_deref()).unwrap_or_default();
                 let instances = if unplaced == 1 { "instance" } else { "instances" };
                 let text = format!("no node can run {unplaced} {instances}: {why}");
-                let hint = if self.is_left_to_majority(&service.name) {
+                let hint = if self.cluster.is_left_to_majority(&service.name) {
                     "they may still run on the other nodes; restore the connection, or remove the nodes that are gone for \
                      good with `narun node remove`"
-                } else if self.services.get(&service.name).is_some_and(|it| self.is_between_holders(it)) {
+                } else if self.cluster.services.get(&service.name).is_some_and(|it| self.is_between_holders(it)) {
                     "this is brief during a deploy or a move; if it lasts, see the problems of its volumes and the ledger"
                 } else {
                     "add a node or a binary, label or uncordon a node, or deploy with other constraints"
@@ -516,7 +422,7 @@ impl Engine {
                 }
             }
         }
-        for one in instances.iter().filter(|one| one.wanted && !self.is_waiting_to_start(one)) {
+        for one in instances.iter().filter(|one| one.wanted && !self.cluster.is_waiting_to_start(one)) {
             let instance = format!("{}-{}", one.service, one.index);
             let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
             // Waiting for `preDeploy` is not a problem.
@@ -561,36 +467,137 @@ impl Engine {
             };
             tell(&id, code, text, hint);
         }
-        if let Some((text, hint)) = self.rollback_reason() {
-            tell(&self.config.name, ProblemCode::DiskRolledBack, text.to_owned(), hint);
+        if let Some((text, hint)) = self.cluster.rollback_reason() {
+            tell(&self.cluster.config.name, ProblemCode::DiskRolledBack, text.to_owned(), hint);
         }
-        if let Some((text, hint)) = self.why_nothing_fires() {
-            tell(&self.config.name, ProblemCode::NoSlotFires, text, hint);
+        if let Some((text, hint)) = self.cluster.why_nothing_fires() {
+            tell(&self.cluster.config.name, ProblemCode::NoSlotFires, text, hint);
         }
         if self.overlooked > 0 {
             let text = format!("a full reconciliation found missed changes {} times", self.overlooked);
             tell(
-                &self.config.name,
+                &self.cluster.config.name,
                 ProblemCode::Overlooked,
                 text,
                 "this is a bug in narun: report it with the version and the commands that you ran",
             );
         }
         for ((key, kind), (count, last)) in &self.refused {
-            if let Some(name) = self.name_of(key).filter(|_| self.now.mono.since(*last) < OUTLIVED_SHOWN) {
+            if let Some(name) =
+                self.cluster.name_of(key).filter(|_| self.cluster.now.mono.since(*last) < OUTLIVED_SHOWN)
+            {
                 let hint = "check that host: its narun is faulty, or another program is impersonating it";
                 tell(name, ProblemCode::BadMessages(kind.to_string()), format!("sent {count} {kind}"), hint);
             }
         }
-        problems.extend(self.memory_problems());
-        problems.extend(self.app_problems());
+        problems.extend(self.cluster.memory_problems());
+        problems.extend(self.cluster.app_problems());
         problems.extend(self.volume_problems());
         problems.extend_from_slice(self.certificates.problems());
         problems.extend_from_slice(self.notifications.problems());
-        problems.extend(self.traffic_problems(&view.routes));
+        problems.extend(self.cluster.traffic_problems(&view.routes));
         problems.extend_from_slice(self.upgrades.problems());
         problems.extend_from_slice(self.checkup.problems());
         problems
+    }
+}
+
+impl ClusterState {
+    pub(crate) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
+        self.nodes.members().get(key).map(|member| &member.name)
+    }
+
+    /// A member's name, or the start of the key of a node that is not a member.
+    pub(crate) fn shown(&self, node: &NodeKey) -> String {
+        self.name_of(node).or_else(|| self.former_name(node)).map_or_else(|| node.short(), ToString::to_string)
+    }
+
+    /// Whether a member is alive or only suspected.
+    pub(crate) fn is_up(&self, node: &NodeKey) -> bool {
+        matches!(self.nodes.status(node).0, NodeStatus::Alive | NodeStatus::Suspect)
+    }
+
+    fn instance_views(&self) -> Vec<InstanceView> {
+        let wanting = self.assignments.keys();
+        let names: BTreeSet<&ServiceName> = self.reports.reported_services().chain(wanting).collect();
+        names.into_iter().flat_map(|name| self.instance_views_of(name)).collect()
+    }
+
+    fn instance_views_of(&self, name: &ServiceName) -> Vec<InstanceView> {
+        let service = self.services.get(name);
+        let mut assignments: BTreeMap<(u32, NodeKey), &Assignment> = BTreeMap::new();
+        for assignment in self.assignments.get(name).into_iter().flatten() {
+            assignments.extend(assignment.node.map(|node| ((assignment.index, node), assignment)));
+        }
+        let mut views = Vec::new();
+        for (key, report) in self.reports.reports(name) {
+            let Some(node) = self.name_of(key) else { continue };
+            for instance in &report.instances {
+                let mut view = self.blank_instance(name, instance.index, *key, node.clone());
+                fill(&mut view, instance);
+                view.wanted = assignments.remove(&(instance.index, *key)).is_some();
+                view.current = service.is_some_and(|service| service.current.launch_hash == instance.launch_hash);
+                views.push(view);
+            }
+        }
+        for ((index, key), assignment) in assignments {
+            let Some(node) = self.name_of(&key) else { continue };
+            let mut view = self.blank_instance(name, index, key, node.clone());
+            view.wanted = true;
+            view.current = true;
+            view.revision = service.map_or(0, |service| service.current.revision.number);
+            if let Some(withheld) = &assignment.withheld {
+                view.state = InstanceState::Stopped;
+                view.error = Some(withheld.to_string());
+            }
+            views.push(view);
+        }
+        views.sort_by(|a, b| (a.index, &a.node).cmp(&(b.index, &b.node)));
+        views
+    }
+
+    fn blank_instance(&self, service: &ServiceName, index: u32, node_key: NodeKey, node: NodeName) -> InstanceView {
+        InstanceView {
+            service: service.clone(),
+            index,
+            node_key,
+            node,
+            node_status: self.nodes.status(&node_key).0,
+            state: InstanceState::Pending,
+            ready: false,
+            revision: 0,
+            current: false,
+            wanted: false,
+            run: None,
+            pid: None,
+            started_at: None,
+            restarts: 0,
+            exit: None,
+            error: None,
+            retry_at: None,
+            pending: None,
+            enforced: Enforced::default(),
+            ports: Vec::new(),
+            unhealthy: None,
+            replaced: false,
+        }
+    }
+
+    fn copies_view(&self, old: &CopiesView, changed: &BTreeSet<HashPart>) -> CopiesView {
+        // A node that is down cannot take a replica, and a client should not wait for its repair.
+        let counts = |key: &NodeKey, member: &Admission| {
+            member.role.carries_work() && self.nodes.status(key).0 != NodeStatus::Down
+        };
+        let members = self.nodes.members().iter().filter(|(key, member)| counts(key, member)).count();
+        let named = |(hash, keys): (&BlobHash, &BTreeSet<NodeKey>)| {
+            let mut names: Vec<NodeName> = keys.iter().filter_map(|key| self.name_of(key).cloned()).collect();
+            names.sort();
+            (*hash, names)
+        };
+        let mut holders = old.holders.clone();
+        holders
+            .extend(changed.iter().map(|part| (*part, Arc::new(self.reports.holders_in(*part).map(named).collect()))));
+        CopiesView { wanted: u32::try_from(members.min(COPIES)).unwrap_or(u32::MAX), holders }
     }
 }
 

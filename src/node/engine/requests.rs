@@ -18,7 +18,6 @@ use narun_ledger_core::question::Question;
 use narun_ledger_core::survey::{Survey, SurveyScope};
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec, inherit};
 
-use crate::Engine;
 use crate::cluster::addresses::to_dial;
 use crate::cluster::tickets::Grant;
 use crate::compat::Feature;
@@ -34,6 +33,7 @@ use crate::services::outcomes::is_given_up;
 use crate::services::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
 use crate::services::undelete::DELETE;
 use crate::services::{Rev, Service};
+use crate::{ClusterState, Engine};
 
 /// The maximum number of services in a cluster.
 pub(crate) const SERVICES_MAX: usize = 10_000;
@@ -47,38 +47,23 @@ pub(crate) const RESUME: &str = "resume";
 impl Engine {
     pub(crate) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
         if let Request::ByUser { name, request } = request {
-            self.requester = Some(name);
+            self.cluster.requester = Some(name);
             self.apply_request(id, *request, out);
-            self.requester = None;
+            self.cluster.requester = None;
             return;
         }
-        match self.survey_scope(&request).filter(|_| self.may_survey()) {
+        match self.cluster.survey_scope(&request).filter(|_| self.cluster.may_survey()) {
             Some(scope) => self.call(Call::ForRequest(id, Box::new(request)), Question::Survey(scope), out),
-            None if request.is_for_problems() && self.may_ask_for_failures() => {
+            None if request.is_for_problems() && self.cluster.may_ask_for_failures() => {
                 self.call(Call::ForRequest(id, Box::new(request)), Question::Failed, out);
             }
             None => self.execute(id, request, None, out),
         }
     }
 
-    /// What the ledger must report before a request can be executed.
-    fn survey_scope(&self, request: &Request) -> Option<SurveyScope> {
-        let unstarted = SurveyScope { node: None, with_unstarted: true };
-        match request {
-            Request::ByToken { id, request } if request.changes_secret() && self.is_limited(id) => Some(unstarted),
-            Request::ByToken { request, .. } => self.survey_scope(request),
-            Request::Problems => Some(SurveyScope::default()),
-            Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::DeleteSecret(_)) => Some(unstarted),
-            Request::Impact(Operation::Drain(node) | Operation::Leave(node) | Operation::Remove(node)) => {
-                Some(SurveyScope { node: Some(self.cluster.by_name(node)?.key), with_unstarted: true })
-            }
-            _ => None,
-        }
-    }
-
     /// Executes a request. `survey` is `None` if the request needs none or the ledger is unavailable.
     pub(crate) fn execute(&mut self, id: u64, mut request: Request, survey: Option<&Survey>, out: &mut Out) {
-        self.apply_defaults_to(&mut request);
+        self.cluster.apply_defaults_to(&mut request);
         let (request, deployer) = match request {
             Request::ByToken { id: token, request } => match self.authorize_token(&token, &request, survey) {
                 Ok(deployer) => (*request, deployer),
@@ -115,7 +100,7 @@ impl Engine {
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
             Request::Exec(exec) => self.exec(*exec),
             Request::WhyWaits(body) => Ok(Response::Waits(self.why_waits(&body))),
-            Request::PutFile(new) => match self.all_know("shared files", Feature::SharedFiles) {
+            Request::PutFile(new) => match self.cluster.all_know("shared files", Feature::SharedFiles) {
                 Ok(()) => self.put_file(*new, out),
                 Err(refusal) => Err(refusal),
             },
@@ -192,16 +177,16 @@ impl Engine {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::IdentifyStep(hash) => self.identify_step(hash),
-            Request::Prove => Ok(Response::MembershipProof(self.own_proof())),
-            Request::OwnRuns { cron } => Ok(Response::OwnRuns(self.runs.own_runs(&cron))),
+            Request::IdentifyStep(hash) => self.cluster.identify_step(hash),
+            Request::Prove => Ok(Response::MembershipProof(self.cluster.own_proof())),
+            Request::OwnRuns { cron } => Ok(Response::OwnRuns(self.cluster.runs.own_runs(&cron))),
         };
         if is_reading { out.answer(id, response) } else { out.reply(id, response) }
     }
 
     /// The refusal for all changes while this node cannot write its database.
     pub fn why_unwritable(&self) -> Option<Refusal> {
-        let why = self.host.unwritable.as_ref()?;
+        let why = self.cluster.host.unwritable.as_ref()?;
         let text = format!("this node cannot write its database: {why}");
         Some(Refusal::new(RefusalCode::Unavailable, text).hint("free up space on its disk, or use another node"))
     }
@@ -213,27 +198,30 @@ impl Engine {
             let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
             return Some(Err(Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")));
         }
-        let is_taken = self.services.get(&spec.name).is_some() || self.services.unreadable().contains(&spec.name);
+        let is_taken =
+            self.cluster.services.get(&spec.name).is_some() || self.cluster.services.unreadable().contains(&spec.name);
         if rules.must_be_new && is_taken {
             return Some(Err(name_is_taken(&spec.name)));
         }
-        if let Err(refusal) = self.check_standalone(&spec.name).and_then(|()| self.check_claims(&[&spec], &[])) {
+        if let Err(refusal) =
+            self.cluster.check_standalone(&spec.name).and_then(|()| self.cluster.check_claims(&[&spec], &[]))
+        {
             return Some(Err(refusal));
         }
-        let mut notes = match (rules.given, self.services.get(&spec.name)) {
+        let mut notes = match (rules.given, self.cluster.services.get(&spec.name)) {
             (Some(given), Some(service)) => inherit::inherit(&mut spec, given, &service.inheritable()),
             _ => Vec::new(),
         };
-        notes.extend(self.why_stops_first(&spec));
+        notes.extend(self.cluster.why_stops_first(&spec));
         notes.extend(crate::runs::overlap_note(&spec));
-        notes.extend(self.host_network_note(&spec, &images, false));
-        notes.extend(self.freeze_note(&spec, &images));
+        notes.extend(self.cluster.host_network_note(&spec, &images, false));
+        notes.extend(self.cluster.freeze_note(&spec, &images));
         notes.extend(crate::blobs::containers::volume_note(&spec, &images));
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,
             Err(refusal) => return Some(Err(refusal)),
         };
-        let known = self.services.get(&spec.name);
+        let known = self.cluster.services.get(&spec.name);
         let stored = spec.to_stored();
         let same = known.filter(|known| {
             let revision = &known.current.revision;
@@ -257,7 +245,8 @@ impl Engine {
         };
         if dry_run {
             let number = known.map_or(0, |known| known.current.revision.number) + u32::from(same.is_none());
-            let (revision, changed) = (Revision { number, ..self.revision(&spec, draft, None) }, same.is_none());
+            let (revision, changed) =
+                (Revision { number, ..self.cluster.revision(&spec, draft, None) }, same.is_none());
             let revision = Revision { places: self.places_for(&revision), ..revision };
             let notes = notes.into_iter().chain(self.memory_note(&revision)).collect();
             self.try_out(id, revision, Preview { changed, spec: Box::new(spec), notes }, first_lines, out);
@@ -278,10 +267,10 @@ impl Engine {
         let (response, news) = self.revise(&spec, draft, acks > 1, out);
         self.forget_unused_files(&spec.name, out);
         if acks > 1 {
-            let deadline: Mono = self.now.mono + acks_timeout;
-            self.acks.wait(self.now.mono, id, news, acks, deadline, response);
+            let deadline: Mono = self.cluster.now.mono + acks_timeout;
+            self.acks.wait(self.cluster.now.mono, id, news, acks, deadline, response);
             let key = DocKey::service(&spec.name);
-            if let Some(epoch) = self.catalog.get(&key).map(Entry::epoch) {
+            if let Some(epoch) = self.cluster.catalog.get(&key).map(Entry::epoch) {
                 self.acks.watch(id, key, epoch);
             }
             return None;
@@ -299,11 +288,11 @@ impl Engine {
         dry_run: bool,
     ) -> Result<Vec<Pinned>, Refusal> {
         let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
-        self.admit_program(spec, images)?;
+        self.cluster.admit_program(spec, images)?;
         self.check_not_sender(&spec.name)?;
-        self.check_release(spec, images, dry_run)?;
+        self.cluster.check_release(spec, images, dry_run)?;
         match programs::of_host(spec, images) {
-            Some(program) => self.check_program(program)?,
+            Some(program) => self.cluster.check_program(program)?,
             None if images.is_empty() => {
                 return Err(invalid(format!("`{}` has no binary", spec.name)).hint(
                     "deploy a binary or a folder, or name a host program by its absolute path: `command: /usr/bin/...`",
@@ -318,39 +307,39 @@ impl Engine {
                     .hint("deploy one binary for each platform"));
             }
             // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
-            if !dry_run && !image.blobs().all(|blob| self.copies.holds(&blob.hash)) {
+            if !dry_run && !image.blobs().all(|blob| self.cluster.copies.holds(&blob.hash)) {
                 let text = format!("the binary `{}` is not in this node's store", image.file_name);
                 return Err(
                     Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`")
                 );
             }
         }
-        if self.services.get(&spec.name).is_none() && self.services.iter().count() >= SERVICES_MAX {
+        if self.cluster.services.get(&spec.name).is_none() && self.cluster.services.iter().count() >= SERVICES_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many services: the limit is {SERVICES_MAX}")));
         }
-        if acks == 0 || acks as usize > self.cluster.members().len() {
-            let members = self.cluster.members().len();
+        if acks == 0 || acks as usize > self.cluster.nodes.members().len() {
+            let members = self.cluster.nodes.members().len();
             return Err(invalid(format!("cannot wait for {acks} nodes to acknowledge: the cluster has {members}")));
         }
         if spec.confinement.reach.is_some() {
-            self.all_know("`reach`", Feature::Reach)?;
+            self.cluster.all_know("`reach`", Feature::Reach)?;
         }
-        spec.resolve_local(&self.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
-        new.iter().try_for_each(|new| self.check_file(new, dry_run))?;
-        let files = self.pinned(spec, new)?;
-        self.check_secrets(spec)?;
-        self.check_certificates(spec)?;
+        spec.resolve_local(&self.cluster.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
+        new.iter().try_for_each(|new| self.cluster.check_file(new, dry_run))?;
+        let files = self.cluster.pinned(spec, new)?;
+        self.cluster.check_secrets(spec)?;
+        self.cluster.check_certificates(spec)?;
         self.check_backups(spec)?;
         self.check_volumes(spec)?;
-        self.check_fields_known(spec)?;
+        self.cluster.check_fields_known(spec)?;
         if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {
-            self.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
+            self.cluster.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
         }
         if spec.selects_node() {
-            self.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
+            self.cluster.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
         }
         if spec.on_change.is_live() {
-            self.all_know("this `onChange`", Feature::Reload)?;
+            self.cluster.all_know("this `onChange`", Feature::Reload)?;
         }
         let len = Revision::desired_len(spec, images, &files);
         if len > DESIRED_LEN_MAX {
@@ -361,118 +350,18 @@ impl Engine {
         if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
             return Ok(files);
         }
-        self.check_places(spec, images)?;
+        self.cluster.check_places(spec, images)?;
         Ok(files)
-    }
-
-    /// Rejects a host program that some member could not run or report.
-    fn check_program(&self, program: &str) -> Result<(), Refusal> {
-        self.all_know("a `command` without a binary", Feature::HostPrograms)?;
-        let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
-        let len = program.len();
-        if len > PATH_LEN_MAX {
-            return limit(format!("the path of `command` is {len} bytes long; the limit is {PATH_LEN_MAX}"));
-        }
-        let named: BTreeSet<&String> = self.programs.named().values().collect();
-        if named.len() >= PROGRAMS_MAX && !named.iter().any(|named| *named == program) {
-            return limit(format!("services use too many different host programs: the limit is {PROGRAMS_MAX}"));
-        }
-        Ok(())
-    }
-
-    /// Rejects a feature that some member does not support. That member would treat the whole specification as
-    /// unreadable.
-    pub(crate) fn all_know(&self, what: &str, feature: Feature) -> Result<(), Refusal> {
-        let is_older =
-            |key: &NodeKey| self.known.facts(key).is_some_and(|facts| feature.is_missing_from(&facts.version));
-        let members = self.cluster.members().iter().filter(|(key, _)| is_older(key));
-        let older: Vec<String> = members.map(|(_, member)| format!("`{}`", member.name)).collect();
-        if older.is_empty() {
-            return Ok(());
-        }
-        let text = format!("not every node supports {what}: an earlier version of narun runs on {}", older.join(", "));
-        Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade them first, or do not use this feature"))
-    }
-
-    /// Refuses a return to an earlier specification that names a node which has left.
-    pub(crate) fn check_named_nodes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        let Placement::Named(places) = &spec.placement else { return Ok(()) };
-        places.iter().try_for_each(|place| match &place.node {
-            Place::Node(name) => self.member(name).map(drop),
-            _ => Ok(()),
-        })
-    }
-
-    /// Checks that every named node is a member, has a binary, and is not known to violate the constraints.
-    fn check_places(&self, spec: &ServiceSpec, images: &[Image]) -> Result<(), Refusal> {
-        let needs_binary = programs::of_host(spec, images).is_none();
-        let Placement::Named(places) = &spec.placement else {
-            return if needs_binary { self.check_platforms(images) } else { Ok(()) };
-        };
-        for place in places {
-            let Place::Node(name) = &place.node else { continue };
-            // The specification is invalid; this is not a missing API resource.
-            let member = self.member(name).map_err(|refusal| Refusal { code: RefusalCode::Invalid, ..refusal })?;
-            if !member.role.carries_work() {
-                let text = format!("node `{name}` is an operator-only member and runs no workloads");
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint("remove it from `nodes`"));
-            }
-            if let Some(secret) = self.secrets.closed_to(spec, &member.key).first() {
-                let text = format!("node `{name}` may not read the secret `{secret}`");
-                return Err(Refusal::new(RefusalCode::Invalid, text)
-                    .hint(format!("`narun secret set '{secret}' --nodes` sets which nodes may read it")));
-            }
-            let Some(facts) = self.known.facts(&member.key) else { continue };
-            let held = held_against(&spec.constraints, &facts.labels, &facts.platform, facts.capacity.as_ref());
-            if !held.unmet.is_empty() {
-                let text = format!("node `{name}` does not meet the constraint `{}`", held.unmet.join("`, `"));
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
-                    "`narun node info {name}` shows its properties; remove the node or the constraint"
-                )));
-            }
-            if needs_binary && !images.iter().any(|image| image.platform.runs_on(&facts.platform)) {
-                let platform = &facts.platform;
-                return Err(Refusal::new(
-                    RefusalCode::Invalid,
-                    format!("no binary for node `{name}`, which is {platform}"),
-                )
-                .hint("add a binary for that platform, or leave the node out"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Rejects binaries that no member can run, once all members have reported their platforms.
-    fn check_platforms(&self, images: &[Image]) -> Result<(), Refusal> {
-        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
-        let told: Option<BTreeSet<_>> = members.map(|member| Some(&self.known.facts(&member.key)?.platform)).collect();
-        let Some(told) = told.filter(|told| !told.is_empty()) else { return Ok(()) };
-        if told.iter().any(|platform| images.iter().any(|image| image.platform.runs_on(platform))) {
-            return Ok(());
-        }
-        let list = |platforms: Vec<String>| platforms.join(", ");
-        let ours = list(images.iter().map(|image| image.platform.to_string()).collect());
-        let theirs = list(told.iter().map(ToString::to_string).collect());
-        let text = format!("no node can run a binary for {ours}: the nodes are {theirs}");
-        Err(Refusal::new(RefusalCode::Invalid, text).hint("add a binary for that platform"))
-    }
-
-    pub(crate) fn existing(&self, name: &ServiceName) -> Result<&Service, Refusal> {
-        if self.services.unreadable().contains(name) {
-            let text = format!("`{name}` was written by a newer version of narun, which this node cannot read");
-            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade narun on this node"));
-        }
-        self.services.get(name).ok_or_else(|| no_such_service(name))
     }
 
     pub(crate) fn delete(&mut self, name: &ServiceName, keep_data: bool, out: &mut Out) -> Response {
         let key = DocKey::service(name);
-        if let Some(service) = self.services.get(name).filter(|_| keep_data) {
+        if let Some(service) = self.cluster.services.get(name).filter(|_| keep_data) {
             let spec = service.current.spec.clone();
             let draft = Draft { stopped: true, keep_data, ..Draft::like(service, DELETE) };
             self.revise(&spec, draft, false, out);
         }
-        let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else {
+        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
             return Response::Deleted { existed: false };
         };
         self.document_changed(&key, out);
@@ -483,7 +372,7 @@ impl Engine {
     }
 
     fn scale(&mut self, name: &ServiceName, node: Option<&NodeName>, replicas: u32, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
             let text = format!("`{name}` is a schedule: it has no replicas");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(
@@ -514,7 +403,7 @@ impl Engine {
     }
 
     fn stop(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         if service.current.revision.stopped {
             return Ok(unchanged(service));
         }
@@ -523,7 +412,7 @@ impl Engine {
     }
 
     fn stop_with_runs(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         if service.current.spec.mode == RunMode::Service {
             return self.stop(name, out);
         }
@@ -534,9 +423,10 @@ impl Engine {
     }
 
     fn start(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         let is_service = service.current.spec.mode == RunMode::Service;
-        let paused = is_service && self.known.reports(name).any(|(_, report)| report.instances.iter().any(is_given_up));
+        let paused = is_service
+            && self.cluster.reports.reports(name).any(|(_, report)| report.instances.iter().any(is_given_up));
         if !service.current.revision.stopped && !paused {
             return Ok(unchanged(service));
         }
@@ -550,49 +440,36 @@ impl Engine {
         if self.has_pre_deploy_failed(service) {
             return true;
         }
-        let mut instances = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
+        let mut instances =
+            self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
         service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(is_given_up)
     }
 
-    /// Looks up a service, and rejects cron specs and stopped services.
-    fn running(&self, name: &ServiceName) -> Result<&Service, Refusal> {
-        let service = self.existing(name)?;
-        if service.current.spec.mode != RunMode::Service {
-            let text = format!("`{name}` is a schedule: each run starts a new process");
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("`narun cron run {name}` runs it now")));
-        }
-        if service.current.revision.stopped {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is stopped"))
-                .hint(format!("`narun service start {name}` starts it")));
-        }
-        Ok(service)
-    }
-
     fn reload(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
-        let service = self.running(name)?;
+        let service = self.cluster.running(name)?;
         if !service.current.spec.on_change.is_live() {
             let text = format!("`{name}` has no reload signal or command");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
                 "set `onChange: signal:HUP` in its specification, or use `narun service restart {name}`"
             )));
         }
-        self.all_know("`service reload`", Feature::Reload)?;
-        self.keeper_can_reload(name)?;
+        self.cluster.all_know("`service reload`", Feature::Reload)?;
+        self.cluster.keeper_can_reload(name)?;
         let reloads = reloads(service) + 1;
         let (spec, draft) = (service.current.spec.clone(), Draft { reloads, ..Draft::like(service, "reload") });
         Ok(self.revise(&spec, draft, false, out).0)
     }
 
     fn restart(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
-        let service = self.running(name)?;
+        let service = self.cluster.running(name)?;
         let generation = generation(service) + 1;
         let (spec, draft) = (service.current.spec.clone(), Draft { generation, ..Draft::like(service, "restart") });
         Ok(self.revise(&spec, draft, false, out).0)
     }
 
     fn restart_instance(&mut self, instance: &InstanceId, out: &mut Out) -> Answer {
-        self.running(&instance.service)?;
-        if !self.instances.restart(instance, self.now.mono, out) {
+        self.cluster.running(&instance.service)?;
+        if !self.cluster.instances.restart(instance, self.cluster.now.mono, out) {
             return Err(Refusal::new(RefusalCode::NotFound, format!("this node has no instance `{instance}`")));
         }
         self.dirty.services.insert(instance.service.clone());
@@ -600,7 +477,7 @@ impl Engine {
     }
 
     fn suspend(&mut self, name: &ServiceName, suspended: bool, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         let mut spec = (*service.current.spec).clone();
         let RunMode::Cron(cron) = &mut spec.mode else {
             let text = format!("`{name}` is a service: it has no schedule");
@@ -637,7 +514,8 @@ impl Engine {
         acknowledge: bool,
         out: &mut Out,
     ) -> (Response, narun_gossip_core::message::UpdateId) {
-        let (id, news) = self.write_revision(spec, draft, (self.next_part_of(&spec.name), places), acknowledge, out);
+        let (id, news) =
+            self.write_revision(spec, draft, (self.cluster.next_part_of(&spec.name), places), acknowledge, out);
         (Response::Revised { revision: id.number, changed: true }, news)
     }
 
@@ -663,24 +541,181 @@ impl Engine {
     ) -> (RevisionId, narun_gossip_core::message::UpdateId) {
         let key = DocKey::service(&spec.name);
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
-        let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());
+        let alive = self.cluster.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());
         let parent = alive.and_then(|entry| entry.content().current);
-        let observed = self.services.get(&spec.name).map(|service| Observed {
-            outcomes: self.new_outcomes(service),
+        let observed = self.cluster.services.get(&spec.name).map(|service| Observed {
+            outcomes: self.cluster.new_outcomes(service),
             pre_deployed: self.newly_pre_deployed(service, draft.like),
-            failure: self.new_failure(service),
-            claimed: self.traffic.claimed(spec, self.now.wall),
+            failure: self.cluster.new_failure(service),
+            claimed: self.cluster.traffic.claimed(spec, self.cluster.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
         });
-        let revision = Revision { observed, app, by: self.requester.clone(), ..self.revision(spec, draft, parent) };
+        let revision = Revision {
+            observed,
+            app,
+            by: self.cluster.requester.clone(),
+            ..self.cluster.revision(spec, draft, parent)
+        };
         let revision = Revision { places: places.or_else(|| self.places_for(&revision)), ..revision }.within_limit();
-        let in_use = self.services.get(&spec.name).map(|service| self.revisions_in_use(service)).unwrap_or_default();
+        let in_use = self
+            .cluster
+            .services
+            .get(&spec.name)
+            .map(|service| self.cluster.revisions_in_use(service))
+            .unwrap_or_default();
         let body = |number| Revision { number, ..revision }.encode();
-        let (id, delta) = self.catalog.put_revision_beside(&key, self.actor(), &in_use, body);
+        let (id, delta) = self.cluster.catalog.put_revision_beside(&key, self.cluster.actor(), &in_use, body);
         self.document_changed(&key, out);
         // The next request of this turn must find the memory reserved.
         self.settle_assignments(&spec.name);
         (id, self.spread_document_and(delta, acknowledge, out))
+    }
+
+    fn create_ticket(&mut self, grant: Grant, secret: [u8; 32], out: &mut Out) -> Answer {
+        let expires = self.tickets.create(self.cluster.now.wall, &secret, grant, out)?;
+        self.dirty.view = true;
+        let known =
+            to_dial(self.cluster.node_settings.addresses(&self.cluster.me), &[], &self.cluster.config.addresses);
+        Ok(Response::Ticket(Ticket {
+            cluster: self.cluster.config.founding.cluster(),
+            maker: self.cluster.me,
+            addresses: known.into_iter().take(ADDRESSES_MAX).cloned().collect(),
+            secret,
+            expires,
+            uses: grant.uses,
+        }))
+    }
+}
+
+impl ClusterState {
+    /// What the ledger must report before a request can be executed.
+    fn survey_scope(&self, request: &Request) -> Option<SurveyScope> {
+        let unstarted = SurveyScope { node: None, with_unstarted: true };
+        match request {
+            Request::ByToken { id, request } if request.changes_secret() && self.is_limited(id) => Some(unstarted),
+            Request::ByToken { request, .. } => self.survey_scope(request),
+            Request::Problems => Some(SurveyScope::default()),
+            Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::DeleteSecret(_)) => Some(unstarted),
+            Request::Impact(Operation::Drain(node) | Operation::Leave(node) | Operation::Remove(node)) => {
+                Some(SurveyScope { node: Some(self.nodes.by_name(node)?.key), with_unstarted: true })
+            }
+            _ => None,
+        }
+    }
+
+    /// Rejects a host program that some member could not run or report.
+    fn check_program(&self, program: &str) -> Result<(), Refusal> {
+        self.all_know("a `command` without a binary", Feature::HostPrograms)?;
+        let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
+        let len = program.len();
+        if len > PATH_LEN_MAX {
+            return limit(format!("the path of `command` is {len} bytes long; the limit is {PATH_LEN_MAX}"));
+        }
+        let named: BTreeSet<&String> = self.programs.named().values().collect();
+        if named.len() >= PROGRAMS_MAX && !named.iter().any(|named| *named == program) {
+            return limit(format!("services use too many different host programs: the limit is {PROGRAMS_MAX}"));
+        }
+        Ok(())
+    }
+
+    /// Rejects a feature that some member does not support. That member would treat the whole specification as
+    /// unreadable.
+    pub(crate) fn all_know(&self, what: &str, feature: Feature) -> Result<(), Refusal> {
+        let is_older =
+            |key: &NodeKey| self.reports.facts(key).is_some_and(|facts| feature.is_missing_from(&facts.version));
+        let members = self.nodes.members().iter().filter(|(key, _)| is_older(key));
+        let older: Vec<String> = members.map(|(_, member)| format!("`{}`", member.name)).collect();
+        if older.is_empty() {
+            return Ok(());
+        }
+        let text = format!("not every node supports {what}: an earlier version of narun runs on {}", older.join(", "));
+        Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade them first, or do not use this feature"))
+    }
+
+    /// Refuses a return to an earlier specification that names a node which has left.
+    pub(crate) fn check_named_nodes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        let Placement::Named(places) = &spec.placement else { return Ok(()) };
+        places.iter().try_for_each(|place| match &place.node {
+            Place::Node(name) => self.member(name).map(drop),
+            _ => Ok(()),
+        })
+    }
+
+    /// Checks that every named node is a member, has a binary, and is not known to violate the constraints.
+    fn check_places(&self, spec: &ServiceSpec, images: &[Image]) -> Result<(), Refusal> {
+        let needs_binary = programs::of_host(spec, images).is_none();
+        let Placement::Named(places) = &spec.placement else {
+            return if needs_binary { self.check_platforms(images) } else { Ok(()) };
+        };
+        for place in places {
+            let Place::Node(name) = &place.node else { continue };
+            // The specification is invalid; this is not a missing API resource.
+            let member = self.member(name).map_err(|refusal| Refusal { code: RefusalCode::Invalid, ..refusal })?;
+            if !member.role.carries_work() {
+                let text = format!("node `{name}` is an operator-only member and runs no workloads");
+                return Err(Refusal::new(RefusalCode::Invalid, text).hint("remove it from `nodes`"));
+            }
+            if let Some(secret) = self.secrets.closed_to(spec, &member.key).first() {
+                let text = format!("node `{name}` may not read the secret `{secret}`");
+                return Err(Refusal::new(RefusalCode::Invalid, text)
+                    .hint(format!("`narun secret set '{secret}' --nodes` sets which nodes may read it")));
+            }
+            let Some(facts) = self.reports.facts(&member.key) else { continue };
+            let held = held_against(&spec.constraints, &facts.labels, &facts.platform, facts.capacity.as_ref());
+            if !held.unmet.is_empty() {
+                let text = format!("node `{name}` does not meet the constraint `{}`", held.unmet.join("`, `"));
+                return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
+                    "`narun node info {name}` shows its properties; remove the node or the constraint"
+                )));
+            }
+            if needs_binary && !images.iter().any(|image| image.platform.runs_on(&facts.platform)) {
+                let platform = &facts.platform;
+                return Err(Refusal::new(
+                    RefusalCode::Invalid,
+                    format!("no binary for node `{name}`, which is {platform}"),
+                )
+                .hint("add a binary for that platform, or leave the node out"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects binaries that no member can run, once all members have reported their platforms.
+    fn check_platforms(&self, images: &[Image]) -> Result<(), Refusal> {
+        let members = self.nodes.members().values().filter(|member| member.role.carries_work());
+        let told: Option<BTreeSet<_>> =
+            members.map(|member| Some(&self.reports.facts(&member.key)?.platform)).collect();
+        let Some(told) = told.filter(|told| !told.is_empty()) else { return Ok(()) };
+        if told.iter().any(|platform| images.iter().any(|image| image.platform.runs_on(platform))) {
+            return Ok(());
+        }
+        let list = |platforms: Vec<String>| platforms.join(", ");
+        let ours = list(images.iter().map(|image| image.platform.to_string()).collect());
+        let theirs = list(told.iter().map(ToString::to_string).collect());
+        let text = format!("no node can run a binary for {ours}: the nodes are {theirs}");
+        Err(Refusal::new(RefusalCode::Invalid, text).hint("add a binary for that platform"))
+    }
+
+    pub(crate) fn existing(&self, name: &ServiceName) -> Result<&Service, Refusal> {
+        if self.services.unreadable().contains(name) {
+            let text = format!("`{name}` was written by a newer version of narun, which this node cannot read");
+            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade narun on this node"));
+        }
+        self.services.get(name).ok_or_else(|| no_such_service(name))
+    }
+
+    /// Looks up a service, and rejects cron specs and stopped services.
+    fn running(&self, name: &ServiceName) -> Result<&Service, Refusal> {
+        let service = self.existing(name)?;
+        if service.current.spec.mode != RunMode::Service {
+            let text = format!("`{name}` is a schedule: each run starts a new process");
+            return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("`narun cron run {name}` runs it now")));
+        }
+        if service.current.revision.stopped {
+            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is stopped"))
+                .hint(format!("`narun service start {name}` starts it")));
+        }
+        Ok(service)
     }
 
     /// Builds a revision that has no number yet.
@@ -707,20 +742,6 @@ impl Engine {
             places: None,
             app: None,
         }
-    }
-
-    fn create_ticket(&mut self, grant: Grant, secret: [u8; 32], out: &mut Out) -> Answer {
-        let expires = self.tickets.create(self.now.wall, &secret, grant, out)?;
-        self.dirty.view = true;
-        let known = to_dial(self.settings.addresses(&self.me), &[], &self.config.addresses);
-        Ok(Response::Ticket(Ticket {
-            cluster: self.config.founding.cluster(),
-            maker: self.me,
-            addresses: known.into_iter().take(ADDRESSES_MAX).cloned().collect(),
-            secret,
-            expires,
-            uses: grant.uses,
-        }))
     }
 }
 

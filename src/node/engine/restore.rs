@@ -23,12 +23,12 @@ use crate::blobs::demand::Demand;
 use crate::catalog::acks::Acks;
 use crate::catalog::housekeeping::Housekeeping;
 use crate::catalog::workflows::Workflows;
-use crate::cluster::Cluster;
+use crate::cluster::Nodes;
 use crate::cluster::absence::Absence;
-use crate::cluster::addresses::Worked;
+use crate::cluster::addresses::ReachedAddresses;
 use crate::cluster::handover::Handover;
 use crate::cluster::links::LinkWatch;
-use crate::cluster::node_settings::Settings;
+use crate::cluster::node_settings::NodeSettingsTable;
 use crate::cluster::reports::Reports;
 use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::tickets::Tickets;
@@ -50,7 +50,7 @@ use crate::services::programs::Programs;
 use crate::services::singletons::Singletons;
 use crate::settle::HEARS_FIRST;
 use crate::view::Me;
-use crate::{Dirty, Engine, EngineConfig};
+use crate::{ClusterState, Dirty, Engine, EngineConfig};
 
 /// All rows of all tables, as read from the disk.
 pub type Stored = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
@@ -167,79 +167,85 @@ impl Engine {
         let view_of_me =
             Me { key: me, name: Some(config.name.clone()), cluster: config.founding.cluster(), boot: starts };
         let welcomed = config.welcome.iter().flat_map(|welcome| &welcome.members);
-        let mut engine = Engine {
+        let welcomed = welcomed.map(|peer| (peer.key, peer.addresses.clone())).collect();
+        let cluster = ClusterState {
             me,
             boot,
-            boot_before,
-            rng,
             now,
             started_at: now.wall,
             catalog: Catalog::default(),
             roster: Roster::default(),
-            stamped: 0,
-            membership,
-            dissemination: Dissemination::new(me),
-            rounds: Rounds::new(now.mono),
             caught_up: false,
             is_ending: false,
             requester: None,
-            hears_first: Some(now.mono + HEARS_FIRST),
             host: HostState::default(),
-            cluster: Cluster::new(me, now),
-            links: LinkWatch::default(),
+            nodes: Nodes::new(me, now),
             trust_state: TrustState::new(Trust::new(&config.founding), now.mono),
-            standings: Vec::new(),
-            peers: Vec::new(),
-            welcomed: welcomed.map(|peer| (peer.key, peer.addresses.clone())).collect(),
-            worked: Worked::default(),
-            known: Reports::default(),
+            reports: Reports::default(),
             services: Services::default(),
             apps: Default::default(),
             files: Files::default(),
             secrets: Secrets::new(Reader::new(me, &config.recipient)),
-            settings: Settings::default(),
-            certificates: Default::default(),
-            targets: Default::default(),
-            snapshots: Default::default(),
-            notifications: Default::default(),
-            run_settings: crate::settings::RunSettings::new(&config),
-            states: Default::default(),
+            node_settings: NodeSettingsTable::default(),
+            settings: crate::settings::RunSettings::new(&config),
             drains: BTreeMap::new(),
             assignments: BTreeMap::new(),
             demand: Demand::default(),
             copies: Copies::default(),
+            programs: Programs::default(),
+            instances: Instances::default(),
+            traffic: Default::default(),
+            leases: Leases::default(),
+            runs: Runs::new(me, boot, now.mono),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            placer: Default::default(),
+            tokens: Tokens::default(),
+            token_rules: Default::default(),
+            workflows: Workflows::default(),
+            read_model: ReadModel::new(Arc::new(view_of_me)),
+            config,
+        };
+        let mut engine = Engine {
+            cluster,
+            boot_before,
+            rng,
+            stamped: 0,
+            membership,
+            dissemination: Dissemination::new(me),
+            rounds: Rounds::new(now.mono),
+            hears_first: Some(now.mono + HEARS_FIRST),
+            links: LinkWatch::default(),
+            availabilities: Vec::new(),
+            peers: Vec::new(),
+            welcomed,
+            reached_addresses: ReachedAddresses::default(),
+            certificates: Default::default(),
+            targets: Default::default(),
+            snapshots: Default::default(),
+            notifications: Default::default(),
+            states: Default::default(),
             overfull: None,
             reports_overfull: false,
             holdings_in_parts: false,
-            programs: Programs::default(),
             leftovers: Leftovers::default(),
             volumes: Volumes::default(),
             transfers: Default::default(),
-            instances: Instances::default(),
-            traffic: Default::default(),
             names: Default::default(),
             proxies: Default::default(),
             node_drain: Default::default(),
-            leases: Leases::default(),
-            runs: Runs::new(me, boot, now.mono),
             singletons: Singletons::default(),
             handover: Handover::default(),
             calls: Default::default(),
             starts: Default::default(),
             resealing: Default::default(),
             checkup: Default::default(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
             failures: Default::default(),
-            placer: Default::default(),
             pre_deploys: PreDeploys::default(),
             shutdown_drain: ShutdownDrain::No,
             upgrades: Default::default(),
             dry_runs: DryRuns::default(),
             deadlines: BTreeMap::new(),
             tickets: Tickets::default(),
-            tokens: Tokens::default(),
-            token_rules: Default::default(),
-            workflows: Workflows::default(),
             acks: Acks::default(),
             unsynced: Default::default(),
             housekeeping: Housekeeping::new(now.mono),
@@ -247,8 +253,6 @@ impl Engine {
             refused: BTreeMap::new(),
             dirty: Dirty { cluster: true, copies: true, view: true, ..Dirty::default() },
             overlooked: 0,
-            read_model: ReadModel::new(Arc::new(view_of_me)),
-            config,
         };
         engine.read_rows(stored)?;
         Ok(engine)
@@ -258,42 +262,43 @@ impl Engine {
         for ((table, key), row) in stored {
             match table {
                 Table::Meta => {
-                    self.worked.restore(key, row);
+                    self.reached_addresses.restore(key, row);
                     self.leftovers.restore(key, row);
-                    self.config.token_users.restore(key);
+                    self.cluster.config.token_users.restore(key);
                 }
-                Table::Catalog => self.catalog.restore(key, row)?,
-                Table::Forgotten => self.catalog.restore_forgotten(key, row),
+                Table::Catalog => self.cluster.catalog.restore(key, row)?,
+                Table::Forgotten => self.cluster.catalog.restore_forgotten(key, row),
                 Table::Roster => self.restore_record(key, row),
                 Table::Tickets => self.tickets.restore(key, row),
             }
         }
         // Files and secrets first, because reading a service needs them.
-        let files: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_file()).collect();
+        let files: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_file()).collect();
         for file in files {
             self.file_changed(&file);
         }
-        let secrets: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_secret()).collect();
+        let secrets: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_secret()).collect();
         for secret in secrets {
             self.secret_changed(&secret);
         }
-        let names: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_service()).collect();
+        let names: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_service()).collect();
         for name in names {
             self.service_changed(&name);
         }
-        let apps: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_app()).collect();
+        let apps: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_app()).collect();
         for app in apps {
             self.app_changed(&app);
         }
-        let keys = self.catalog.iter().map(|(key, _)| key);
+        let keys = self.cluster.catalog.iter().map(|(key, _)| key);
         for key in keys.filter(|key| key.is_traffic_setting()).cloned().collect::<Vec<_>>() {
             self.traffic_setting_changed(&key);
         }
-        let nodes: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_node()).collect();
+        let nodes: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_node()).collect();
         for node in nodes {
             self.node_settings_changed(node);
         }
-        let images: Vec<_> = self.catalog.iter().map(|(key, _)| key).filter(|key| key.is_image()).cloned().collect();
+        let images: Vec<_> =
+            self.cluster.catalog.iter().map(|(key, _)| key).filter(|key| key.is_image()).cloned().collect();
         for image in images {
             self.image_changed(&image);
         }
@@ -302,27 +307,28 @@ impl Engine {
         self.restore_transfers();
         self.restore_settings();
         self.restore_states();
-        let rules: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_token_rule()).collect();
+        let rules: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_token_rule()).collect();
         for rule in rules {
             self.token_rule_changed(&rule);
         }
         let tokens: Vec<String> =
-            self.catalog.iter().filter_map(|(key, _)| key.as_token().map(str::to_owned)).collect();
+            self.cluster.catalog.iter().filter_map(|(key, _)| key.as_token().map(str::to_owned)).collect();
         for token in tokens {
             self.token_changed(&token);
         }
-        let workflows: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_workflow()).collect();
+        let workflows: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_workflow()).collect();
         for workflow in workflows {
             self.workflow_changed(&workflow);
         }
         // Recheck the reports from this node's previous boot, which may be stale.
-        let mine = self.roster.subjects().filter(|(node, _)| **node == self.me);
+        let mine = self.cluster.roster.subjects().filter(|(node, _)| **node == self.cluster.me);
         self.dirty.services.extend(
             mine.filter_map(|(_, subject)| Subject::as_service(subject).or(subject.as_failure())).collect::<Vec<_>>(),
         );
         self.read_welcome();
         let statements = |key: &&DocKey| key.as_admission().is_some() || key.as_removal().is_some();
-        let documents: Vec<DocKey> = self.catalog.iter().map(|(key, _)| key).filter(statements).cloned().collect();
+        let documents: Vec<DocKey> =
+            self.cluster.catalog.iter().map(|(key, _)| key).filter(statements).cloned().collect();
         for key in documents {
             self.read_statements(&key);
         }
@@ -335,10 +341,10 @@ impl Engine {
     fn restore_record(&mut self, key: &[u8], row: &[u8]) {
         let Some((node, _)) = parse_record_key(key) else { return };
         let Ok(signed) = minicbor::decode::<Signed>(row) else { return };
-        if let Taken::New(record) = self.roster.take(&*self.config.signatures, &signed)
+        if let Taken::New(record) = self.cluster.roster.take(&*self.cluster.config.signatures, &signed)
             && record.node == node
         {
-            self.known.take(&record);
+            self.cluster.reports.take(&record);
         }
     }
 }

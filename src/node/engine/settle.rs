@@ -13,7 +13,6 @@ use narun_crdt::shared_file::{Content, Pinned};
 use narun_spec::schedule::Zone;
 use narun_spec::{Placement, RunMode};
 
-use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
 use crate::instances::drain::{DrainRules, NodeDrain};
@@ -23,6 +22,7 @@ use crate::out::Out;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service, failures};
+use crate::{ClusterState, Engine};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
 /// node's own report. A handful suffices; more means that the rules contradict each other.
@@ -88,15 +88,15 @@ impl Engine {
         self.settle_upgrades(out);
         self.settle_housekeeping(out);
         self.tell_overtaken(out);
-        for (to, id) in self.acks.ask_again(self.now.mono, self.cluster.connected()) {
+        for (to, id) in self.acks.ask_again(self.cluster.now.mono, self.cluster.nodes.connected()) {
             if let Some(message) = self.dissemination.ask_to_acknowledge(&id) {
                 out.send(to, &message);
             }
         }
-        for (request, refusal) in self.acks.tick(self.now.mono) {
+        for (request, refusal) in self.acks.tick(self.cluster.now.mono) {
             out.reply(request, Err(refusal));
         }
-        self.show();
+        self.update_view();
         self.settle_notifications(out);
         self.settle_connections(out);
     }
@@ -113,31 +113,31 @@ impl Engine {
         self.settle_cluster(&mut found);
         self.settle_services(&mut found);
         self.settle_proxy(&mut found);
-        let shows_other = self.show();
+        let shows_other = self.update_view();
         if !is_pending && (shows_other || !found.is_empty()) {
             self.overlooked += 1;
             self.dirty.problems = true;
-            self.show();
+            self.update_view();
         }
         out.append(found);
     }
 
     fn settle_cluster(&mut self, out: &mut Out) {
         for signed in self.take_early() {
-            self.take_record(self.me, &signed, out);
+            self.take_record(self.cluster.me, &signed, out);
         }
-        let due = self.cluster.take_due(self.now.mono);
+        let due = self.cluster.nodes.take_due(self.cluster.now.mono);
         // SWIM does not signal every suspicion, so check once a minute anyway.
-        let looks = due || self.dirty.cluster || self.housekeeping.is_due(self.now.mono);
-        let changed =
-            (self.membership.take_changed() || looks) && self.cluster.observe(self.now, self.membership.believed());
-        if looks && self.cluster.is_member(&self.me) {
-            self.say(Subject::facts(), Some(&self.facts()), out);
+        let looks = due || self.dirty.cluster || self.housekeeping.is_due(self.cluster.now.mono);
+        let changed = (self.membership.take_changed() || looks)
+            && self.cluster.nodes.observe(self.cluster.now, self.membership.believed());
+        if looks && self.cluster.nodes.is_member(&self.cluster.me) {
+            self.publish(Subject::facts(), Some(&self.facts()), out);
         }
         if changed || due || self.dirty.cluster {
-            let standings = self.cluster.standings(self.now.mono);
-            self.dirty.cluster |= standings != self.standings;
-            self.standings = standings;
+            let availabilities = self.cluster.nodes.availabilities(self.cluster.now.mono);
+            self.dirty.cluster |= availabilities != self.availabilities;
+            self.availabilities = availabilities;
             // A suspicion is visible in the view but does not affect placement.
             self.dirty.nodes = true;
             self.dirty.instances = true;
@@ -152,7 +152,7 @@ impl Engine {
             self.dirty.copies = true;
             self.dirty.secrets = true;
             self.dirty.view = true;
-            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
             self.settle_peers(out);
         }
     }
@@ -160,64 +160,65 @@ impl Engine {
     /// The facts that this node reports about itself.
     pub(crate) fn facts(&self) -> Facts {
         Facts {
-            addresses: self.config.addresses.clone(),
-            platform: self.config.platform.clone(),
-            version: self.upgrades.reported_version(&self.version),
-            labels: self.settings.over(&self.me, &self.config.labels),
-            started_at: self.started_at,
-            capacity: Some(self.config.capacity.clone()),
+            addresses: self.cluster.config.addresses.clone(),
+            platform: self.cluster.config.platform.clone(),
+            version: self.upgrades.reported_version(&self.cluster.version),
+            labels: self.cluster.node_settings.over(&self.cluster.me, &self.cluster.config.labels),
+            started_at: self.cluster.started_at,
+            capacity: Some(self.cluster.config.capacity.clone()),
             zones: Some(Zone::database_release().to_owned()),
             departing: self.handover.announced(),
-            clock_ahead_ms: self.runs.clock_ahead(),
+            clock_ahead_ms: self.cluster.runs.clock_ahead(),
             host_problems: self
+                .cluster
                 .host
                 .host_problems
                 .iter()
                 .cloned()
                 .chain(self.store_problem())
-                .chain(self.keeper_problems())
+                .chain(self.cluster.keeper_problems())
                 .chain(self.proxies.problem())
-                .chain(self.runs.health.problems())
-                .chain(self.unsynced.problem().filter(|_| self.host.unwritable.is_none()))
+                .chain(self.cluster.runs.health.problems())
+                .chain(self.unsynced.problem().filter(|_| self.cluster.host.unwritable.is_none()))
                 .collect(),
-            programs: self.programs.told().clone(),
-            recipient: Some(self.config.recipient.clone()),
-            stopping: self.is_stopping(&self.me),
-            http: self.config.http.map(|address| address.port()),
-            http_ip: self.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
-            is_disk_full: self.host.is_disk_full,
-            proxy: Some(self.config.proxy.facts),
-            is_keeper_silent: self.runs.health.is_keeper_silent,
-            leftover_runs: self.runs.health.leftovers.clone(),
-            decided_ahead: self.runs.decided_ahead(),
+            programs: self.cluster.programs.told().clone(),
+            recipient: Some(self.cluster.config.recipient.clone()),
+            stopping: self.is_stopping(&self.cluster.me),
+            http: self.cluster.config.http.map(|address| address.port()),
+            http_ip: self.cluster.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
+            is_disk_full: self.cluster.host.is_disk_full,
+            proxy: Some(self.cluster.config.proxy.facts),
+            is_keeper_silent: self.cluster.runs.health.is_keeper_silent,
+            leftover_runs: self.cluster.runs.health.leftovers.clone(),
+            decided_ahead: self.cluster.runs.decided_ahead(),
         }
     }
 
     /// Marks every service, including deleted ones that still have instances or reports.
     pub(crate) fn mark_all_services(&mut self) {
-        let names = self.services.iter().map(|service| &service.name);
-        self.dirty
-            .services
-            .extend(names.chain(self.known.reported_services()).chain(self.instances.services()).cloned());
+        let names = self.cluster.services.iter().map(|service| &service.name);
+        self.dirty.services.extend(
+            names.chain(self.cluster.reports.reported_services()).chain(self.cluster.instances.services()).cloned(),
+        );
     }
 
     /// Marks the services whose deadline has passed.
     fn settle_time(&mut self) {
-        let now = self.now.mono;
-        if !self.caught_up && !self.cluster.may_hear_more(now) {
+        let now = self.cluster.now.mono;
+        if !self.cluster.caught_up && !self.cluster.nodes.may_hear_more(now) {
             self.catch_up();
         }
-        if self.hears_first.is_some_and(|until| now >= until || self.cluster.is_heard()) {
+        if self.hears_first.is_some_and(|until| now >= until || self.cluster.nodes.is_heard()) {
             self.hears_first = None;
-            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
         }
         // Remove them even if they cannot be settled now, so that a past deadline is not waited for again.
         let due = self.deadlines.extract_if(.., |_, due| *due <= now).map(|(name, _)| name);
         self.dirty.services.extend(due);
         self.dirty.services.extend(self.pre_deploys.take_due(now));
-        self.dirty.services.extend(self.placer.take_due(now));
+        self.dirty.services.extend(self.cluster.placer.take_due(now));
         self.dirty.services.extend(self.failures.due(now));
-        if self.copies.take_due(now) {
+        if self.cluster.copies.take_due(now) {
             self.dirty.mark_blobs([]);
         }
     }
@@ -241,14 +242,15 @@ impl Engine {
                 self.settle_failure(name, out);
                 self.settle_demand(name);
                 // Other nodes may now have to run the service and read its secrets.
-                let secrets = self.services.get(name).into_iter().flat_map(|service| service.current.spec.secrets());
+                let secrets =
+                    self.cluster.services.get(name).into_iter().flat_map(|service| service.current.spec.secrets());
                 self.dirty.secret_readers.extend(secrets.cloned());
             }
             self.settle_holds(&dirty);
             if self.dirty.has_blobs() {
                 self.settle_copies(out);
             }
-            if self.instances.is_known() {
+            if self.cluster.instances.is_known() {
                 for name in &dirty {
                     self.settle_instances(name, out);
                 }
@@ -261,20 +263,20 @@ impl Engine {
     /// Updates which blobs a service's retained revisions refer to, and which of them run on this node.
     fn settle_demand(&mut self, name: &ServiceName) {
         let is_mine = |service: &Service| {
-            let assignments = self.assignments.get(&service.name).into_iter().flatten();
-            assignments.into_iter().any(|assignment| assignment.is_of(&self.me))
-                || self.leases.is_ready(&service.name, &self.me)
+            let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
+            assignments.into_iter().any(|assignment| assignment.is_of(&self.cluster.me))
+                || self.cluster.leases.is_ready(&service.name, &self.cluster.me)
                 || self.is_arriving(&service.name)
         };
         let uses = |service: &Service| -> Vec<Use> {
             let is_mine = is_mine(service);
             // A local instance is restarted from its own revision until the current one can replace it.
-            let kept: Vec<_> = self.revisions_here(service).map(|rev| rev.id).collect();
+            let kept: Vec<_> = self.cluster.revisions_here(service).map(|rev| rev.id).collect();
             let runs = |rev: &Rev| is_mine && (rev.id == service.current.id || kept.contains(&rev.id));
             let of_rev = |rev: &Rev| {
                 let (author, is_run) = (rev.revision.author, runs(rev));
                 let image = |image: &Image| {
-                    let to_run = is_run && image.platform.runs_on(&self.config.platform);
+                    let to_run = is_run && image.platform.runs_on(&self.cluster.config.platform);
                     Use::of_image(image, author, to_run)
                 };
                 let file = |file: &Pinned| {
@@ -285,8 +287,8 @@ impl Engine {
             };
             service.history.iter().filter(|rev| !rev.is_released || runs(rev)).flat_map(of_rev).collect()
         };
-        let uses = self.services.get(name).map_or_else(|| self.uses_of_deleted(name), uses);
-        let changed = self.demand.set(name, uses);
+        let uses = self.cluster.services.get(name).map_or_else(|| self.cluster.uses_of_deleted(name), uses);
+        let changed = self.cluster.demand.set(name, uses);
         if !changed.is_empty() {
             self.dirty.mark_blobs(changed);
         }
@@ -294,71 +296,62 @@ impl Engine {
 
     fn settle_instances(&mut self, name: &ServiceName, out: &mut Out) {
         self.deadlines.remove(name);
-        if self.services.unreadable().contains(name) {
+        if self.cluster.services.unreadable().contains(name) {
             return;
         }
-        let wants = self.services.get(name).is_some_and(Service::wants_instances);
+        let wants = self.cluster.services.get(name).is_some_and(Service::wants_instances);
         // A member in reach knows within moments whether the service was deleted or changed in the meantime.
-        let may_be_stale = self.hears_first.is_some() || (!self.caught_up && self.cluster.is_heard());
+        let may_be_stale = self.hears_first.is_some() || (!self.cluster.caught_up && self.cluster.nodes.is_heard());
         // A schedule that has become a service shares its directories with the runs in progress.
         let was_schedule = |service: &Service| service.history.iter().any(|rev| rev.spec.mode != RunMode::Service);
         let has_runs = wants
-            && self.services.get(name).is_some_and(was_schedule)
-            && self.runs.stop_programs(self.now.mono, name, out);
-        self.deadlines.extend(has_runs.then(|| (name.clone(), self.now.mono + RUNS_POLL_INTERVAL)));
+            && self.cluster.services.get(name).is_some_and(was_schedule)
+            && self.cluster.runs.stop_programs(self.cluster.now.mono, name, out);
+        self.deadlines.extend(has_runs.then(|| (name.clone(), self.cluster.now.mono + RUNS_POLL_INTERVAL)));
         let waits = (may_be_stale && wants)
             || has_runs
-            || (!self.caught_up && self.may_be_elsewhere(name))
+            || (!self.cluster.caught_up && self.cluster.may_be_elsewhere(name))
             || self.waits_for_sync(name)
             || self.leftovers.is_removing(name)
             || self.is_paused_for_snapshot(name)
             || self.volumes.is_removing(name);
-        if !waits && !self.is_ending && self.node_drain == NodeDrain::No {
+        if !waits && !self.cluster.is_ending && self.node_drain == NodeDrain::No {
             self.settle_pre_deploy(name, out);
             self.settle_processes(name, out);
             self.undo_failed_update(name, out);
         }
         let has_sockets = |service: &Service| service.wants_instances() && !service.current.spec.sockets.is_empty();
-        let listens = self.services.get(name).is_some_and(has_sockets) && (waits || self.instances.has(name));
-        self.instances.listens(name, listens);
-        let report: Option<Report> = self.instances.report(name);
+        let listens =
+            self.cluster.services.get(name).is_some_and(has_sockets) && (waits || self.cluster.instances.has(name));
+        self.cluster.instances.listens(name, listens);
+        let report: Option<Report> = self.cluster.instances.report(name);
         if report.is_none() && waits {
             // Keep the report from the previous boot: it is this node's claim to get these instances back.
             return;
         }
-        self.say(Subject::service(name), report.as_ref(), out);
-    }
-
-    /// Whether other nodes may have taken over a service's instances while this node was down. A stopped or deleted
-    /// service runs nowhere.
-    fn may_be_elsewhere(&self, name: &ServiceName) -> bool {
-        if let Some(service) = self.services.get(name) {
-            return service.wants_instances() && matches!(service.current.spec.placement, Placement::Cluster { .. });
-        }
-        let document = self.catalog.get(&DocKey::service(name));
-        document.is_none_or(|document| document.content().deleted_at.is_none())
+        self.publish(Subject::service(name), report.as_ref(), out);
     }
 
     fn settle_processes(&mut self, name: &ServiceName, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let empty = Vec::new();
-        let (cluster, secrets, pre_deploys) = (&self.cluster, &self.secrets, &self.pre_deploys);
-        let resources = LocalResources { copies: &self.copies, programs: &self.programs, secrets };
-        let (apps, service) = (&self.apps, self.services.get(name));
+        let (cluster, secrets, pre_deploys) = (&self.cluster.nodes, &self.cluster.secrets, &self.pre_deploys);
+        let resources = LocalResources { copies: &self.cluster.copies, programs: &self.cluster.programs, secrets };
+        let (apps, service) = (&self.cluster.apps, self.cluster.services.get(name));
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
         let lingering = &self.lingering(name) | &self.last_ready(name);
         let around = SettleContext {
-            now: self.now,
-            me: self.me,
-            config: &self.config,
-            known: &self.known,
-            assignments: self.assignments.get(name).unwrap_or(&empty),
+            now: self.cluster.now,
+            me: self.cluster.me,
+            config: &self.cluster.config,
+            known: &self.cluster.reports,
+            assignments: self.cluster.assignments.get(name).unwrap_or(&empty),
             is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
-            lease: self.lease_of(name),
+            lease: self.cluster.lease_of(name),
             drain: DrainRules {
                 within: self.drain_time(name),
-                lease: self.lease_drain_time(name),
+                lease: self.cluster.lease_drain_time(name),
                 proxies: &self.proxies,
             },
             is_executable: &|rev: &Rev, program: &Program<'_>| program.is_here(rev, resources) && held(rev).is_none(),
@@ -368,9 +361,9 @@ impl Engine {
             has_failed: pre_deploys.has_failed(name),
             secrets: &|rev: &Rev| secrets.given(&rev.spec),
         };
-        self.instances.settle(name, self.services.get(name), &around, &mut self.rng, out);
+        self.cluster.instances.settle(name, self.cluster.services.get(name), &around, &mut self.rng, out);
         self.shorten_blocking_drains(name);
-        if let Some(deadline) = self.instances.next_deadline(name) {
+        if let Some(deadline) = self.cluster.instances.next_deadline(name) {
             self.deadlines.insert(name.clone(), deadline.max(now + Duration::from_millis(1)));
         }
     }
@@ -381,22 +374,33 @@ impl Engine {
     pub(crate) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
         // A singleton must never run twice.
         let is_movable = |service: &&Service| service.is_movable() && !service.current.spec.singleton;
-        let Some(service) = self.services.get(name).filter(is_movable) else { return BTreeSet::new() };
-        let all_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
-        let leaving = self.leaving(service);
+        let Some(service) = self.cluster.services.get(name).filter(is_movable) else { return BTreeSet::new() };
+        let all_leave = self.cluster.drain_of(&self.cluster.me) != Drain::No
+            || matches!(self.fit(service, &self.cluster.me), Fit::Unfit(_));
+        let leaving = self.cluster.leaving(service);
         let hash = service.current.launch_hash;
         let is_there = |node: &NodeKey, index| {
-            let boot_of = |key: &NodeKey| self.cluster.boot(key);
-            let stands = self.cluster.availability(self.now.mono, node) == Availability::Good;
-            stands && self.known.is_ready(name, node, index, hash, boot_of)
+            let boot_of = |key: &NodeKey| self.cluster.nodes.boot(key);
+            let stands = self.cluster.nodes.availability(self.cluster.now.mono, node) == Availability::Good;
+            stands && self.cluster.reports.is_ready(name, node, index, hash, boot_of)
         };
         let elsewhere = |assignment: &&Assignment| {
             let Assignment { index, node, .. } = assignment;
-            let is_needed =
-                || node.map_or(self.placer.is_waiting(name), |node| node != self.me && !is_there(&node, *index));
-            (all_leave || leaving.get(index) == Some(&self.me)) && is_needed()
+            let is_needed = || {
+                node.map_or(self.cluster.placer.is_waiting(name), |node| {
+                    node != self.cluster.me && !is_there(&node, *index)
+                })
+            };
+            (all_leave || leaving.get(index) == Some(&self.cluster.me)) && is_needed()
         };
-        self.assignments.get(name).into_iter().flatten().filter(elsewhere).map(|assignment| assignment.index).collect()
+        self.cluster
+            .assignments
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter(elsewhere)
+            .map(|assignment| assignment.index)
+            .collect()
     }
 
     pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
@@ -404,7 +408,7 @@ impl Engine {
         let Some(event) = self.apply_snapshot_process(event, out) else { return };
         let ending = failures::ending(&event);
         if let Some((run, Some(error))) = &ending
-            && let Some(command) = self.pre_deploy_process(run).filter(|_| !self.is_ending)
+            && let Some(command) = self.cluster.pre_deploy_process(run).filter(|_| !self.cluster.is_ending)
         {
             self.note_failure(command, None, error.clone(), out);
         }
@@ -413,21 +417,23 @@ impl Engine {
         let is_failed_launch = matches!(event, ProcessEvent::LaunchFailed { .. });
         let is_launched = matches!(event, ProcessEvent::Launched { .. });
         let drain_times = self.drain_times(&event);
-        let (known, me) = (&self.known, self.me);
+        let (known, me) = (&self.cluster.reports, self.cluster.me);
         let before = |name: &ServiceName| known.report(name, &me).cloned();
-        match self.instances.apply(self.now, event, before, &drain_times, out) {
+        match self.cluster.instances.apply(self.cluster.now, event, before, &drain_times, out) {
             Concerns::All => self.mark_all_services(),
             Concerns::One(name) => {
-                if is_launched && self.services.get(&name).is_some_and(|service| service.current.spec.has_volumes()) {
+                if is_launched
+                    && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.has_volumes())
+                {
                     self.volumes.look();
                 }
-                if let Some(service) = self.services.get(&name).filter(|_| is_failed_launch) {
+                if let Some(service) = self.cluster.services.get(&name).filter(|_| is_failed_launch) {
                     let executables = service.current.revision.images.iter().flat_map(Image::executables);
-                    executables.for_each(|(blob, _)| self.copies.doubt(&blob.hash));
-                    service.current.files.iter().for_each(|file| self.copies.doubt(&file.content.hash));
+                    executables.for_each(|(blob, _)| self.cluster.copies.doubt(&blob.hash));
+                    service.current.files.iter().for_each(|file| self.cluster.copies.doubt(&file.content.hash));
                     self.dirty.copies = true;
                 }
-                if let Some((instance, error)) = ending.and_then(|(run, _)| self.instances.failed(run)) {
+                if let Some((instance, error)) = ending.and_then(|(run, _)| self.cluster.instances.failed(run)) {
                     let index = Some(instance.log.index);
                     self.note_failure(instance, index, error, out);
                 }
@@ -454,7 +460,7 @@ impl Engine {
                 let named = |text: String, (key, member): (&NodeKey, &narun_crdt::admission::Admission)| {
                     text.replace(&format!("node {}", key.short()), &format!("node `{}`", member.name))
                 };
-                BlobEvent::FetchFailed(hash, self.cluster.members().iter().fold(error, named))
+                BlobEvent::FetchFailed(hash, self.cluster.nodes.members().iter().fold(error, named))
             }
             event => event,
         };
@@ -469,18 +475,30 @@ impl Engine {
             | BlobEvent::ExecutableFailed(hash, _) => Some(*hash),
         };
         let is_listing = matches!(event, BlobEvent::Holding(_));
-        self.copies.apply(self.now.mono, event, &mut self.rng);
+        self.cluster.copies.apply(self.cluster.now.mono, event, &mut self.rng);
         self.dirty.copies |= is_listing;
         self.dirty.mark_blobs(hash);
         match hash {
             Some(hash) => self.mark_services_needing(&hash),
-            None => self.dirty.services.extend(self.services.iter().map(|service| service.name.clone())),
+            None => self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone())),
         }
     }
 
     pub(crate) fn mark_services_needing(&mut self, hash: &BlobHash) {
-        let concerned = self.services.iter().filter(|service| self.is_needed_by(service, hash));
+        let concerned = self.cluster.services.iter().filter(|service| self.cluster.is_needed_by(service, hash));
         let concerned: Vec<ServiceName> = concerned.map(|service| service.name.clone()).collect();
         self.dirty.services.extend(concerned);
+    }
+}
+
+impl ClusterState {
+    /// Whether other nodes may have taken over a service's instances while this node was down. A stopped or deleted
+    /// service runs nowhere.
+    fn may_be_elsewhere(&self, name: &ServiceName) -> bool {
+        if let Some(service) = self.services.get(name) {
+            return service.wants_instances() && matches!(service.current.spec.placement, Placement::Cluster { .. });
+        }
+        let document = self.catalog.get(&DocKey::service(name));
+        document.is_none_or(|document| document.content().deleted_at.is_none())
     }
 }

@@ -49,7 +49,7 @@ impl SoloCluster {
     pub(crate) fn new(node: Node) -> Self {
         let machine = Machine::default();
         let leader = Leader::begin(node.now.mono, &machine);
-        let me = node.engine.me;
+        let me = node.engine.cluster.me;
         Self {
             standing: LedgerStatus { voters: vec![me], leader: Some(me), ..LedgerStatus::default() },
             node,
@@ -89,7 +89,7 @@ impl SoloCluster {
         if self.is_dark {
             self.leader.beat(now.mono);
         } else {
-            for command in self.leader.due(now, &self.machine, &self.wants, &[self.node.engine.me].into()) {
+            for command in self.leader.due(now, &self.machine, &self.wants, &[self.node.engine.cluster.me].into()) {
                 self.apply(command);
             }
         }
@@ -169,7 +169,7 @@ impl SoloCluster {
                     return Answer::NoSession;
                 }
                 self.leader.take_offer(session, offer.as_ref());
-                let (me, machine) = (&self.node.engine.me, &self.machine);
+                let (me, machine) = (&self.node.engine.cluster.me, &self.machine);
                 let jobs = offer.map(|offer| machine.jobs_for(me, known, &offer)).unwrap_or_default();
                 Answer::Renewed(Box::new(NodeUpdate { jobs, ..machine.update_for(me, known) }))
             }

@@ -11,6 +11,7 @@ use narun_core::image::Image;
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
 use narun_core::refusal::RefusalCode;
 use narun_core::testing::some_capacity;
+use narun_core::time::Wall;
 use narun_crdt::admission::Role;
 use narun_crdt::testing::HashSignatures;
 use narun_gossip_core::event::{Admit, NetworkEvent};
@@ -421,14 +422,14 @@ fn a_restarted_node_finds_its_instances_again() {
 pub(crate) fn exchange(a: &mut Node, b: &mut Node) {
     let mut quiet = 0;
     while quiet < 2 {
-        let from_a = take_messages(a, b.engine.me);
+        let from_a = take_messages(a, b.engine.cluster.me);
         quiet = if from_a.is_empty() { quiet + 1 } else { 0 };
-        let from = a.engine.me;
+        let from = a.engine.cluster.me;
         from_a.into_iter().for_each(|bytes| b.input(Input::Network(NetworkEvent::Message { from, bytes })));
         std::mem::swap(&mut *a, &mut *b);
     }
     // The number of swaps may be odd, so restore the order by key.
-    if a.engine.me > b.engine.me {
+    if a.engine.cluster.me > b.engine.cluster.me {
         std::mem::swap(a, b);
     }
 }
@@ -471,7 +472,7 @@ pub(crate) fn two_nodes() -> (Node, Node) {
 
 /// Connects two nodes and delivers their messages.
 pub(crate) fn connect(a: &mut Node, b: &mut Node) {
-    let (one, two) = (a.engine.me, b.engine.me);
+    let (one, two) = (a.engine.cluster.me, b.engine.cluster.me);
     a.input(Input::Network(NetworkEvent::Connected(two)));
     b.input(Input::Network(NetworkEvent::Connected(one)));
     exchange(a, b);
@@ -505,11 +506,11 @@ fn a_node_that_is_cut_off_while_it_leaves_has_left() {
         })
     };
     b.input(Input::Request { id: 50, request: Request::Leave(crate::input::Departing::forced(true)) });
-    b.input(Input::Network(NetworkEvent::ShutOut(a.engine.me)));
+    b.input(Input::Network(NetworkEvent::ShutOut(a.engine.cluster.me)));
     assert_eq!(answer(&mut b), [], "a member is still connected, and may answer");
-    b.input(Input::Network(NetworkEvent::Broken(a.engine.me)));
+    b.input(Input::Network(NetworkEvent::Broken(a.engine.cluster.me)));
     assert_eq!(answer(&mut b), [], "a connection can break for any reason");
-    b.input(Input::Network(NetworkEvent::ShutOut(a.engine.me)));
+    b.input(Input::Network(NetworkEvent::ShutOut(a.engine.cluster.me)));
     assert_eq!(answer(&mut b), [Ok(Response::Left)]);
     assert_eq!(b.take(|effect| matches!(effect, Effect::End(_)).then_some(())).len(), 1);
 }
@@ -561,7 +562,8 @@ fn acknowledgements_are_counted_and_missing_ones_are_told() {
 #[test]
 fn a_forged_record_is_counted_against_its_sender() {
     let (mut a, b) = two_nodes();
-    let mut signed = b.engine.roster.signed(&NodeKey([2; 32]), &narun_crdt::roster::Subject::facts()).unwrap().clone();
+    let mut signed =
+        b.engine.cluster.roster.signed(&NodeKey([2; 32]), &narun_crdt::roster::Subject::facts()).unwrap().clone();
     let mut record: narun_crdt::roster::Record = minicbor::decode(&signed.body).unwrap();
     record.stamp.version += 10;
     signed.body = minicbor::to_vec(&record).unwrap();
@@ -579,16 +581,16 @@ fn what_an_earlier_boot_said_of_its_connections_is_taken_back() {
     use narun_crdt::roster::{Links, Record, Roster, Stamp, Subject};
 
     let (mut a, b) = two_nodes();
-    let (me, other) = (a.engine.me, b.engine.me);
+    let (me, other) = (a.engine.cluster.me, b.engine.cluster.me);
     let missing = Links { missing: vec![other], failing: Vec::new() };
     let earlier = Stamp { boot: a.engine.boot_before, version: 9 };
-    let signatures = a.engine.config.signatures.clone();
+    let signatures = a.engine.cluster.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::links(), earlier, Some(&missing)).unwrap();
     let news = narun_gossip_core::message::Update::Record(signed).encode();
     let bytes = narun_gossip_core::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: other, bytes }));
-    let said: Record = minicbor::decode(&a.engine.roster.signed(&me, &Subject::links()).unwrap().body).unwrap();
-    assert!(said.content.is_empty() && said.stamp.boot == a.engine.boot, "{said:?}");
+    let said: Record = minicbor::decode(&a.engine.cluster.roster.signed(&me, &Subject::links()).unwrap().body).unwrap();
+    assert!(said.content.is_empty() && said.stamp.boot == a.engine.cluster.boot, "{said:?}");
 }
 
 /// Makes `a` learn that `b` runs this version.
@@ -596,12 +598,12 @@ pub(crate) fn hear_version(a: &mut Node, b: &Node, version: &str) {
     use narun_crdt::roster::{Facts, Roster, Stamp, Subject};
 
     let facts = Facts { version: version.into(), ..b.engine.facts() };
-    let stamp = Stamp { boot: b.engine.boot, version: 1_000 };
-    let signatures = b.engine.config.signatures.clone();
+    let stamp = Stamp { boot: b.engine.cluster.boot, version: 1_000 };
+    let signatures = b.engine.cluster.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::facts(), stamp, Some(&facts)).unwrap();
     let news = narun_gossip_core::message::Update::Record(signed).encode();
     let bytes = narun_gossip_core::message::Message::Update { news, acknowledge: false }.encode();
-    a.input(Input::Network(NetworkEvent::Message { from: b.engine.me, bytes }));
+    a.input(Input::Network(NetworkEvent::Message { from: b.engine.cluster.me, bytes }));
 }
 
 #[test]
@@ -634,7 +636,10 @@ fn a_blob_is_swept_once_nothing_has_named_it_for_a_while() {
     node.jump(60 * minute);
     assert!(!swept(&node), "a job may need it, and the ledger has not said yet");
     node.deploy("{name: web, tag: v1}").unwrap();
-    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine
+        .cluster
+        .demand
+        .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     node.jump(60 * minute);
     assert!(!swept(&node), "a kept revision names it");
     node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();
@@ -654,8 +659,8 @@ fn one_more_blob_republishes_one_part_of_many_holdings_unless_a_member_is_older(
     let blob = |number: u32| BlobHash::of(&number.to_be_bytes());
     let store = |a: &mut Node, b: &mut Node, number| {
         a.input(Input::Blob(BlobEvent::Stored(blob(number), 1)));
-        let from = a.engine.me;
-        let messages = take_messages(a, b.engine.me);
+        let from = a.engine.cluster.me;
+        let messages = take_messages(a, b.engine.cluster.me);
         let len: usize = messages.iter().map(Vec::len).sum();
         messages.into_iter().for_each(|bytes| b.input(Input::Network(NetworkEvent::Message { from, bytes })));
         exchange(a, b);
@@ -685,26 +690,26 @@ fn histories_and_tombstones_end_when_all_have_agreed_for_long() {
     for _ in 0..2 {
         node.jump(2 * minute);
     }
-    assert_eq!(node.engine.catalog.history_len(&web), 120, "nobody has agreed for long yet");
+    assert_eq!(node.engine.cluster.catalog.history_len(&web), 120, "nobody has agreed for long yet");
     node.jump(hour);
-    assert_eq!(node.engine.catalog.history_len(&web), 1);
+    assert_eq!(node.engine.cluster.catalog.history_len(&web), 1);
     assert_eq!(node.engine.view().services[0].current.number, 120, "and nothing that counts is lost");
 
     node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();
     for _ in 0..3 {
         node.jump(hour);
     }
-    assert!(node.engine.catalog.get(&web).is_some(), "somebody who was away may still have to hear of it");
+    assert!(node.engine.cluster.catalog.get(&web).is_some(), "somebody who was away may still have to hear of it");
     node.jump(24 * hour);
     node.jump(hour);
-    assert!(node.engine.catalog.get(&web).is_none());
+    assert!(node.engine.cluster.catalog.get(&web).is_none());
     assert!(node.stored.keys().any(|(table, key)| *table == Table::Forgotten && key == web.as_bytes()));
 }
 
 #[test]
 fn a_round_that_one_side_begins_before_the_other_is_connected_is_not_lost() {
     let (mut a, mut b) = two_nodes();
-    let (one, two) = (a.engine.me, b.engine.me);
+    let (one, two) = (a.engine.cluster.me, b.engine.cluster.me);
     a.input(Input::Network(NetworkEvent::Broken(two)));
     b.input(Input::Network(NetworkEvent::Broken(one)));
     b.deploy("{name: web, tag: v1}").unwrap();
@@ -727,7 +732,7 @@ fn a_round_that_one_side_begins_before_the_other_is_connected_is_not_lost() {
 #[test]
 fn a_member_is_dialled_where_it_was_reached_and_where_people_say() {
     let (mut a, b) = two_nodes();
-    let two = b.engine.me;
+    let two = b.engine.cluster.me;
     let dialled = |node: &Node| {
         let peer = node.engine.peers.iter().find(|peer| peer.key == two).expect("a member");
         peer.addresses.clone()
@@ -759,19 +764,19 @@ fn a_member_is_dialled_where_it_was_reached_and_where_people_say() {
 #[test]
 fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
     let (mut a, mut b) = two_nodes();
-    let (welcome, earlier) = (b.engine.config.welcome.clone(), b.stored.clone());
+    let (welcome, earlier) = (b.engine.cluster.config.welcome.clone(), b.stored.clone());
     for mono in 1..4 {
         b = Node::start(2, welcome.clone(), b.stored.clone(), mono);
         b.deploy(&format!("{{name: web, tag: v{mono}, nodes: [{{name: n2, replicas: 1}}]}}")).unwrap();
         b.obey();
-        a.input(Input::Network(NetworkEvent::Broken(b.engine.me)));
+        a.input(Input::Network(NetworkEvent::Broken(b.engine.cluster.me)));
         connect(&mut a, &mut b);
     }
-    let known = b.engine.boot;
-    a.input(Input::Network(NetworkEvent::Broken(b.engine.me)));
+    let known = b.engine.cluster.boot;
+    a.input(Input::Network(NetworkEvent::Broken(b.engine.cluster.me)));
     a.wait(Duration::from_secs(10));
     let mut b = Node::start(2, welcome, earlier, 1);
-    assert!(b.engine.boot < known, "the test is about numbers that come again");
+    assert!(b.engine.cluster.boot < known, "the test is about numbers that come again");
     b.wait(Duration::from_secs(10));
     connect(&mut a, &mut b);
     for _ in 0..5 {
@@ -779,7 +784,7 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
         b.wait(Duration::from_secs(10));
         exchange(&mut a, &mut b);
     }
-    assert!(b.engine.boot > known, "{} after {known}", b.engine.boot);
+    assert!(b.engine.cluster.boot > known, "{} after {known}", b.engine.cluster.boot);
     assert!(b.effects.iter().any(|effect| matches!(effect, Effect::RolledBack)));
     b.deploy("{name: web, tag: v9, nodes: [{name: n2, replicas: 1}]}").unwrap();
     b.obey();
@@ -792,14 +797,14 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
 #[test]
 fn a_node_that_is_taken_for_dead_in_its_present_boot_was_not_rolled_back() {
     let (mut a, mut b) = two_nodes();
-    let (one, boot) = (a.engine.me, b.engine.boot);
+    let (one, boot) = (a.engine.cluster.me, b.engine.cluster.boot);
     for incarnation in 0..3 {
-        let boot_id = a.engine.membership.believed()[&b.engine.me].boot_id;
+        let boot_id = a.engine.membership.believed()[&b.engine.cluster.me].boot_id;
         let you = Some(Believed { boot_id, incarnation, liveness: Liveness::Down });
         let question = Message::Hello { boot_id: 1 << 24, incarnation: 0, you }.encode();
         b.input(Input::Network(NetworkEvent::Message { from: one, bytes: question }));
         exchange(&mut a, &mut b);
     }
-    assert_eq!(b.engine.boot, boot);
+    assert_eq!(b.engine.cluster.boot, boot);
     assert!(!b.effects.iter().any(|effect| matches!(effect, Effect::RolledBack)));
 }

@@ -25,7 +25,7 @@ use narun_spec::workflow::recipe::Recipe;
 use narun_spec::workflow::{Step, Work};
 
 use super::{Affected, Object};
-use crate::Engine;
+use crate::ClusterState;
 use crate::effect::Response;
 use crate::requests::Answer;
 use crate::states::{StateRequest, Write};
@@ -119,7 +119,7 @@ impl StepToken {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// Records the authority of each `deploy` step of a run that is starting, and the owner of each cache. `text` is
     /// the file of the run's workflow `top`; the workflows that it uses are the current ones.
     pub(crate) fn empower(&self, step: &mut Step, top: &ServiceName, text: &str) -> Result<(), Refusal> {
@@ -353,7 +353,7 @@ mod tests {
         let new = NewToken { holder: "ci".into(), grant: grant.clone(), rule, ttl, secret };
         world.ask(None, Request::CreateToken(Box::new(new))).unwrap();
         world.put_workflow(Some(7), "a1", STEP).unwrap();
-        world.solo.node.engine.tokens.get_mut(&ticket_id(&secret)).unwrap().expires = narun_core::time::Wall(0);
+        world.solo.node.engine.cluster.tokens.get_mut(&ticket_id(&secret)).unwrap().expires = narun_core::time::Wall(0);
         world.add_token(8, grant);
         let (attempt, hash) = world.attempt("a1").unwrap();
         assert!(world.identify(hash).is_ok() && !world.is_suspended());
@@ -363,7 +363,7 @@ mod tests {
         world.solo.end(attempt, 1);
         assert_eq!(world.attempt("a1"), None);
 
-        let text = world.solo.node.engine.workflows[&name("a1")].file.text.clone();
+        let text = world.solo.node.engine.cluster.workflows[&name("a1")].file.text.clone();
         world
             .ask(
                 Some(8),
@@ -431,7 +431,7 @@ mod tests {
             let mut world = World::new();
             world.put_workflow(None, "a1", &format!("{{terraform: {{state: prod}}, plan: {plans}}}")).unwrap();
             let (attempt, hash) = world.attempt("a1").unwrap();
-            let may = |request| world.solo.node.engine.check_step_request(attempt, &request).is_ok();
+            let may = |request| world.solo.node.engine.cluster.check_step_request(attempt, &request).is_ok();
             assert_eq!(may(write(content(), false)), may_write);
             assert!(may(StateRequest::Unlock(name("prod"), None)));
             let (id, _) = world.identify(hash).unwrap();

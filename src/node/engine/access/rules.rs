@@ -23,23 +23,25 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3_600);
 impl Engine {
     /// Stores a rule. Replacing a rule with a different one revokes the tokens that it has issued.
     pub(crate) fn put_token_rule(&mut self, name: &ServiceName, rule: TokenRule, out: &mut Out) -> Answer {
-        self.all_know("token rules", Feature::TokenRules)?;
-        self.check_grant(&rule.grant)?;
+        self.cluster.all_know("token rules", Feature::TokenRules)?;
+        self.cluster.check_grant(&rule.grant)?;
         oidc::check_rule(&rule)?;
         if !(1..=TTL_MAX.as_secs()).contains(&rule.ttl_seconds) {
             let text = "the tokens of a rule must be valid for at least one second and at most one day";
             return Err(Refusal::new(RefusalCode::Invalid, text));
         }
-        let known = self.token_rules.get(name);
+        let known = self.cluster.token_rules.get(name);
         if known.is_some_and(|known| *known == TokenRule { created: known.created, ..rule.clone() }) {
             return Ok(Response::RuleStored { changed: false });
         }
-        if known.is_none() && self.token_rules.len() >= RULES_MAX {
+        if known.is_none() && self.cluster.token_rules.len() >= RULES_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many token rules: the limit is {RULES_MAX}")));
         }
-        let created = known.map_or(self.now.wall, |it| self.now.wall.max(it.created.plus(Duration::from_millis(1))));
+        let created = known
+            .map_or(self.cluster.now.wall, |it| self.cluster.now.wall.max(it.created.plus(Duration::from_millis(1))));
         let key = DocKey::token_rule(name);
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| TokenRule { created, ..rule }.encode());
+        let (_, delta) =
+            self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| TokenRule { created, ..rule }.encode());
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         Ok(Response::RuleStored { changed: true })
@@ -47,7 +49,7 @@ impl Engine {
 
     pub(crate) fn delete_token_rule(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let key = DocKey::token_rule(name);
-        let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else {
+        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token rule `{name}`"))
                 .hint("`narun token rule list` shows all rules"));
         };
@@ -58,9 +60,9 @@ impl Engine {
 
     /// Handles a change of a rule's document.
     pub(crate) fn token_rule_changed(&mut self, name: &ServiceName) {
-        match self.catalog.get(&DocKey::token_rule(name)).and_then(|entry| TokenRule::of(entry.content())) {
-            Some(rule) => drop(self.token_rules.insert(name.clone(), rule)),
-            None => drop(self.token_rules.remove(name)),
+        match self.cluster.catalog.get(&DocKey::token_rule(name)).and_then(|entry| TokenRule::of(entry.content())) {
+            Some(rule) => drop(self.cluster.token_rules.insert(name.clone(), rule)),
+            None => drop(self.cluster.token_rules.remove(name)),
         }
         self.dirty.tickets = true;
     }

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 
 use narun_crdt::access::Action;
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::snapshots::Take;
 
-impl Engine {
+impl ClusterState {
     /// The actions, other than `volume.snapshot`, that the overrides of a request amount to.
     pub(super) fn actions_of_snapshot(&self, take: &Take) -> Vec<Action> {
         let service = self.services.get(&take.which.service);

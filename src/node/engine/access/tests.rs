@@ -211,7 +211,7 @@ impl World {
         self.ask(by, Request::Authorize(Intent::Enter(name(service))))?;
         let (instance, grant) = (
             InstanceId { service: name(service), index: 0 },
-            by.map(|by| self.solo.node.engine.tokens[&ticket_id(&[by as u8; 32])].grant()),
+            by.map(|by| self.solo.node.engine.cluster.tokens[&ticket_id(&[by as u8; 32])].grant()),
         );
         let exec = Exec { instance, job: None, command: vec![mark(by)], env: Vec::new(), terminal: None, grant };
         let answer = self.ask(None, Request::Exec(Box::new(exec)))?;

@@ -40,11 +40,11 @@ impl Engine {
         if !self.dirty.tickets && !self.dirty.files {
             return;
         }
-        let deployers = self.workflows.values().filter_map(|workflow| workflow.file.deployer.as_ref());
-        let users = self.tokens.values().map(|token| &token.run_as).chain(deployers.map(|it| &it.grant.run_as));
+        let deployers = self.cluster.workflows.values().filter_map(|workflow| workflow.file.deployer.as_ref());
+        let users = self.cluster.tokens.values().map(|token| &token.run_as).chain(deployers.map(|it| &it.grant.run_as));
         // These two spellings are the administrator's.
         for user in users.flatten().filter(|user| !["root", "0"].contains(&user.as_str())) {
-            if self.config.token_users.0.insert(user.clone()) {
+            if self.cluster.config.token_users.0.insert(user.clone()) {
                 out.put(Table::Meta, &[TOKEN_USER, user.as_bytes()].concat(), Vec::new());
             }
         }
@@ -71,7 +71,7 @@ mod tests {
         let node = Node::start(1, None, node.stored, node.now.mono.0);
         for (user, checked) in [("toor", vec!["toor"]), ("root", vec![]), ("other", vec![])] {
             let spec = narun_spec::ServiceSpec::parse(&format!("{{name: web, tag: v1, user: {user}}}")).unwrap();
-            assert_eq!(node.engine.config.token_users.in_spec(&spec), checked);
+            assert_eq!(node.engine.cluster.config.token_users.in_spec(&spec), checked);
         }
     }
 }

@@ -29,8 +29,8 @@ use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 
-use crate::Engine;
 use crate::services::{Rev, Service};
+use crate::{ClusterState, Engine};
 pub use plan::{AppRevised, PartChange, PartRevised};
 pub use rollback::AppRollback;
 pub use up::{NewPart, Up};
@@ -151,36 +151,38 @@ fn undone(service: &Service, stamp: Stamp) -> Option<Failure> {
 impl Engine {
     /// Handles a change of an app's document.
     pub(crate) fn app_changed(&mut self, name: &ServiceName) {
-        match self.catalog.get(&DocKey::app(name)).and_then(|entry| App::read(name, entry.content())) {
-            Some(app) => drop(self.apps.all.insert(name.clone(), app)),
-            None => drop(self.apps.all.remove(name)),
+        match self.cluster.catalog.get(&DocKey::app(name)).and_then(|entry| App::read(name, entry.content())) {
+            Some(app) => drop(self.cluster.apps.all.insert(name.clone(), app)),
+            None => drop(self.cluster.apps.all.remove(name)),
         }
-        self.dirty.services.extend(self.apps.owned(name).map(|(service, _)| service.clone()));
-        self.apps.dirty.insert(name.clone());
+        self.dirty.services.extend(self.cluster.apps.owned(name).map(|(service, _)| service.clone()));
+        self.cluster.apps.dirty.insert(name.clone());
     }
 
     /// Records which app a service belongs to, after its document has changed.
     pub(crate) fn note_owner(&mut self, name: &ServiceName) {
-        let now = match self.services.get(name) {
+        let now = match self.cluster.services.get(name) {
             Some(service) => service.current.revision.app.clone(),
-            None => self.last_of_deleted(name).and_then(|last| last.app),
+            None => self.cluster.last_of_deleted(name).and_then(|last| last.app),
         };
-        if self.apps.part_of(name) == now.as_ref() {
+        if self.cluster.apps.part_of(name) == now.as_ref() {
             return;
         }
-        let owners = Arc::make_mut(&mut Arc::make_mut(&mut self.apps.view).owners);
+        let owners = Arc::make_mut(&mut Arc::make_mut(&mut self.cluster.apps.view).owners);
         let before = match now {
             Some(now) => owners.insert(name.clone(), now),
             None => owners.remove(name),
         };
-        self.apps.holds.remove(name);
+        self.cluster.apps.holds.remove(name);
         self.dirty.problems = true;
         if let Some(before) = before {
-            self.dirty.services.extend(self.apps.owned(&before.app).map(|(service, _)| service.clone()));
-            self.apps.dirty.insert(before.app);
+            self.dirty.services.extend(self.cluster.apps.owned(&before.app).map(|(service, _)| service.clone()));
+            self.cluster.apps.dirty.insert(before.app);
         }
     }
+}
 
+impl ClusterState {
     /// What the next revision of a service records about its app. A deleted part that is restored rejoins its app only
     /// if the app still lists it.
     pub(crate) fn next_part_of(&self, name: &ServiceName) -> Option<PartOf> {

@@ -11,12 +11,12 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 use narun_spec::ServiceSpec;
 
-use crate::Engine;
 use crate::effect::Response;
 use crate::input::NewFile;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
 use crate::services::undelete::DELETE;
+use crate::{ClusterState, Engine};
 
 /// The response to an `up` or a rollback.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -120,18 +120,19 @@ impl Engine {
         out: &mut Out,
     ) -> Answer {
         let revised = plan.parts.iter().filter(|planned| planned.draft.is_some()).map(|planned| &planned.spec);
-        self.check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
-        let same = self.apps.get(&plan.app).map(|app| &app.current).filter(|current| plan.repeats(&current.revision));
+        self.cluster.check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
+        let same =
+            self.cluster.apps.get(&plan.app).map(|app| &app.current).filter(|current| plan.repeats(&current.revision));
         let (same, mut parts) = (same.map(|current| current.id), plan.revised());
         for part in &mut parts {
-            part.notes.extend(self.volume_notes(&plan, &part.service));
+            part.notes.extend(self.cluster.volume_notes(&plan, &part.service));
         }
         let unconfirmed = plan.removed.iter().filter(|service| !confirmed.contains(service));
         let unconfirmed: Vec<String> = unconfirmed.map(|service| format!("`{service}`")).collect();
         let (revision, id) = match same {
             Some(id) => (id.number, Some(id).filter(|_| !dry_run)),
             None if dry_run => {
-                let newest = self.apps.all.get(&plan.app).and_then(|app| app.history.first());
+                let newest = self.cluster.apps.all.get(&plan.app).and_then(|app| app.history.first());
                 (newest.map_or(0, |newest| newest.id.number).saturating_add(1), None)
             }
             None if !unconfirmed.is_empty() => {
@@ -149,7 +150,7 @@ impl Engine {
 
     /// Writes the revisions of the services and of the app.
     pub(super) fn write_plan(&mut self, plan: Plan, out: &mut Out) -> Result<RevisionId, Refusal> {
-        let keep_data = self.keeps_removed_data(&plan);
+        let keep_data = self.cluster.keeps_removed_data(&plan);
         let Plan { app, tag, commit, cause, like, undoes, parts: planned, removed, .. } = plan;
         // Only this step can fail, at the limit on shared files.
         for file in planned.iter().flat_map(|planned| &planned.files) {
@@ -168,23 +169,25 @@ impl Engine {
         }
         let revision = AppRevision {
             number: 0,
-            parent: self.apps.all.get(&app).map(|app| app.current.id),
+            parent: self.cluster.apps.all.get(&app).map(|app| app.current.id),
             stamp: of.stamp,
             parts,
             tag,
             commit,
-            author: self.me,
-            author_name: self.config.name.to_string(),
-            at: self.now.wall,
+            author: self.cluster.me,
+            author_name: self.cluster.config.name.to_string(),
+            at: self.cluster.now.wall,
             cause: cause.to_owned(),
-            by: self.requester.clone(),
+            by: self.cluster.requester.clone(),
             like,
             undoes,
             keep_data,
         };
         let key = DocKey::app(&app);
-        let (id, delta) =
-            self.catalog.put_revision(&key, self.actor(), |number| AppRevision { number, ..revision }.encode());
+        let (id, delta) = self
+            .cluster
+            .catalog
+            .put_revision(&key, self.cluster.actor(), |number| AppRevision { number, ..revision }.encode());
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         Ok(id)
@@ -204,7 +207,7 @@ impl Engine {
     /// Deletes a part. Its last revision has the stamp of the app's revision that removes it, so that the part comes
     /// back if that revision loses against a concurrent one.
     pub(super) fn remove_part(&mut self, name: &ServiceName, of: &PartOf, keep_data: bool, out: &mut Out) {
-        let Some(service) = self.services.get(name) else { return };
+        let Some(service) = self.cluster.services.get(name) else { return };
         let (spec, draft) = (service.current.spec.clone(), Draft::like(service, DELETE));
         self.revise_as(&spec, Draft { stopped: true, keep_data, ..draft }, Some(of.clone()), false, out);
         self.delete(name, false, out);
@@ -212,8 +215,8 @@ impl Engine {
 
     /// Deletes an app and its parts.
     pub(crate) fn delete_app(&mut self, name: &ServiceName, keep_data: Option<bool>, out: &mut Out) -> Answer {
-        let keep_data = keep_data.unwrap_or_else(|| self.has_image_volumes(name));
-        let Some(app) = self.apps.get(name) else {
+        let keep_data = keep_data.unwrap_or_else(|| self.cluster.has_image_volumes(name));
+        let Some(app) = self.cluster.apps.get(name) else {
             return Ok(Response::AppDeleted { existed: false, kept_data: false });
         };
         let plan = Plan {
@@ -225,17 +228,19 @@ impl Engine {
             undoes: None,
             keep_data,
             parts: Vec::new(),
-            removed: self.live_parts(name),
+            removed: self.cluster.live_parts(name),
         };
         self.write_plan(plan, out)?;
         let key = DocKey::app(name);
-        if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
         Ok(Response::AppDeleted { existed: true, kept_data: keep_data })
     }
+}
 
+impl ClusterState {
     /// The services of an app that are not among the planned parts.
     pub(super) fn left_out(&self, app: &ServiceName, parts: &[Planned]) -> Vec<ServiceName> {
         let mut live = self.live_parts(app);

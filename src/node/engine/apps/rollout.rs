@@ -15,12 +15,12 @@ use narun_crdt::roster::InstanceReport;
 
 use super::plan::Plan;
 use super::{App, undone};
-use crate::Engine;
 use crate::compat::Feature;
 use crate::out::Out;
 use crate::requests::Draft;
 use crate::services::outcomes::shows_failure;
 use crate::services::rollbacks::{REASON_LEN_MAX, ROLLBACK};
+use crate::{ClusterState, Engine};
 
 /// How long all changed parts must stay ready. A program without a health check is ready after a second, which is less
 /// than many take to load their code and fail.
@@ -44,18 +44,25 @@ pub(super) enum Verdict {
 impl Engine {
     /// Acts on the apps that have changed, and renews their views. Returns true if it has changed a document.
     pub(crate) fn settle_apps(&mut self, out: &mut Out) -> bool {
-        let mut names = std::mem::take(&mut self.apps.dirty);
-        names.extend(self.apps.steady.iter().filter(|(_, (_, at))| *at <= self.now.mono).map(|(name, _)| name.clone()));
+        let mut names = std::mem::take(&mut self.cluster.apps.dirty);
+        names.extend(
+            self.cluster
+                .apps
+                .steady
+                .iter()
+                .filter(|(_, (_, at))| *at <= self.cluster.now.mono)
+                .map(|(name, _)| name.clone()),
+        );
         let mut has_written = false;
         for name in names {
-            let steady = self.apps.steady.remove(&name);
-            if self.apps.all.get(&name).is_some_and(|app| self.is_in_charge(app)) {
-                self.apps.steady.extend(steady.map(|steady| (name.clone(), steady)));
+            let steady = self.cluster.apps.steady.remove(&name);
+            if self.cluster.apps.all.get(&name).is_some_and(|app| self.cluster.is_in_charge(app)) {
+                self.cluster.apps.steady.extend(steady.map(|steady| (name.clone(), steady)));
                 has_written |= self.repair_parts(&name, out) | self.follow_rollout(&name, out);
             }
-            let view = self.apps.get(&name).map(|app| self.app_view(app));
-            if self.apps.view.all.get(&name).map(Arc::as_ref) != view.as_ref() {
-                let all = &mut Arc::make_mut(&mut self.apps.view).all;
+            let view = self.cluster.apps.get(&name).map(|app| self.cluster.app_view(app));
+            if self.cluster.apps.view.all.get(&name).map(Arc::as_ref) != view.as_ref() {
+                let all = &mut Arc::make_mut(&mut self.cluster.apps.view).all;
                 match view {
                     Some(view) => drop(all.insert(name, Arc::new(view))),
                     None => drop(all.remove(&name)),
@@ -66,35 +73,62 @@ impl Engine {
         has_written
     }
 
-    fn is_in_charge(&self, app: &App) -> bool {
-        let is_able = |node: &&NodeKey| {
-            **node == self.me
-                || (self.cluster.is_member(node) && self.is_up(node) && self.supports(node, Feature::Apps))
-        };
-        let mut nodes = std::iter::once(&app.current.revision.author).chain(self.cluster.members().keys());
-        self.caught_up && !self.is_ending && self.host.unwritable.is_none() && nodes.find(is_able) == Some(&self.me)
-    }
-
     fn follow_rollout(&mut self, name: &ServiceName, out: &mut Out) -> bool {
-        let steady = self.apps.steady.remove(name);
-        let Some(app) = self.apps.get(name) else { return false };
-        let (id, now) = (app.current.id, self.now.mono);
-        match self.verdict(app) {
+        let steady = self.cluster.apps.steady.remove(name);
+        let Some(app) = self.cluster.apps.get(name) else { return false };
+        let (id, now) = (app.current.id, self.cluster.now.mono);
+        match self.cluster.verdict(app) {
             Verdict::RollingOut | Verdict::Completed | Verdict::Failed(_) => false,
             Verdict::Undo(plan) => self.write_plan(*plan, out).is_ok(),
             Verdict::Ready(changed) => {
                 let at = steady.filter(|(of, _)| *of == id).map_or(now + STEADY_FOR, |(_, at)| at);
                 if changed > 0 && now < at {
-                    self.apps.steady.insert(name.clone(), (id, at));
+                    self.cluster.apps.steady.insert(name.clone(), (id, at));
                     return false;
                 }
                 let key = DocKey::app(name);
-                let delta = self.catalog.complete(&key, self.actor(), id);
+                let delta = self.cluster.catalog.complete(&key, self.cluster.actor(), id);
                 self.document_changed(&key, out);
                 self.spread_document(delta, out);
                 true
             }
         }
+    }
+
+    /// Makes the services match the app's current revision where another revision of the app has changed them. A stamp
+    /// that this node does not know belongs to a revision that is still on its way.
+    fn repair_parts(&mut self, name: &ServiceName, out: &mut Out) -> bool {
+        let Some(app) = self.cluster.apps.all.get(name).filter(|_| !bug!(PartsNotRepaired)) else { return false };
+        let current = app.current.revision.clone();
+        let known = self.cluster.apps.owned(name).filter(|(_, stamp)| app.knows(*stamp));
+        let known: Vec<_> = known.map(|(service, stamp)| (service.clone(), stamp)).collect();
+        let mut has_written = false;
+        for (service, stamp) in known {
+            match current.part(&service) {
+                Some(part) if part.stamp != stamp => {
+                    let Some(rev) = self.cluster.revision_for(part) else { continue };
+                    let draft = Draft { origin: Some(rev.revision.origin), ..Draft::of_revision(&rev, RECONCILE) };
+                    self.write_part(&rev.spec, draft, &PartOf { app: name.clone(), stamp: part.stamp }, out);
+                }
+                None if self.cluster.services.get(&service).is_some() => {
+                    let of = PartOf { app: name.clone(), stamp: current.stamp };
+                    self.remove_part(&service, &of, current.keep_data, out);
+                }
+                Some(_) | None => continue,
+            }
+            has_written = true;
+        }
+        has_written
+    }
+}
+
+impl ClusterState {
+    fn is_in_charge(&self, app: &App) -> bool {
+        let is_able = |node: &&NodeKey| {
+            **node == self.me || (self.nodes.is_member(node) && self.is_up(node) && self.supports(node, Feature::Apps))
+        };
+        let mut nodes = std::iter::once(&app.current.revision.author).chain(self.nodes.members().keys());
+        self.caught_up && !self.is_ending && self.host.unwritable.is_none() && nodes.find(is_able) == Some(&self.me)
     }
 
     pub(super) fn verdict(&self, app: &App) -> Verdict {
@@ -171,38 +205,12 @@ impl Engine {
             return own;
         }
         // The report of a node that is down may be about an earlier attempt.
-        let reports = self.known.reports(&service.name).filter(|(node, _)| **node == self.me || self.is_up(node));
+        let reports = self.reports.reports(&service.name).filter(|(node, _)| **node == self.me || self.is_up(node));
         let mut instances = reports.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
         let (node, one) = instances.find(|(_, one)| shows_failure(one, &service.current))?;
         let mut reason = format!("`{}-{}` on node `{}`: {}", service.name, one.index, self.shown(node), cause(one));
         reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
         Some(Failure { service: service.name.clone(), revision: service.current.id.number, reason })
-    }
-
-    /// Makes the services match the app's current revision where another revision of the app has changed them. A stamp
-    /// that this node does not know belongs to a revision that is still on its way.
-    fn repair_parts(&mut self, name: &ServiceName, out: &mut Out) -> bool {
-        let Some(app) = self.apps.all.get(name).filter(|_| !bug!(PartsNotRepaired)) else { return false };
-        let current = app.current.revision.clone();
-        let known = self.apps.owned(name).filter(|(_, stamp)| app.knows(*stamp));
-        let known: Vec<_> = known.map(|(service, stamp)| (service.clone(), stamp)).collect();
-        let mut has_written = false;
-        for (service, stamp) in known {
-            match current.part(&service) {
-                Some(part) if part.stamp != stamp => {
-                    let Some(rev) = self.revision_for(part) else { continue };
-                    let draft = Draft { origin: Some(rev.revision.origin), ..Draft::of_revision(&rev, RECONCILE) };
-                    self.write_part(&rev.spec, draft, &PartOf { app: name.clone(), stamp: part.stamp }, out);
-                }
-                None if self.services.get(&service).is_some() => {
-                    let of = PartOf { app: name.clone(), stamp: current.stamp };
-                    self.remove_part(&service, &of, current.keep_data, out);
-                }
-                Some(_) | None => continue,
-            }
-            has_written = true;
-        }
-        has_written
     }
 }
 

@@ -6,7 +6,7 @@ use narun_core::ids::ServiceName;
 use narun_crdt::access::Grant;
 
 use super::view::AppsView;
-use crate::Engine;
+use crate::ClusterState;
 use crate::input::Request;
 
 impl AppsView {
@@ -21,7 +21,7 @@ impl AppsView {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// The grant against which a request is checked. It also covers the unused names that the request gives to parts.
     pub(crate) fn grant_for(&self, grant: &Grant, request: &Request) -> Grant {
         let mut widened = self.apps.view.widened(grant);

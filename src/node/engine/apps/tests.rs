@@ -128,7 +128,7 @@ fn each_revision_of_a_part_waits_until_a_dependency_that_runs_once_has_finished(
         assert_eq!(run(&mut cluster), [format!("setup-{tag}")]);
         let view = cluster.node.engine.view();
         let part = name("shop-setup");
-        let reports = cluster.node.engine.known.reports(&part).flat_map(|(_, it)| &it.instances);
+        let reports = cluster.node.engine.cluster.reports.reports(&part).flat_map(|(_, it)| &it.instances);
         let setup = reports.filter_map(|one| one.run).next().unwrap();
         assert_eq!(view.apps.all[&name("shop")].holds.len(), 1);
         cluster.end(setup, 0);
@@ -146,7 +146,7 @@ fn a_rollback_does_not_run_an_earlier_migration_after_a_later_one() {
         up(&mut cluster.node, request(tag, fields)).unwrap();
         assert_eq!(run(cluster), [format!("{tag}-up")]);
         let part = name("shop-setup");
-        let reports = cluster.node.engine.known.reports(&part).flat_map(|(_, it)| &it.instances);
+        let reports = cluster.node.engine.cluster.reports.reports(&part).flat_map(|(_, it)| &it.instances);
         let setup = reports.filter_map(|one| one.run).next().unwrap();
         cluster.end(setup, code);
         run(cluster)
@@ -189,7 +189,7 @@ fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
     assert_eq!(rename(&mut node, "a"), [""; 0]);
     let notes = rename(&mut node, "b");
     assert!(notes[0].contains("the data stays with `shop-a`") && notes[1].contains("are kept"), "{notes:?}");
-    assert!(node.engine.last_of_deleted(&name("shop-a")).unwrap().keep_data);
+    assert!(node.engine.cluster.last_of_deleted(&name("shop-a")).unwrap().keep_data);
     assert_eq!(rename(&mut node, "b"), [""; 0]);
     node.wait(crate::data::leftovers::KEPT_FOR);
     assert_eq!(rename(&mut node, "a"), ["the volumes of `shop-b` are kept until `narun volume delete shop-b`"]);

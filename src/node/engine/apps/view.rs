@@ -10,7 +10,7 @@ use narun_crdt::document::RevisionId;
 
 use super::rollout::Verdict;
 use super::{App, AppRev};
-use crate::Engine;
+use crate::ClusterState;
 use crate::readmodel::OUTLIVED_SHOWN;
 use crate::view::{Problem, ProblemCode};
 
@@ -55,7 +55,7 @@ pub enum AppOutcome {
     Superseded,
 }
 
-impl Engine {
+impl ClusterState {
     pub(super) fn app_view(&self, app: &App) -> AppView {
         let now = match self.verdict(app) {
             Verdict::RollingOut | Verdict::Ready(_) | Verdict::Undo(_) => AppOutcome::RollingOut,

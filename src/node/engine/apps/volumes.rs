@@ -7,14 +7,14 @@ use narun_core::ids::ServiceName;
 use narun_spec::ServiceSpec;
 
 use super::plan::Plan;
-use crate::Engine;
+use crate::ClusterState;
 
 /// Whether the data of a part stays when the part leaves its app.
 pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
     spec.container.image.is_some() && spec.has_volumes()
 }
 
-impl Engine {
+impl ClusterState {
     /// Whether a deleted service has kept its data. Its tombstone must stay, because the next service of
     /// that name finds the data through it.
     pub(crate) fn has_kept_data(&self, name: &ServiceName) -> bool {

@@ -22,11 +22,11 @@ use narun_spec::workflow::{Work, Workflow};
 
 use super::demand::Use;
 use super::references;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::{ClusterState, Engine};
 
 /// The name of the secret with a registry's login is this prefix and the registry.
 pub const LOGIN_PREFIX: &str = "registry:";
@@ -140,29 +140,90 @@ fn invalid(text: String, hint: &str) -> Refusal {
 impl Engine {
     pub(crate) fn image_request(&mut self, request: ImageRequest, out: &mut Out) -> Answer {
         Ok(Response::Images(match request {
-            ImageRequest::Platforms => ImageResponse::Platforms(self.image_platforms()?),
+            ImageRequest::Platforms => ImageResponse::Platforms(self.cluster.image_platforms()?),
             ImageRequest::Find { reference, user, is_workflow, refresh } => {
-                let pinned = user.and_then(|user| self.pinned_images(&user, is_workflow));
-                ImageResponse::Found(self.find_image(&reference, pinned, refresh))
+                let pinned = user.and_then(|user| self.cluster.pinned_images(&user, is_workflow));
+                ImageResponse::Found(self.cluster.find_image(&reference, pinned, refresh))
             }
             ImageRequest::Layers => {
                 let mut layers = BTreeMap::new();
-                self.for_each_container(|image, _, _| {
+                self.cluster.for_each_container(|image, _, _| {
                     layers.extend(image.container.iter().flat_map(|it| &it.layers).map(|it| (it.diff_id, it.blob)));
                 });
                 ImageResponse::Layers(layers)
             }
             ImageRequest::Login { secret, user } => ImageResponse::Login(self.login(&secret, user.as_ref(), out)?),
             ImageRequest::Name { images, is_loaded } => self.name_image(images, is_loaded, out)?,
-            ImageRequest::List => ImageResponse::Listed(self.listed_images()),
+            ImageRequest::List => ImageResponse::Listed(self.cluster.listed_images()),
         }))
     }
 
+    fn login(&mut self, name: &SecretName, user: Option<&ServiceName>, out: &mut Out) -> Result<Login, Refusal> {
+        let Some(secret) = self.cluster.secrets.all().get(name) else { return Ok(Login::Absent) };
+        if !secret.services.is_empty() && user.is_some_and(|user| self.cluster.login_user(name, user).is_none()) {
+            return Ok(Login::Absent);
+        }
+        if secret.readers.iter().any(|reader| reader.node == self.cluster.me) {
+            return Ok(Login::Sealed { version: secret.version, sealed: secret.sealed.clone() });
+        }
+        if !secret.nodes.is_empty() && !secret.nodes.contains(&self.cluster.me) {
+            let text = format!("this node may not read the login `{name}`");
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("send the request to a node in its `--nodes`"));
+        }
+        self.ask_for_secret(name, out).map(|_| Login::Awaited)
+    }
+
+    fn name_image(&mut self, images: Vec<Image>, is_loaded: bool, out: &mut Out) -> Result<ImageResponse, Refusal> {
+        self.cluster.all_know("container images", Feature::Containers)?;
+        let reference = images.first().and_then(|image| Some(image.container.as_ref()?.reference.clone()));
+        let reference = reference.ok_or_else(|| Refusal::new(RefusalCode::Invalid, "expected a container image"))?;
+        self.cluster.check_stored(&images, PLATFORMS_MAX)?;
+        let key = NamedImage::key(&reference);
+        match self.cluster.named_image(&key) {
+            Some(known) if (&known.images, known.is_loaded) == (&images, is_loaded) => return Ok(ImageResponse::Named),
+            None if self.cluster.named_images().count() >= NAMES_MAX => {
+                let text = format!("too many stored images: the limit is {NAMES_MAX}");
+                return Err(Refusal::new(RefusalCode::Limit, text).hint("`narun image gc --keep N` removes older ones"));
+            }
+            _ => {}
+        }
+        let named = NamedImage { reference, images, is_loaded, author: self.cluster.me, at: self.cluster.now.wall };
+        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| named.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+        Ok(ImageResponse::Named)
+    }
+
+    pub(super) fn delete_image_name(&mut self, reference: &Reference, out: &mut Out) {
+        let key = NamedImage::key(reference);
+        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
+            self.document_changed(&key, out);
+            self.spread_document(delta, out);
+        }
+    }
+
+    /// Handles a change of a named image's document.
+    pub(crate) fn image_changed(&mut self, key: &DocKey) {
+        let (images, author) =
+            self.cluster.named_image(key).map_or((Vec::new(), self.cluster.me), |it| (it.images, it.author));
+        self.keep_images(key, images.iter().flat_map(|image| Use::of_image(image, author, false)).collect());
+    }
+
+    /// Replaces the references of a document to blobs.
+    pub(crate) fn keep_images(&mut self, key: &DocKey, uses: Vec<Use>) {
+        let changed = self.cluster.demand.set_document(key, uses);
+        if !changed.is_empty() {
+            self.dirty.mark_blobs(changed);
+        }
+    }
+}
+
+impl ClusterState {
     fn image_platforms(&self) -> Result<BTreeSet<Platform>, Refusal> {
         self.all_know("container images", Feature::Containers)?;
-        let workers = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
+        let workers = self.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
         let platforms: BTreeSet<_> =
-            workers.filter_map(|(key, _)| Some(self.known.facts(key)?.platform.clone())).collect();
+            workers.filter_map(|(key, _)| Some(self.reports.facts(key)?.platform.clone())).collect();
         Ok(if platforms.is_empty() { [self.config.platform.clone()].into() } else { platforms })
     }
 
@@ -186,7 +247,8 @@ impl Engine {
             return Vec::new();
         }
         let candidates = pinned.into_iter().chain(stored.as_ref().map(|stored| &stored.images[..]));
-        let is_at_hand = |blob: Blob| self.copies.holds(&blob.hash) || self.known.holders(&blob.hash).next().is_some();
+        let is_at_hand =
+            |blob: Blob| self.copies.holds(&blob.hash) || self.reports.holders(&blob.hash).next().is_some();
         let is_usable = |found: &Vec<Image>| !found.is_empty() && found.iter().flat_map(Image::blobs).all(is_at_hand);
         candidates.map(|images| named(images, reference)).find(is_usable).unwrap_or_default()
     }
@@ -199,21 +261,6 @@ impl Engine {
         names.get(user).or_else(|| names.iter().rfind(is_app))
     }
 
-    fn login(&mut self, name: &SecretName, user: Option<&ServiceName>, out: &mut Out) -> Result<Login, Refusal> {
-        let Some(secret) = self.secrets.all().get(name) else { return Ok(Login::Absent) };
-        if !secret.services.is_empty() && user.is_some_and(|user| self.login_user(name, user).is_none()) {
-            return Ok(Login::Absent);
-        }
-        if secret.readers.iter().any(|reader| reader.node == self.me) {
-            return Ok(Login::Sealed { version: secret.version, sealed: secret.sealed.clone() });
-        }
-        if !secret.nodes.is_empty() && !secret.nodes.contains(&self.me) {
-            let text = format!("this node may not read the login `{name}`");
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("send the request to a node in its `--nodes`"));
-        }
-        self.ask_for_secret(name, out).map(|_| Login::Awaited)
-    }
-
     fn named_image(&self, key: &DocKey) -> Option<NamedImage> {
         NamedImage::of(self.catalog.get(key)?.content())
     }
@@ -221,27 +268,6 @@ impl Engine {
     pub(super) fn named_images(&self) -> impl Iterator<Item = NamedImage> {
         let documents = self.catalog.iter().filter(|(key, _)| key.is_image());
         documents.filter_map(|(_, entry)| NamedImage::of(entry.content()))
-    }
-
-    fn name_image(&mut self, images: Vec<Image>, is_loaded: bool, out: &mut Out) -> Result<ImageResponse, Refusal> {
-        self.all_know("container images", Feature::Containers)?;
-        let reference = images.first().and_then(|image| Some(image.container.as_ref()?.reference.clone()));
-        let reference = reference.ok_or_else(|| Refusal::new(RefusalCode::Invalid, "expected a container image"))?;
-        self.check_stored(&images, PLATFORMS_MAX)?;
-        let key = NamedImage::key(&reference);
-        match self.named_image(&key) {
-            Some(known) if (&known.images, known.is_loaded) == (&images, is_loaded) => return Ok(ImageResponse::Named),
-            None if self.named_images().count() >= NAMES_MAX => {
-                let text = format!("too many stored images: the limit is {NAMES_MAX}");
-                return Err(Refusal::new(RefusalCode::Limit, text).hint("`narun image gc --keep N` removes older ones"));
-            }
-            _ => {}
-        }
-        let named = NamedImage { reference, images, is_loaded, author: self.me, at: self.now.wall };
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| named.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(ImageResponse::Named)
     }
 
     /// Checks that there are at most `count_max` images, and that this node has them.
@@ -255,28 +281,6 @@ impl Engine {
                 Err(Refusal::new(RefusalCode::NotFound, format!("`{}` is not on this node", image.file_name)))
             }
             None => Ok(()),
-        }
-    }
-
-    pub(super) fn delete_image_name(&mut self, reference: &Reference, out: &mut Out) {
-        let key = NamedImage::key(reference);
-        if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
-    }
-
-    /// Handles a change of a named image's document.
-    pub(crate) fn image_changed(&mut self, key: &DocKey) {
-        let (images, author) = self.named_image(key).map_or((Vec::new(), self.me), |it| (it.images, it.author));
-        self.keep_images(key, images.iter().flat_map(|image| Use::of_image(image, author, false)).collect());
-    }
-
-    /// Replaces the references of a document to blobs.
-    pub(crate) fn keep_images(&mut self, key: &DocKey, uses: Vec<Use>) {
-        let changed = self.demand.set_document(key, uses);
-        if !changed.is_empty() {
-            self.dirty.mark_blobs(changed);
         }
     }
 

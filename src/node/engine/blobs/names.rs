@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::image::Image;
 
-use crate::Engine;
+use crate::ClusterState;
 
 /// The hint for a name that matches nothing.
 pub const NOT_STORED: &str = "`narun list-images` lists the stored programs, which do not include those \
@@ -71,7 +71,7 @@ pub(crate) fn can_select(name: &str, service: &ServiceName, tag: &str, image: &I
     image.container.is_none() && digest.is_none() && named(&[program], name).is_ok()
 }
 
-impl Engine {
+impl ClusterState {
     /// The programs of all revisions that are not released, sorted by name.
     pub(crate) fn stored_programs(&self) -> Vec<StoredProgram> {
         let mut programs: BTreeMap<(String, BlobHash), StoredProgram> = BTreeMap::new();

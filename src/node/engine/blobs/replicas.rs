@@ -22,61 +22,62 @@ const IN_ONE_RECORD_MAX: usize = 256;
 impl Engine {
     /// The members that can hold replicas.
     pub(crate) fn blob_holders(&self) -> Holders {
-        let availability = |key: &NodeKey| self.cluster.availability(self.now.mono, key) > Availability::Gone;
-        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
+        let availability =
+            |key: &NodeKey| self.cluster.nodes.availability(self.cluster.now.mono, key) > Availability::Gone;
+        let members = self.cluster.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
         let departing = self.departing();
-        let is_spared = |node: &NodeKey| self.drain_of(node) != Drain::No || departing.contains(node);
+        let is_spared = |node: &NodeKey| self.cluster.drain_of(node) != Drain::No || departing.contains(node);
         let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
         Holders { open, spared }
     }
 
     /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
     fn handing_over(&self) -> BTreeSet<NodeKey> {
-        let drained = self.drains.keys().filter(|node| self.settings.drained(node).is_some());
-        drained.copied().chain(self.departing()).filter(|node| *node != self.me).collect()
+        let drained = self.cluster.drains.keys().filter(|node| self.cluster.node_settings.drained(node).is_some());
+        drained.copied().chain(self.departing()).filter(|node| *node != self.cluster.me).collect()
     }
 
     pub(crate) fn settle_copies(&mut self, out: &mut Out) {
-        let (now, me) = (self.now.mono, self.me);
+        let (now, me) = (self.cluster.now.mono, self.cluster.me);
         let peers = Peers {
             holders: self.blob_holders(),
-            connected: self.cluster.reachable().clone(),
+            connected: self.cluster.nodes.reachable().clone(),
             handing_over: self.handing_over(),
-            is_caught_up: self.caught_up,
+            is_caught_up: self.cluster.caught_up,
         };
-        let is_all = self.copies.set_peers(peers) || self.dirty.copies;
+        let is_all = self.cluster.copies.set_peers(peers) || self.dirty.copies;
         let mut scope = self.dirty.blobs.take().filter(|_| !is_all);
         let pins = self.settle_pins(is_all);
         if let Some(scope) = &mut scope {
             scope.extend(pins);
-            scope.extend(self.copies.active().chain(self.awaited().flat_map(|(_, rev)| rev.blobs())));
-            let releases = scope.iter().filter(|hash| !self.copies.is_executable(hash));
-            let parts = releases.filter_map(|hash| self.demand.uses(hash)).flat_map(Uses::parts);
+            scope.extend(self.cluster.copies.active().chain(self.cluster.awaited().flat_map(|(_, rev)| rev.blobs())));
+            let releases = scope.iter().filter(|hash| !self.cluster.copies.is_executable(hash));
+            let parts = releases.filter_map(|hash| self.cluster.demand.uses(hash)).flat_map(Uses::parts);
             scope.extend(parts.map(|part| part.hash).collect::<Vec<_>>());
         }
         let mut needs = self.needs_among(scope.as_ref());
         self.add_pins(scope.as_ref(), &mut needs);
-        let before = self.copies.awaited_fetches();
+        let before = self.cluster.copies.awaited_fetches();
         let snapshots = &self.snapshots;
         let is_keeper = |hash: &_, nodes: &_| snapshots.pins(hash) || replica_nodes(hash, nodes).contains(&me);
-        for effect in self.copies.settle(now, scope.as_ref(), &needs, is_keeper) {
+        for effect in self.cluster.copies.settle(now, scope.as_ref(), &needs, is_keeper) {
             match &effect {
                 // A holder must not lose a snapshot's document in a crash.
                 Effect::Fetch { hash, .. } if snapshots.pins(hash) => out.act_when_durable(effect),
                 _ => out.act(effect),
             }
         }
-        for (hash, state) in self.copies.awaited_fetches() {
+        for (hash, state) in self.cluster.copies.awaited_fetches() {
             if before.get(&hash).is_some_and(|before| *before != state) {
                 self.mark_services_needing(&hash);
             }
         }
-        if self.knows_references() {
-            out.act_all(self.copies.sweep_unused(now));
+        if self.cluster.knows_references() {
+            out.act_all(self.cluster.copies.sweep_unused(now));
         }
         self.remove_idle_releases(out);
         self.settle_store_limit(out);
-        if self.copies.is_known() && self.cluster.is_member(&me) {
+        if self.cluster.copies.is_known() && self.cluster.nodes.is_member(&me) {
             self.publish_holdings(is_all, out);
         }
         // Publishing the holdings marks the blobs dirty, but needs no further round on this node.
@@ -85,24 +86,24 @@ impl Engine {
 
     /// Records that gain blobs are written before those that lose them.
     fn publish_holdings(&mut self, is_all: bool, out: &mut Out) {
-        let mut changed = self.copies.take_changed();
+        let mut changed = self.cluster.copies.take_changed();
         if changed.is_empty() && !is_all {
             return;
         }
-        let is_large = self.holdings_in_parts || self.copies.held().len() > IN_ONE_RECORD_MAX;
-        let in_parts = is_large && self.all_know("holdings in parts", Feature::HoldingsInParts).is_ok();
+        let is_large = self.holdings_in_parts || self.cluster.copies.held().len() > IN_ONE_RECORD_MAX;
+        let in_parts = is_large && self.cluster.all_know("holdings in parts", Feature::HoldingsInParts).is_ok();
         if std::mem::replace(&mut self.holdings_in_parts, in_parts) != in_parts || is_all {
             changed.extend(HashPart::all());
         }
         if !in_parts {
-            self.say(Subject::holdings(), Some(&Holdings { blobs: self.copies.held().collect() }), out);
+            self.publish(Subject::holdings(), Some(&Holdings { blobs: self.cluster.copies.held().collect() }), out);
         }
         for part in changed {
-            let holdings = in_parts.then(|| Holdings { blobs: self.copies.held_in(part).collect() });
-            self.say(Subject::holdings_part(part), holdings.as_ref(), out);
+            let holdings = in_parts.then(|| Holdings { blobs: self.cluster.copies.held_in(part).collect() });
+            self.publish(Subject::holdings_part(part), holdings.as_ref(), out);
         }
         if in_parts {
-            self.say::<Holdings>(Subject::holdings(), None, out);
+            self.publish::<Holdings>(Subject::holdings(), None, out);
         }
     }
 
@@ -118,11 +119,15 @@ impl Engine {
             (*hash, Need { size: uses.size(), to_run: uses.is_to_run(), parts, holders, ..Need::default() })
         };
         let mut needs: BTreeMap<BlobHash, Need> = match scope {
-            Some(scope) => scope.iter().filter_map(|hash| Some((hash, self.demand.uses(hash)?))).map(need).collect(),
-            None => self.demand.blobs().map(need).collect(),
+            Some(scope) => {
+                scope.iter().filter_map(|hash| Some((hash, self.cluster.demand.uses(hash)?))).map(need).collect()
+            }
+            None => self.cluster.demand.blobs().map(need).collect(),
         };
-        for (_, rev) in self.awaited() {
-            for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
+        for (_, rev) in self.cluster.awaited() {
+            for image in
+                rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.cluster.config.platform))
+            {
                 for (blob, parts) in image.executables() {
                     let need = needs.entry(blob.hash).or_default();
                     (need.size, need.to_run, need.parts) = (blob.size, true, parts);
@@ -135,21 +140,21 @@ impl Engine {
             }
         }
         for (_, file) in
-            self.files.iter().filter(|(_, file)| scope.is_none_or(|scope| scope.contains(&file.content.hash)))
+            self.cluster.files.iter().filter(|(_, file)| scope.is_none_or(|scope| scope.contains(&file.content.hash)))
         {
             let need = needs.entry(file.content.hash).or_default();
             need.size = file.content.size;
             need.holders.insert(file.author);
         }
-        let packed = needs.iter().filter(|(hash, _)| !self.copies.is_executable(hash));
+        let packed = needs.iter().filter(|(hash, _)| !self.cluster.copies.is_executable(hash));
         for part in packed.flat_map(|(_, need)| need.parts.clone()).collect::<Vec<_>>() {
             let need = needs.entry(part.hash).or_default();
             (need.size, need.to_unpack) = (part.size, true);
         }
         for (hash, need) in &mut needs {
             need.to_unpack |= self.keeps_state_blob(hash);
-            need.holders.extend(self.known.holders(hash));
-            need.holders.retain(|node| self.cluster.reachable().contains(node));
+            need.holders.extend(self.cluster.reports.holders(hash));
+            need.holders.retain(|node| self.cluster.nodes.reachable().contains(node));
         }
         needs
     }

@@ -11,10 +11,10 @@ use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::roster::HostProblem;
 
-use crate::Engine;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::services::{Rev, Service};
+use crate::{ClusterState, Engine};
 
 /// How often a store over its limit is rechecked. Almost any event can make a blob dispensable.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ impl Engine {
         self.settle_services(out);
         let before = self.inventory();
         for (hash, what) in before.to_clean(cleanup) {
-            out.act(self.copies.sweep(hash, what));
+            out.act(self.cluster.copies.sweep(hash, what));
             self.dirty.copies = true;
         }
         let inventory = self.inventory();
@@ -45,33 +45,33 @@ impl Engine {
 
     /// Removes the directories of releases that are no longer run. Their blobs stay.
     pub(crate) fn remove_idle_releases(&mut self, out: &mut Out) {
-        let idle = self.copies.take_idle_releases(self.now.mono);
-        if idle.is_empty() || !self.knows_references() || !self.instances.is_known() {
+        let idle = self.cluster.copies.take_idle_releases(self.cluster.now.mono);
+        if idle.is_empty() || !self.cluster.knows_references() || !self.cluster.instances.is_known() {
             return;
         }
-        let running = self.blobs_running_here();
+        let running = self.cluster.blobs_running_here();
         for hash in idle.into_iter().filter(|hash| !running.contains(hash)) {
-            out.act(self.copies.sweep(hash, Sweep::Executable));
+            out.act(self.cluster.copies.sweep(hash, Sweep::Executable));
         }
     }
 
     pub(crate) fn settle_store_limit(&mut self, out: &mut Out) {
-        let (now, Some(limit)) = (self.now.mono, self.config.store_max) else { return };
-        if self.copies.size() > limit && self.overfull.is_none_or(|overfull| overfull.look_at <= now) {
+        let (now, Some(limit)) = (self.cluster.now.mono, self.cluster.config.store_max) else { return };
+        if self.cluster.copies.size() > limit && self.overfull.is_none_or(|overfull| overfull.look_at <= now) {
             for (hash, what) in self.inventory().to_evict() {
-                out.act(self.copies.sweep(hash, what));
+                out.act(self.cluster.copies.sweep(hash, what));
             }
             let since = self.overfull.map_or(now, |overfull| overfull.since);
             self.overfull = Some(Overfull { since, look_at: now + LOOK_EVERY });
         }
-        self.overfull.take_if(|_| self.copies.size() <= limit);
+        self.overfull.take_if(|_| self.cluster.copies.size() <= limit);
     }
 
     /// Republishes this node's facts when its store starts or stops being a problem.
     pub(crate) fn look_at_store(&mut self) {
-        let lasts = self.overfull.is_some_and(|overfull| self.now.mono.since(overfull.since) >= TELL_AFTER);
+        let lasts = self.overfull.is_some_and(|overfull| self.cluster.now.mono.since(overfull.since) >= TELL_AFTER);
         self.dirty.cluster |= std::mem::replace(&mut self.reports_overfull, lasts) != lasts;
-        self.dirty.copies |= self.overfull.is_some_and(|overfull| overfull.look_at <= self.now.mono);
+        self.dirty.copies |= self.overfull.is_some_and(|overfull| overfull.look_at <= self.cluster.now.mono);
     }
 
     /// The problem that this node reports while its store exceeds the limit.
@@ -82,17 +82,13 @@ impl Engine {
         })
     }
 
-    /// Whether this node knows all references to blobs. Until then it removes none.
-    pub(crate) fn knows_references(&self) -> bool {
-        self.caught_up && self.demand.knows_jobs() && self.services.unreadable().is_empty()
-    }
-
     fn inventory(&self) -> Inventory {
-        let (needs, nodes, running) = (self.needs(), self.blob_holders(), self.blobs_running_here());
-        let is_informed = self.knows_references() && self.instances.is_known();
+        let (needs, nodes, running) = (self.needs(), self.blob_holders(), self.cluster.blobs_running_here());
+        let is_informed = self.cluster.knows_references() && self.cluster.instances.is_known();
         let is_safe_elsewhere = |hash: &BlobHash| {
             let holds = |node: &NodeKey| {
-                self.cluster.reachable().contains(node) && self.known.holders(hash).any(|holder| holder == node)
+                self.cluster.nodes.reachable().contains(node)
+                    && self.cluster.reports.holders(hash).any(|holder| holder == node)
             };
             // All nodes rank the replica nodes the same way, so two nodes never rely on each other.
             let replica_nodes = replica_nodes(hash, &nodes);
@@ -103,17 +99,24 @@ impl Engine {
             _ if !is_informed => Reason::Unknown,
             _ if self.snapshots.pins(hash) => Reason::Replica,
             Some(_) if !is_safe_elsewhere(hash) => Reason::Replica,
-            _ if self.copies.is_fresh_upload(self.now.mono, hash) => Reason::Uploaded,
+            _ if self.cluster.copies.is_fresh_upload(self.cluster.now.mono, hash) => Reason::Uploaded,
             Some(_) => Reason::Cached,
             None => Reason::Unused,
         };
-        Inventory { items: self.copies.items(reason), limit: self.config.store_max }
+        Inventory { items: self.cluster.copies.items(reason), limit: self.cluster.config.store_max }
+    }
+}
+
+impl ClusterState {
+    /// Whether this node knows all references to blobs. Until then it removes none.
+    pub(crate) fn knows_references(&self) -> bool {
+        self.caught_up && self.demand.knows_jobs() && self.services.unreadable().is_empty()
     }
 
     /// The revisions of a service's instances on this node. The report has only one run of each instance, but also
     /// those of the previous boot.
     pub(crate) fn revisions_here<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Rev> {
-        let reported = self.known.report(&service.name, &self.me).into_iter().flat_map(|report| &report.instances);
+        let reported = self.reports.report(&service.name, &self.me).into_iter().flat_map(|report| &report.instances);
         let hashes: BTreeSet<BlobHash> =
             reported.map(|one| one.launch_hash).chain(self.instances.launch_hashes(&service.name)).collect();
         service.history.iter().filter(move |rev| hashes.contains(&rev.launch_hash))
@@ -121,7 +124,7 @@ impl Engine {
 
     /// The blobs of this node's instances and attempts, including those that are stopping.
     fn blobs_running_here(&self) -> BTreeSet<BlobHash> {
-        let services = self.known.services_of(&self.me).filter_map(|name| self.services.get(name));
+        let services = self.reports.services_of(&self.me).filter_map(|name| self.services.get(name));
         let of_instances = services.flat_map(|service| self.revisions_here(service));
         let of_revisions = of_instances.chain(self.attempted()).flat_map(|rev| rev.blobs());
         of_revisions.chain(self.copies.occupied.indexes()).collect()

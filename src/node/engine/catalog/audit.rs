@@ -9,7 +9,7 @@ use crate::requests::Answer;
 
 impl Engine {
     pub(crate) fn publish_audit(&mut self, audit_entries: Vec<AuditEntry>, out: &mut Out) -> Answer {
-        self.say(Subject::audit_entries(), Some(&AuditEntries { audit_entries }), out);
+        self.publish(Subject::audit_entries(), Some(&AuditEntries { audit_entries }), out);
         Ok(Response::Noted)
     }
 }

@@ -63,7 +63,8 @@ fn a_deploy_is_acknowledged_though_its_history_was_ended_meanwhile() {
     a.input(Input::Request { id: asked, request: deploy(100_000, 2) });
     // The update is lost in transit.
     a.take(|effect| matches!(effect, Effect::Send { .. }).then_some(()));
-    let epoch = |node: &Node| node.engine.catalog.get(&DocKey::service(&name)).map(|entry| entry.epoch().number);
+    let epoch =
+        |node: &Node| node.engine.cluster.catalog.get(&DocKey::service(&name)).map(|entry| entry.epoch().number);
     for change in 0_u32.. {
         let replicas = change % 2 + 2;
         a.request(Request::Scale { service: name.clone(), node: None, replicas }).unwrap();

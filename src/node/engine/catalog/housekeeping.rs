@@ -13,10 +13,10 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{CatalogReport, Subject};
 use narun_crdt::tree::Version;
 
-use crate::Engine;
 use crate::effect::Table;
 use crate::out::Out;
 use crate::view::NodeStatus;
+use crate::{ClusterState, Engine};
 
 /// How often housekeeping runs, which also limits how often a node reports its catalog. One record a minute is cheap;
 /// one per change would flood the cluster.
@@ -83,7 +83,7 @@ impl Housekeeping {
 
 impl Engine {
     pub(crate) fn settle_housekeeping(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         if !self.housekeeping.is_due(now) {
             return;
         }
@@ -91,18 +91,19 @@ impl Engine {
         self.volumes.look();
         // Tickets expire through time alone; nothing else here needs a check every minute.
         self.dirty.tickets = true;
-        self.show();
+        self.update_view();
         self.housekeeping.settles_in -= 1;
         if self.housekeeping.settles_in == 0 {
-            self.housekeeping.settles_in = self.services.iter().count() / SETTLED_A_MINUTE + 1;
+            self.housekeeping.settles_in = self.cluster.services.iter().count() / SETTLED_A_MINUTE + 1;
             self.settle_everything(out);
         }
-        let root = self.catalog.tree().root();
+        let root = self.cluster.catalog.tree().root();
         if self.housekeeping.takes_report(now, root) {
             self.report_catalog(root, out);
         }
 
-        let agree = self.cluster.members().keys().all(|key| self.is_away(key) || self.agrees(key, root));
+        let agree =
+            self.cluster.nodes.members().keys().all(|key| self.cluster.is_away(key) || self.cluster.agrees(key, root));
         self.housekeeping.agreed = match self.housekeeping.agreed {
             _ if !agree => None,
             Some((agreed, since)) if agreed == root => Some((agreed, since)),
@@ -115,23 +116,19 @@ impl Engine {
     }
 
     fn report_catalog(&mut self, root: Version, out: &mut Out) {
-        let now = self.now.wall;
-        let said = self.known.catalog(&self.me).and_then(|report| report.at.filter(|_| report.root == root));
+        let now = self.cluster.now.wall;
+        let said =
+            self.cluster.reports.catalog(&self.cluster.me).and_then(|report| report.at.filter(|_| report.root == root));
         // A clock that was set back must not stop the node from reporting.
         let recent = said.filter(|at| *at <= now && now.since(*at) < REPORT_AGAIN);
-        self.say(Subject::catalog(), Some(&CatalogReport { root, at: Some(recent.unwrap_or(now)) }), out);
-    }
-
-    fn agrees(&self, key: &NodeKey, root: Version) -> bool {
-        let in_reach = matches!(self.cluster.status(key).0, NodeStatus::Alive | NodeStatus::Suspect);
-        in_reach && self.known.catalog(key).is_some_and(|report| report.root == root)
+        self.publish(Subject::catalog(), Some(&CatalogReport { root, at: Some(recent.unwrap_or(now)) }), out);
     }
 
     fn compact_histories(&mut self, out: &mut Out) {
-        let keys: Vec<DocKey> = self.catalog.iter().map(|(key, _)| key.clone()).collect();
+        let keys: Vec<DocKey> = self.cluster.catalog.iter().map(|(key, _)| key.clone()).collect();
         for key in keys {
-            if self.catalog.history_len(&key) > HISTORY_MAX
-                && let Some(delta) = self.catalog.compact(&key)
+            if self.cluster.catalog.history_len(&key) > HISTORY_MAX
+                && let Some(delta) = self.cluster.catalog.compact(&key)
             {
                 self.document_changed(&key, out);
                 self.spread_document(delta, out);
@@ -140,21 +137,29 @@ impl Engine {
     }
 
     fn forget_tombstones(&mut self, out: &mut Out) {
-        let wall = self.now.wall;
+        let wall = self.cluster.now.wall;
         let old = |key: &DocKey| {
-            let deleted_at = self.catalog.get(key).and_then(|entry| entry.content().deleted_at);
+            let deleted_at = self.cluster.catalog.get(key).and_then(|entry| entry.content().deleted_at);
             deleted_at.is_some_and(|at| wall.since(at) >= TOMBSTONE_KEPT)
-                && !key.as_service().is_some_and(|name| self.has_kept_data(&name))
+                && !key.as_service().is_some_and(|name| self.cluster.has_kept_data(&name))
         };
-        let keys: Vec<DocKey> = self.catalog.iter().map(|(key, _)| key).filter(|key| old(key)).cloned().collect();
+        let keys: Vec<DocKey> =
+            self.cluster.catalog.iter().map(|(key, _)| key).filter(|key| old(key)).cloned().collect();
         for key in keys {
-            if let Some(forgotten) = self.catalog.forget(&key, wall) {
+            if let Some(forgotten) = self.cluster.catalog.forget(&key, wall) {
                 let row = forgotten.row();
                 self.document_forgotten(&key, row, out);
             }
         }
-        for key in self.catalog.drop_oldest_forgotten() {
+        for key in self.cluster.catalog.drop_oldest_forgotten() {
             out.remove(Table::Forgotten, key.as_bytes());
         }
+    }
+}
+
+impl ClusterState {
+    fn agrees(&self, key: &NodeKey, root: Version) -> bool {
+        let in_reach = matches!(self.nodes.status(key).0, NodeStatus::Alive | NodeStatus::Suspect);
+        in_reach && self.reports.catalog(key).is_some_and(|report| report.root == root)
     }
 }

@@ -47,13 +47,13 @@ impl Unsynced {
 impl Engine {
     /// Records a write to a document, and the services that it affects.
     pub(crate) fn note_unsynced(&mut self, key: &DocKey, services: &BTreeSet<ServiceName>, out: &mut Out) {
-        let is_own_settings = key.as_node() == Some(self.me);
+        let is_own_settings = key.as_node() == Some(self.cluster.me);
         if services.is_empty() && !is_own_settings {
             return;
         }
         self.unsynced.last += 1;
         let write = self.unsynced.last;
-        self.unsynced.hung_at.get_or_insert(self.now.mono + HUNG_AFTER);
+        self.unsynced.hung_at.get_or_insert(self.cluster.now.mono + HUNG_AFTER);
         self.unsynced.services.extend(services.iter().map(|name| (name.clone(), write)));
         if is_own_settings {
             self.unsynced.own_settings = Some(write);
@@ -62,14 +62,14 @@ impl Engine {
     }
 
     pub(crate) fn look_at_disk(&mut self) {
-        if self.unsynced.next_deadline().is_some_and(|at| at <= self.now.mono) {
+        if self.unsynced.next_deadline().is_some_and(|at| at <= self.cluster.now.mono) {
             (self.unsynced.is_hung, self.dirty.cluster) = (true, true);
             self.mark_all_services();
         }
     }
 
     pub(crate) fn apply_synced(&mut self, write: u64) {
-        self.unsynced.hung_at = (write < self.unsynced.last).then(|| self.now.mono + HUNG_AFTER);
+        self.unsynced.hung_at = (write < self.unsynced.last).then(|| self.cluster.now.mono + HUNG_AFTER);
         self.dirty.cluster |= std::mem::take(&mut self.unsynced.is_hung);
         let synced = self.unsynced.services.extract_if(.., |_, last| *last <= write);
         self.dirty.services.extend(synced.map(|(name, _)| name));
@@ -82,7 +82,7 @@ impl Engine {
     /// instances must still be restarted, and a deletion may be what frees the space.
     pub(crate) fn waits_for_sync(&self, name: &ServiceName) -> bool {
         let is_unsynced = self.unsynced.own_settings.is_some() || self.unsynced.services.contains_key(name);
-        is_unsynced && self.host.unwritable.is_none() && !self.unsynced.is_hung
+        is_unsynced && self.cluster.host.unwritable.is_none() && !self.unsynced.is_hung
     }
 }
 
@@ -137,9 +137,9 @@ mod tests {
         node.unsynced = Some(Vec::new());
         node.request(Request::Delete { service: name("web"), keep_data: false }).unwrap();
         node.obey();
-        assert!(node.engine.instances.has(&name("web")));
+        assert!(node.engine.cluster.instances.has(&name("web")));
         node.input(Input::Host(HostState { unwritable: Some("full".into()), ..HostState::default() }));
         node.obey();
-        assert!(!node.engine.instances.has(&name("web")));
+        assert!(!node.engine.cluster.instances.has(&name("web")));
     }
 }

@@ -18,13 +18,13 @@ use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
 
-use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::WorkflowView;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of workflows in a cluster.
 const WORKFLOWS_MAX: usize = 1_000;
@@ -41,12 +41,12 @@ impl Engine {
         (by, deployer): (String, Option<Deployer>),
         out: &mut Out,
     ) -> Answer {
-        self.all_know("workflows", Feature::Workflows)?;
+        self.cluster.all_know("workflows", Feature::Workflows)?;
         let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
         if text.len() > TEXT_LEN_MAX {
             return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));
         }
-        let before = self.workflows.get(name);
+        let before = self.cluster.workflows.get(name);
         let known = before.map(|before| &before.file);
         let is_paused = is_paused.or_else(|| known.map(|known| known.is_paused)).unwrap_or_default();
         // An administrator gives a token's workflow all rights by deploying it again.
@@ -54,7 +54,7 @@ impl Engine {
         let is_taken_over = match (known.and_then(|known| known.deployer.as_ref()), &deployer) {
             (Some(_), None) => true,
             // Another token resumes suspended `deploy` steps in the same way, or gives them its own rights.
-            (Some(old), Some(new)) => deploys && old != new && (self.is_revoked(old) || old.grant != new.grant),
+            (Some(old), Some(new)) => deploys && old != new && (self.cluster.is_revoked(old) || old.grant != new.grant),
             (None, _) => false,
         };
         let is_same = known.is_some_and(|known| known.text == text && known.images == images);
@@ -62,49 +62,51 @@ impl Engine {
             Some(known) if is_same && known.is_paused == is_paused && !is_taken_over => {
                 return Ok(Response::Revised { revision: known.number, changed: false });
             }
-            None if self.workflows.len() >= WORKFLOWS_MAX => {
+            None if self.cluster.workflows.len() >= WORKFLOWS_MAX => {
                 return limit(format!("too many workflows: the limit is {WORKFLOWS_MAX}"));
             }
             _ => {}
         }
         let parsed = Workflow::parse(&text).ok();
         if !is_same {
-            self.check_workflow_images(parsed.as_ref(), &images)?;
+            self.cluster.check_workflow_images(parsed.as_ref(), &images)?;
         }
         let has_rule = |step: &Step| matches!(&step.work, Work::Approval(approval) if approval.rule.is_some());
         if parsed.as_ref().is_some_and(|parsed| parsed.steps.iter().any(has_rule)) {
-            self.all_know("`approvers`, `approvalsRequired` and `selfApproval`", Feature::ApprovalRules)?;
+            self.cluster.all_know("`approvers`, `approvalsRequired` and `selfApproval`", Feature::ApprovalRules)?;
         }
         if parsed.as_ref().is_some_and(|parsed| parsed.has_short_variables) {
-            self.all_know("`NAME=value` and `{secret: NAME}` in a workflow's `env`", Feature::ShortVariables)?;
+            self.cluster
+                .all_know("`NAME=value` and `{secret: NAME}` in a workflow's `env`", Feature::ShortVariables)?;
         }
         if parsed.as_ref().is_some_and(|parsed| !parsed.empty_variables.is_empty()) {
-            self.all_know("variables without a value in a workflow's `env`", Feature::EmptyVariables)?;
+            self.cluster.all_know("variables without a value in a workflow's `env`", Feature::EmptyVariables)?;
         }
         if let Some(feature) = parsed.as_ref().and_then(|parsed| parsed.ci_feature) {
-            self.all_know(feature, Feature::CiWorkflows)?;
+            self.cluster.all_know(feature, Feature::CiWorkflows)?;
         }
         for step in parsed.iter().flat_map(|parsed| &parsed.steps) {
             let Work::Job { spec, .. } = &step.work else { continue };
             for (field, since) in spec.gated_fields() {
-                self.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
+                self.cluster.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
             }
         }
         let outline = parsed.as_ref().map(Outline::of).unwrap_or_default();
         if outline.has_tools {
-            self.all_know("`terraform`, `helm` and `kubernetes` steps", Feature::ToolSteps)?;
+            self.cluster.all_know("`terraform`, `helm` and `kubernetes` steps", Feature::ToolSteps)?;
         }
         if outline.deploys {
-            self.all_know("`deploy` steps", Feature::DeploySteps)?;
+            self.cluster.all_know("`deploy` steps", Feature::DeploySteps)?;
         }
         if outline.selects_node {
-            self.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
+            self.cluster.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
         }
         if outline.triggers.cron.as_ref().is_some_and(|cron| cron.is_quartz()) {
-            self.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
+            self.cluster.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
         }
         if outline.triggers.webhook.as_ref().is_some_and(|webhook| webhook.is_for_forges()) {
-            self.all_know("the secret, filters, `commit` and `status` of `on.webhook`", Feature::ForgeWebhooks)?;
+            self.cluster
+                .all_know("the secret, filters, `commit` and `status` of `on.webhook`", Feature::ForgeWebhooks)?;
         }
         let cron = parsed.and_then(|parsed| parsed.triggers.cron);
         let firing = before.filter(|before| !before.file.is_paused).and_then(|before| {
@@ -113,12 +115,12 @@ impl Engine {
         let scheduled_since = firing.filter(|(_, was)| cron.as_ref() == Some(was)).map(|(it, _)| it.scheduled_since());
         let resumed_at = firing.map(|(before, _)| before.resumed_at()).filter(|at| Some(*at) != scheduled_since);
         let earlier = before.filter(|_| cron.is_some()).map(|before| timetables(before, scheduled_since.is_none()));
-        let (key, at, earlier) = (DocKey::workflow(name), self.now.wall, earlier.unwrap_or_default());
+        let (key, at, earlier) = (DocKey::workflow(name), self.cluster.now.wall, earlier.unwrap_or_default());
         let file = |number| {
             WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at, earlier }
                 .encode()
         };
-        let (id, delta) = self.catalog.put_revision(&key, self.actor(), file);
+        let (id, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), file);
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         Ok(Response::Revised { revision: id.number, changed: true })
@@ -128,13 +130,13 @@ impl Engine {
     pub(crate) fn pause_workflow(&mut self, name: &ServiceName, is_paused: bool, out: &mut Out) -> Answer {
         let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
         let WorkflowFile { text, by, deployer, images, .. } =
-            (*self.workflows.get(name).ok_or_else(missing)?.file).clone();
+            (*self.cluster.workflows.get(name).ok_or_else(missing)?.file).clone();
         self.put_workflow(name, (text, images, Some(is_paused)), (by, deployer), out)
     }
 
     pub(crate) fn delete_workflow(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let key = DocKey::workflow(name);
-        let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else {
+        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
             return Ok(Response::Deleted { existed: false });
         };
         self.document_changed(&key, out);
@@ -144,8 +146,9 @@ impl Engine {
 
     /// Handles a change of a workflow's document.
     pub(crate) fn workflow_changed(&mut self, name: &ServiceName) {
-        let before = self.workflows.remove(name);
-        let file = self.catalog.get(&DocKey::workflow(name)).and_then(|entry| WorkflowFile::of(entry.content()));
+        let before = self.cluster.workflows.remove(name);
+        let file =
+            self.cluster.catalog.get(&DocKey::workflow(name)).and_then(|entry| WorkflowFile::of(entry.content()));
         let workflow = file.map(|file| {
             let outline = match before.filter(|before| before.file.text == file.text) {
                 Some(before) => before.outline,
@@ -154,16 +157,20 @@ impl Engine {
             WorkflowView { name: name.clone(), file: Arc::new(file), outline }
         });
         let images = workflow.iter().flat_map(|workflow| &workflow.file.images);
-        let uses = images.flat_map(|image| Use::of_image(image, self.me, false)).collect();
+        let uses = images.flat_map(|image| Use::of_image(image, self.cluster.me, false)).collect();
         self.keep_images(&DocKey::workflow(name), uses);
-        self.runs.set_workflow(name, workflow.as_ref().and_then(|workflow| plan_of(workflow, self.now.wall)));
+        self.cluster
+            .runs
+            .set_workflow(name, workflow.as_ref().and_then(|workflow| plan_of(workflow, self.cluster.now.wall)));
         let signing = workflow.as_ref().and_then(|it| it.outline.as_ref()?.triggers.webhook.as_ref()?.secret.clone());
         self.dirty.secret_readers.extend(signing);
-        self.workflows.extend(workflow.map(|workflow| (name.clone(), workflow)));
+        self.cluster.workflows.extend(workflow.map(|workflow| (name.clone(), workflow)));
         self.settle_workflow_lease(name);
         self.dirty.files = true;
     }
+}
 
+impl ClusterState {
     pub(crate) fn workflow_views(&self) -> Vec<WorkflowView> {
         self.workflows.values().cloned().collect()
     }

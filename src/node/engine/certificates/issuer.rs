@@ -126,7 +126,7 @@ impl Certificates {
 impl Engine {
     pub(super) fn settle_issuer(&mut self, out: &mut Out) {
         self.delete_unused_certificates(out);
-        let (all, now) = (&self.certificates, self.now.wall);
+        let (all, now) = (&self.certificates, self.cluster.now.wall);
         let busy: BTreeSet<&String> = all.issuer.running.values().map(|running| &running.record.host).collect();
         // Open orders come first, and failing hosts last, so that they delay no others.
         let rank = |host: &String| {
@@ -159,14 +159,14 @@ impl Engine {
     pub(super) fn order_at(&self, record: &Record) -> Wall {
         let is_usable = |issued: &&Issued| {
             issued.directory == self.certificates.settings.directory()
-                && !matches!(self.readability(&Record::secret_of(&issued.key)), Readability::Missing)
+                && !matches!(self.cluster.readability(&Record::secret_of(&issued.key)), Readability::Missing)
         };
         let usable = record.issued.as_ref().filter(|_| !record.is_requested).filter(is_usable);
         usable.map(timing::renew_at).unwrap_or_default()
     }
 
     fn next_step(&self, record: &Record, paused_until: Wall) -> Step {
-        let (all, now) = (&self.certificates, self.now.wall);
+        let (all, now) = (&self.certificates, self.cluster.now.wall);
         if let Some(record) = all.with_request(record) {
             return Step::Write(Box::new(record));
         }
@@ -177,13 +177,15 @@ impl Engine {
         } else if retry_at > now {
             return Step::Wait(Some(retry_at));
         }
-        let account = match self.readability(&all.settings.account()) {
+        let account = match self.cluster.readability(&all.settings.account()) {
             Readability::Readable(credentials) => Account { settings: all.settings.clone(), credentials },
             Readability::Coming => return Step::Wait(None),
             Readability::Missing => return Step::Register,
         };
-        let key =
-            record.next_key.as_ref().map_or(Readability::Missing, |key| self.readability(&Record::secret_of(key)));
+        let key = record
+            .next_key
+            .as_ref()
+            .map_or(Readability::Missing, |key| self.cluster.readability(&Record::secret_of(key)));
         let host = record.host.clone();
         let task = match (&record.order, key) {
             (_, Readability::Coming) => return Step::Wait(None),
@@ -208,12 +210,12 @@ impl Engine {
     /// The step for a certificate that is not due before `order_at`.
     fn window_step(&self, record: &Record, order_at: Wall, paused_until: Wall) -> Step {
         let all = &self.certificates;
-        let wait = all.issuer.windows_due.get(&record.host).map(|due| due.since(self.now.mono));
-        let window_at = self.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
-        if window_at > self.now.wall {
+        let wait = all.issuer.windows_due.get(&record.host).map(|due| due.since(self.cluster.now.mono));
+        let window_at = self.cluster.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
+        if window_at > self.cluster.now.wall {
             return Step::Wait(Some(order_at.min(window_at)));
         }
-        match (&record.issued, self.readability(&all.settings.account())) {
+        match (&record.issued, self.cluster.readability(&all.settings.account())) {
             (Some(issued), Readability::Readable(credentials)) => {
                 let account = Account { settings: all.settings.clone(), credentials };
                 Step::Run(Box::new(Task::FetchWindow { account, chain: issued.chain.clone() }), Purpose::Window)
@@ -224,12 +226,14 @@ impl Engine {
 
     /// The reachable ingress nodes that are ready for an order, and those that are not.
     pub(super) fn readiness(&self, order: &Order) -> (Vec<NodeKey>, Vec<NodeKey>) {
-        let is_ready = |node: &NodeKey| self.known.ready_orders(node).is_some_and(|it| it.urls.contains(&order.url));
+        let is_ready =
+            |node: &NodeKey| self.cluster.reports.ready_orders(node).is_some_and(|it| it.urls.contains(&order.url));
         self.reachable_ingress().partition(is_ready)
     }
 
     pub(super) fn reachable_ingress(&self) -> impl Iterator<Item = NodeKey> {
-        let is_reachable = |node: &NodeKey| self.cluster.availability(self.now.mono, node) == Availability::Good;
+        let is_reachable =
+            |node: &NodeKey| self.cluster.nodes.availability(self.cluster.now.mono, node) == Availability::Good;
         self.certificates.ingress.iter().copied().filter(is_reachable)
     }
 
@@ -261,16 +265,17 @@ impl Engine {
         if issuer.running.values().any(|running| matches!(running.purpose, Purpose::Account(_))) {
             return Ok(None);
         }
-        let external_key = match settings.external_account.as_ref().map(|it| (&it.secret, self.readability(&it.secret)))
-        {
-            None => None,
-            Some((_, Readability::Readable(sealed))) => Some(sealed),
-            Some((_, Readability::Coming)) => return Ok(None),
-            Some((name, Readability::Missing)) => {
-                let message = format!("`{}` cannot read the external account's secret `{name}`", self.config.name);
-                return Err(TaskError { cause: Cause::Registration, message, retry_after: None });
-            }
-        };
+        let external_key =
+            match settings.external_account.as_ref().map(|it| (&it.secret, self.cluster.readability(&it.secret))) {
+                None => None,
+                Some((_, Readability::Readable(sealed))) => Some(sealed),
+                Some((_, Readability::Coming)) => return Ok(None),
+                Some((name, Readability::Missing)) => {
+                    let message =
+                        format!("`{}` cannot read the external account's secret `{name}`", self.cluster.config.name);
+                    return Err(TaskError { cause: Cause::Registration, message, retry_after: None });
+                }
+            };
         let (key, unsealed) = self.new_key(settings.account())?;
         Ok(Some((Task::Register { settings: settings.clone(), external_key, key }, Purpose::Account(unsealed))))
     }
@@ -282,11 +287,11 @@ impl Engine {
     }
 
     pub(super) fn task_finished(&mut self, running: Running, outcome: Outcome, out: &mut Out) {
-        let (Running { mut record, directory, purpose }, at) = (running, self.now.wall);
+        let (Running { mut record, directory, purpose }, at) = (running, self.cluster.now.wall);
         let all = &self.certificates;
         // Another issuer may be at work. It gets the same result from the CA.
         let is_current = all.records.get(&record.host).is_none_or(|known| *known == record);
-        if !is_current || !self.holds_issuer_lease() || directory != all.settings.directory() {
+        if !is_current || !self.cluster.holds_issuer_lease() || directory != all.settings.directory() {
             return;
         }
         match (purpose, outcome) {
@@ -322,7 +327,7 @@ impl Engine {
             Outcome::Failed(error) => (None, error.retry_after),
             _ => (None, None),
         };
-        let due = self.now.mono + timing::window_interval(wait);
+        let due = self.cluster.now.mono + timing::window_interval(wait);
         self.certificates.issuer.windows_due.insert(record.host.clone(), due);
         if let Some(issued) = record.issued.as_mut().filter(|issued| window.is_some() && window != issued.window) {
             issued.window = window;
@@ -340,7 +345,7 @@ impl Engine {
                 self.delete_certificate_document(&DocKey::secret(&self.certificates.settings.account()), out);
             }
         }
-        record.failure = Some(timing::failure(&record, error, self.now.wall, self.certificates.in_force()));
+        record.failure = Some(timing::failure(&record, error, self.cluster.now.wall, self.certificates.in_force()));
         self.write_record(&record, out);
     }
 
@@ -355,13 +360,13 @@ impl Engine {
     }
 
     pub(super) fn write_certificate_document(&mut self, key: &DocKey, body: Vec<u8>, out: &mut Out) {
-        let (_, delta) = self.catalog.put_revision(key, self.actor(), |_| body);
+        let (_, delta) = self.cluster.catalog.put_revision(key, self.cluster.actor(), |_| body);
         self.document_changed(key, out);
         self.spread_document(delta, out);
     }
 
     fn delete_certificate_document(&mut self, key: &DocKey, out: &mut Out) {
-        if let Some(delta) = self.catalog.delete(key, self.actor(), self.now.wall) {
+        if let Some(delta) = self.cluster.catalog.delete(key, self.cluster.actor(), self.cluster.now.wall) {
             self.document_changed(key, out);
             self.spread_document(delta, out);
         }
@@ -370,7 +375,7 @@ impl Engine {
     /// The keys that neither a record nor the settings need, each with the time of its deletion.
     pub(super) fn unused_keys(&self) -> Vec<(Wall, DocKey)> {
         let all = &self.certificates;
-        let mut keys = self.secrets.internal(KEY_AREA).peekable();
+        let mut keys = self.cluster.secrets.internal(KEY_AREA).peekable();
         if keys.peek().is_none() {
             return Vec::new();
         }
@@ -390,7 +395,7 @@ impl Engine {
         }
         all.issuer.windows_due.retain(|host, _| all.records.contains_key(host));
         for (until, key) in unused {
-            match until <= self.now.wall {
+            match until <= self.cluster.now.wall {
                 true => self.delete_certificate_document(&key, out),
                 false => self.certificates.wake_at(until),
             }

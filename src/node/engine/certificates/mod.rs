@@ -26,10 +26,10 @@ use narun_crdt::certificate::{KEY_AREA, LETS_ENCRYPT, Record, Settings, current,
 use narun_crdt::document::RevisionId;
 use narun_spec::traffic::Tls;
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 pub use serving::ForProxy;
 pub use settings::SettingsChange;
@@ -159,7 +159,7 @@ fn issuer_lease() -> ServiceName {
 impl Engine {
     /// Reads a document if it is about certificates.
     pub(crate) fn certificate_changed(&mut self, key: &DocKey) {
-        let content = self.catalog.get(key).map(|entry| entry.content()).filter(|it| it.deleted_at.is_none());
+        let content = self.cluster.catalog.get(key).map(|entry| entry.content()).filter(|it| it.deleted_at.is_none());
         let (all, revision) = (&mut self.certificates, content.and_then(|content| content.current));
         if *key == DocKey::acme_settings() {
             (all.settings, all.settings_id) = (content.and_then(current).unwrap_or_default(), revision);
@@ -183,7 +183,7 @@ impl Engine {
     /// Reads the documents after a restart.
     pub(crate) fn restore_certificates(&mut self) {
         let is_ours = |key: &&DocKey| key.as_certificate().is_some() || key.as_renewal().is_some();
-        let keys: Vec<DocKey> = self.catalog.iter().map(|(key, _)| key).filter(is_ours).cloned().collect();
+        let keys: Vec<DocKey> = self.cluster.catalog.iter().map(|(key, _)| key).filter(is_ours).cloned().collect();
         for key in keys.iter().chain([&DocKey::acme_settings()]) {
             self.certificate_changed(key);
         }
@@ -198,12 +198,12 @@ impl Engine {
     }
 
     pub(crate) fn settle_certificates(&mut self, out: &mut Out) {
-        if self.certificates.generation != Some(self.traffic.generation()) {
+        if self.certificates.generation != Some(self.cluster.traffic.generation()) {
             self.derive_hosts();
         }
-        let is_issuer = self.certificates.has_work && self.holds_issuer_lease();
+        let is_issuer = self.certificates.has_work && self.cluster.holds_issuer_lease();
         let all = &mut self.certificates;
-        all.is_dirty |= is_issuer != all.is_issuer || all.due.is_some_and(|due| due <= self.now.wall);
+        all.is_dirty |= is_issuer != all.is_issuer || all.due.is_some_and(|due| due <= self.cluster.now.wall);
         all.is_issuer = is_issuer;
         for _ in 0..ROUNDS_MAX {
             if !std::mem::take(&mut self.certificates.is_dirty) {
@@ -219,18 +219,13 @@ impl Engine {
         }
     }
 
-    fn holds_issuer_lease(&self) -> bool {
-        // A node that has not caught up would mistake what it has not heard of for missing.
-        self.caught_up && !self.is_ending && self.lease_of(&issuer_lease()).is_some()
-    }
-
     fn derive_hosts(&mut self) {
         let settings = &self.certificates.settings;
         let host = |(name, tls): (&str, &Tls)| {
-            let services = self.traffic.host_services(name).cloned().collect();
+            let services = self.cluster.traffic.host_services(name).cloned().collect();
             (name.to_owned(), Host { id: id_of(name), source: Source::of(name, tls, settings), services })
         };
-        let hosts: BTreeMap<String, Host> = self.traffic.tls_hosts().into_iter().map(host).collect();
+        let hosts: BTreeMap<String, Host> = self.cluster.traffic.tls_hosts().into_iter().map(host).collect();
         let own = hosts.values().filter_map(|host| match &host.source {
             Source::Secret(name) => Some(name),
             Source::Acme | Source::Impossible(_) => None,
@@ -239,14 +234,14 @@ impl Engine {
         let secrets: BTreeSet<SecretName> = own.chain(external).cloned().collect();
         let all = &mut self.certificates;
         self.dirty.secret_readers.extend(secrets.difference(&all.secrets).cloned());
-        (all.hosts, all.secrets, all.generation) = (hosts, secrets, Some(self.traffic.generation()));
+        (all.hosts, all.secrets, all.generation) = (hosts, secrets, Some(self.cluster.traffic.generation()));
         all.look();
     }
 
     /// Notes the ingress nodes, after the members have changed.
     pub(crate) fn members_changed_for_certificates(&mut self) {
-        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
-        let proxies = members.filter_map(|member| Some((member.key, self.known.facts(&member.key)?.proxy?)));
+        let members = self.cluster.nodes.members().values().filter(|member| member.role.carries_work());
+        let proxies = members.filter_map(|member| Some((member.key, self.cluster.reports.facts(&member.key)?.proxy?)));
         let ingress: Vec<_> = proxies.filter(|(_, proxy)| proxy.is_ingress()).collect();
         self.certificates.has_https = ingress.iter().any(|(_, proxy)| proxy.https.is_some());
         self.certificates.ingress = ingress.into_iter().map(|(node, _)| node).collect();
@@ -265,8 +260,18 @@ impl Engine {
     /// The nodes that may be the issuer. Without ingress there is only something to delete, which any node can do.
     pub(crate) fn issuer_candidates(&self) -> Vec<NodeKey> {
         let Certificates { ingress, has_work, .. } = &self.certificates;
-        let members = self.cluster.members().values().filter(|member| *has_work && member.role.carries_work());
+        let members = self.cluster.nodes.members().values().filter(|member| *has_work && member.role.carries_work());
         let is_fit = |node: &NodeKey| ingress.contains(node) || ingress.is_empty();
-        members.map(|member| member.key).filter(|node| is_fit(node) && self.supports(node, Feature::Traffic)).collect()
+        members
+            .map(|member| member.key)
+            .filter(|node| is_fit(node) && self.cluster.supports(node, Feature::Traffic))
+            .collect()
+    }
+}
+
+impl ClusterState {
+    fn holds_issuer_lease(&self) -> bool {
+        // A node that has not caught up would mistake what it has not heard of for missing.
+        self.caught_up && !self.is_ending && self.lease_of(&issuer_lease()).is_some()
     }
 }

@@ -13,9 +13,9 @@ use narun_crdt::certificate::{Description, OwnCertificate, OwnCertificates, Read
 use narun_crdt::roster::Subject;
 
 use super::{Certificates, Host, Source};
-use crate::Engine;
 use crate::data::secrets::Readability;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// How many hosts with their own certificate a node reports, so that its record stays below the roster's size limit.
 /// Further hosts are served all the same.
@@ -99,8 +99,8 @@ impl Certificates {
 
 impl Engine {
     pub(super) fn settle_serving(&mut self, out: &mut Out) {
-        let is_ingress = self.certificates.ingress.contains(&self.me);
-        let has_https = is_ingress && self.config.proxy.facts.https.is_some();
+        let is_ingress = self.certificates.ingress.contains(&self.cluster.me);
+        let has_https = is_ingress && self.cluster.config.proxy.facts.https.is_some();
         self.start_inspections(has_https, out);
         let own = self.load_certificates(has_https);
         let (challenges, ready) = if is_ingress { self.open_orders() } else { Default::default() };
@@ -116,20 +116,20 @@ impl Engine {
         if *serving.for_proxy != for_proxy {
             serving.for_proxy = Arc::new(for_proxy);
         }
-        self.say(Subject::ready_orders(), Some(&ready).filter(|ready| !ready.urls.is_empty()), out);
-        self.say(Subject::own_certificates(), Some(&own).filter(|own| !own.by_host.is_empty()), out);
+        self.publish(Subject::ready_orders(), Some(&ready).filter(|ready| !ready.urls.is_empty()), out);
+        self.publish(Subject::own_certificates(), Some(&own).filter(|own| !own.by_host.is_empty()), out);
     }
 
     fn start_inspections(&mut self, has_https: bool, out: &mut Out) {
         let all = &self.certificates;
         let names = all.hosts.values().filter(|_| has_https).filter_map(|host| match &host.source {
-            Source::Secret(name) if self.secrets.all().contains_key(name) => Some(name.clone()),
+            Source::Secret(name) if self.cluster.secrets.all().contains_key(name) => Some(name.clone()),
             _ => None,
         });
         let names: BTreeSet<SecretName> = names.collect();
         self.certificates.serving.inspections.retain(|name, _| names.contains(name));
         for name in names {
-            let Readability::Readable(sealed) = self.readability(&name) else { continue };
+            let Readability::Readable(sealed) = self.cluster.readability(&name) else { continue };
             let (all, version) = (&mut self.certificates, sealed.version);
             if all.serving.inspections.get(&name).is_none_or(|inspection| inspection.version != version) {
                 let task = all.start(Task::Inspect(sealed), out);
@@ -147,7 +147,9 @@ impl Engine {
             let last = before.remove(name);
             let loaded = match &host.source {
                 Source::Impossible(_) => None,
-                Source::Acme => all.records.get(name).and_then(|it| self.load_issued(it, last.as_ref())).or(last),
+                Source::Acme => {
+                    all.records.get(name).and_then(|it| self.cluster.load_issued(it, last.as_ref())).or(last)
+                }
                 Source::Secret(secret) => {
                     let (loaded, error) = match self.judge(name, host, secret, last.as_deref()) {
                         Verdict::Use(loaded) => (Some(loaded), None),
@@ -164,30 +166,22 @@ impl Engine {
             by_host.extend(loaded.map(|loaded| (name.clone(), loaded)));
         }
         let inspected = all.serving.inspections.values().filter_map(|it| it.result.as_ref()?.as_ref().ok());
-        let starts = inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > self.now.wall).min();
+        let starts =
+            inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > self.cluster.now.wall).min();
         starts.into_iter().for_each(|at| self.certificates.wake_at(at));
         self.certificates.serving.by_host = by_host;
         own
     }
 
-    fn load_issued(&self, record: &Record, last: Option<&Arc<Loaded>>) -> Option<Arc<Loaded>> {
-        let issued = record.issued.as_ref()?;
-        if let Some(same) = last.filter(|last| last.description == issued.description) {
-            return Some(same.clone());
-        }
-        let Readability::Readable(key) = self.readability(&Record::secret_of(&issued.key)) else { return None };
-        Some(Arc::new(Loaded { chain: issued.chain.clone(), key, description: issued.description.clone() }))
-    }
-
     fn judge(&self, name: &str, host: &Host, secret: &SecretName, last: Option<&Loaded>) -> Verdict {
-        let Some(stored) = self.secrets.all().get(secret) else {
+        let Some(stored) = self.cluster.secrets.all().get(secret) else {
             return Verdict::Withdraw("it does not exist".to_owned());
         };
         if !host.services.is_empty() && !host.services.iter().any(|service| stored.is_for(service)) {
             return Verdict::Withdraw("it is restricted to other services".to_owned());
         }
-        if !stored.nodes.is_empty() && !stored.nodes.contains(&self.me) {
-            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", self.config.name));
+        if !stored.nodes.is_empty() && !stored.nodes.contains(&self.cluster.me) {
+            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", self.cluster.config.name));
         }
         let inspection = self.certificates.serving.inspections.get(secret);
         let (loaded, names) = match inspection.and_then(|inspection| inspection.result.as_ref()) {
@@ -195,7 +189,7 @@ impl Engine {
             Some(Err(error)) => return Verdict::Keep(Some(error.clone())),
             Some(Ok(inspected)) => inspected,
         };
-        let (Description { not_before, not_after, .. }, now) = (&loaded.description, self.now.wall);
+        let (Description { not_before, not_after, .. }, now) = (&loaded.description, self.cluster.now.wall);
         if !covers(names, name) {
             Verdict::Keep(Some("the host is not among the certificate's subject alternative names".to_owned()))
         } else if *not_before > now {
@@ -214,7 +208,7 @@ impl Engine {
         for record in all.ordered().filter_map(|host| all.records.get(host)) {
             let Some((order, key)) = record.order.as_ref().zip(record.next_key.as_ref()) else { continue };
             let authorization = order.challenge.as_ref().map(|challenge| &challenge.key_authorization);
-            let has_key = matches!(self.readability(&Record::secret_of(key)), Readability::Readable(_));
+            let has_key = matches!(self.cluster.readability(&Record::secret_of(key)), Readability::Readable(_));
             if has_key && authorization.is_none_or(|it| all.serving.answered.contains(it)) {
                 ready.urls.insert(order.url.clone());
             }
@@ -222,5 +216,16 @@ impl Engine {
             challenges.extend(authorization.map(challenge));
         }
         (challenges, ready)
+    }
+}
+
+impl ClusterState {
+    fn load_issued(&self, record: &Record, last: Option<&Arc<Loaded>>) -> Option<Arc<Loaded>> {
+        let issued = record.issued.as_ref()?;
+        if let Some(same) = last.filter(|last| last.description == issued.description) {
+            return Some(same.clone());
+        }
+        let Readability::Readable(key) = self.readability(&Record::secret_of(&issued.key)) else { return None };
+        Some(Arc::new(Loaded { chain: issued.chain.clone(), key, description: issued.description.clone() }))
     }
 }

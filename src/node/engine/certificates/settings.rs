@@ -8,11 +8,11 @@ use narun_spec::ServiceSpec;
 use narun_spec::traffic::Tls;
 
 use super::{ISSUER, Source};
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::{ClusterState, Engine};
 
 /// The maximum length of a URL, an address, a profile or an ID, in bytes. Real ones have less than 100.
 const WORD_LEN_MAX: usize = 320;
@@ -78,11 +78,11 @@ impl SettingsChange {
 
 impl Engine {
     pub(crate) fn change_acme(&mut self, change: SettingsChange, out: &mut Out) -> Answer {
-        self.all_know("certificates", Feature::Traffic)?;
+        self.cluster.all_know("certificates", Feature::Traffic)?;
         let old = &self.certificates.settings;
         let new = change.applied_to(old.clone())?;
         if let Some(external) = new.external_account.as_ref().filter(|_| new.external_account != old.external_account)
-            && !self.secrets.all().contains_key(&external.secret)
+            && !self.cluster.secrets.all().contains_key(&external.secret)
         {
             // A user may have passed the key itself, so the name is not repeated.
             return Err(invalid("the external account's secret does not exist")
@@ -108,7 +108,7 @@ impl Engine {
             }
             Source::Acme => {
                 let key = DocKey::renewal(&known.id);
-                self.write_certificate_document(&key, self.now.wall.0.to_be_bytes().to_vec(), out);
+                self.write_certificate_document(&key, self.cluster.now.wall.0.to_be_bytes().to_vec(), out);
                 Ok(Response::RenewalRequested)
             }
         }
@@ -118,7 +118,9 @@ impl Engine {
     pub(crate) fn services_of_certificate(&self, host: &str) -> &[ServiceName] {
         self.certificates.hosts.get(host).map_or(&[], |host| &host.services)
     }
+}
 
+impl ClusterState {
     /// Refuses a specification whose certificates are in secrets that do not exist or are not for this service.
     pub(crate) fn check_certificates(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.name.as_str() == ISSUER {

@@ -63,7 +63,7 @@ impl World {
     }
 
     fn keys(&mut self) -> usize {
-        self.node().engine.secrets.internal(KEY_AREA).count()
+        self.node().engine.cluster.secrets.internal(KEY_AREA).count()
     }
 }
 

@@ -109,7 +109,7 @@ impl Row {
 
 impl Engine {
     pub(super) fn show_certificates(&mut self) {
-        let (all, now) = (&self.certificates, self.now.wall);
+        let (all, now) = (&self.certificates, self.cluster.now.wall);
         let (mut hosts, mut failing, mut expiring, mut changes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let outage = all.general_failures().filter_map(|it| it.failure.as_ref()).find(|it| timing::is_lasting(it));
         for (name, host) in &all.hosts {
@@ -163,7 +163,7 @@ impl Engine {
     }
 
     fn fill_own(&self, row: &mut Row, secret: &SecretName) {
-        let reports = self.reachable_ingress().filter_map(|node| self.known.own_certificates(&node));
+        let reports = self.reachable_ingress().filter_map(|node| self.cluster.reports.own_certificates(&node));
         let reports = reports.filter_map(|it| it.by_host.get(&row.view.host)).filter(|it| it.secret == *secret);
         let worst = reports.min_by_key(|it| (it.error.is_none(), it.served.as_ref().map(|served| served.not_after)));
         let Some(worst) = worst else { return };
@@ -177,7 +177,7 @@ impl Engine {
     }
 
     fn fill(&self, row: &mut Row, record: &Record) {
-        let (all, now) = (&self.certificates, self.now.wall);
+        let (all, now) = (&self.certificates, self.cluster.now.wall);
         let requested = all.with_request(record);
         let record = requested.as_ref().unwrap_or(record);
         if let Some(issued) = &record.issued {

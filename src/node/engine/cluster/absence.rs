@@ -13,8 +13,8 @@ use narun_core::ids::NodeKey;
 use narun_core::time::{Mono, Wall};
 use narun_gossip_core::sync::Offer;
 
-use crate::Engine;
 use crate::view::NodeStatus;
+use crate::{ClusterState, Engine};
 
 /// How long a member must be silent to count as absent. A host under repair is back by then, and all members keep
 /// tombstones for that long.
@@ -43,42 +43,44 @@ impl Absence {
 impl Engine {
     /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
     pub(crate) fn look_back_at_last_boot(&mut self) {
-        let spoke = self.known.catalog(&self.me).and_then(|report| report.at);
-        self.absence.was_away = spoke.is_some_and(|at| self.is_long_ago(at));
+        let spoke = self.cluster.reports.catalog(&self.cluster.me).and_then(|report| report.at);
+        self.absence.was_away = spoke.is_some_and(|at| self.cluster.is_long_ago(at));
     }
 
     /// Called before a connection is established. If it is the only connection, this node may have been partitioned: it
     /// counts as absent if more than half of the members have been silent for long.
     pub(crate) fn look_back(&mut self) {
-        if !self.cluster.connected().is_empty() {
+        if !self.cluster.nodes.connected().is_empty() {
             return;
         }
-        let members = self.cluster.members();
-        let unheard = members.keys().filter(|key| **key != self.me && self.is_unheard(key)).count();
+        let members = self.cluster.nodes.members();
+        let unheard = members.keys().filter(|key| **key != self.cluster.me && self.cluster.is_unheard(key)).count();
         self.absence.was_away |= 2 * unheard > members.len();
         if self.absence.was_away {
-            self.absence.over.get_or_insert(self.now.mono + RETURN);
+            self.absence.over.get_or_insert(self.cluster.now.mono + RETURN);
         }
     }
 
     /// Which documents this node offers to its peers.
     pub(crate) fn offer(&mut self) -> Offer {
-        if self.absence.over.is_some_and(|over| over <= self.now.mono) {
+        if self.absence.over.is_some_and(|over| over <= self.cluster.now.mono) {
             self.absence = Absence::default();
         }
         if self.absence.was_away { Offer::WhatBothHold } else { Offer::Everything }
     }
+}
 
+impl ClusterState {
     /// Whether a member has been down for so long that the cluster has stopped waiting for it.
     pub(crate) fn is_away(&self, key: &NodeKey) -> bool {
-        self.cluster.status(key).0 == NodeStatus::Down && self.is_unheard(key)
+        self.nodes.status(key).0 == NodeStatus::Down && self.is_unheard(key)
     }
 
     /// Whether a member's last report is long ago. For a member that never reported, uses its admission time.
     fn is_unheard(&self, key: &NodeKey) -> bool {
-        let spoke = match self.known.catalog(key) {
+        let spoke = match self.reports.catalog(key) {
             Some(report) => report.at,
-            None => self.cluster.members().get(key).map(|member| member.at),
+            None => self.nodes.members().get(key).map(|member| member.at),
         };
         spoke.is_some_and(|at| self.is_long_ago(at))
     }

@@ -35,14 +35,15 @@ fn tags(node: &Node, name: &str) -> Vec<String> {
 
 /// Powers off the other node's host: the connection breaks and the node stays silent.
 fn lose(node: &mut Node, other: &Node) {
-    node.input(Input::Network(NetworkEvent::Broken(other.engine.me)));
+    node.input(Input::Network(NetworkEvent::Broken(other.engine.cluster.me)));
     node.wait(Duration::from_secs(60));
-    assert_eq!(node.engine.cluster.status(&other.engine.me).0, NodeStatus::Down);
+    assert_eq!(node.engine.cluster.nodes.status(&other.engine.cluster.me).0, NodeStatus::Down);
 }
 
 /// Restarts the absent node from its disk, at the current time of `there`.
 fn come_back(away: Node, there: &mut Node) -> Node {
-    let mut back = Node::start(2, away.engine.config.welcome.clone(), away.stored, there.engine.now.mono.0);
+    let mut back =
+        Node::start(2, away.engine.cluster.config.welcome.clone(), away.stored, there.engine.cluster.now.mono.0);
     connect(there, &mut back);
     back
 }
@@ -72,13 +73,13 @@ fn who_is_out_of_reach_holds_up_the_end_of_histories_for_a_week_and_no_longer() 
         a.jump(DAY);
     }
     a.jump(2 * HOUR);
-    assert_eq!(a.engine.catalog.history_len(&key("web")), 121, "the other may be back tomorrow");
-    assert!(a.engine.catalog.get(&key("old")).is_some());
+    assert_eq!(a.engine.cluster.catalog.history_len(&key("web")), 121, "the other may be back tomorrow");
+    assert!(a.engine.cluster.catalog.get(&key("old")).is_some());
     a.jump(DAY);
     a.wait(Duration::from_secs(60));
     a.jump(2 * HOUR);
-    assert_eq!(a.engine.catalog.history_len(&key("web")), 1);
-    assert!(a.engine.catalog.get(&key("old")).is_none());
+    assert_eq!(a.engine.cluster.catalog.history_len(&key("web")), 1);
+    assert!(a.engine.cluster.catalog.get(&key("old")).is_none());
     assert_eq!(tags(&a, "web")[0], "w119");
 }
 
@@ -94,12 +95,16 @@ fn a_side_that_is_cut_off_ends_no_history_by_what_the_others_said_before() {
     }
     exchange(&mut a, &mut b);
     let root = a.engine.roots().0;
-    assert_eq!(a.engine.known.catalog(&b.engine.me).map(|report| report.root), Some(root), "the last that was heard");
+    assert_eq!(
+        a.engine.cluster.reports.catalog(&b.engine.cluster.me).map(|report| report.root),
+        Some(root),
+        "the last that was heard"
+    );
     lose(&mut a, &b);
     for _ in 0..5 {
         a.jump(HOUR);
     }
-    assert_eq!(a.engine.catalog.history_len(&key("web")), 121);
+    assert_eq!(a.engine.cluster.catalog.history_len(&key("web")), 121);
 }
 
 #[test]
@@ -107,7 +112,7 @@ fn a_changing_catalog_is_reported_every_ten_minutes_and_once_it_rests() {
     let (mut a, _) = two_that_agree();
     let is_reported_after_a_minute = |a: &mut Node| {
         a.jump(Duration::from_secs(60));
-        a.engine.known.catalog(&a.engine.me).map(|report| report.root) == Some(a.engine.roots().0)
+        a.engine.cluster.reports.catalog(&a.engine.cluster.me).map(|report| report.root) == Some(a.engine.roots().0)
     };
     let mut reported = Vec::new();
     for minute in 1..=25 {
@@ -122,7 +127,7 @@ fn a_changing_catalog_is_reported_every_ten_minutes_and_once_it_rests() {
 fn what_was_deleted_meanwhile_does_not_come_back_and_what_nobody_has_seen_is_not_lost() {
     let (mut a, mut b) = two_that_agree();
     lose(&mut a, &b);
-    b.input(Input::Network(NetworkEvent::Broken(a.engine.me)));
+    b.input(Input::Network(NetworkEvent::Broken(a.engine.cluster.me)));
     deploy(&mut b, "web", "mine");
     deploy(&mut b, "new", "v1");
     delete(&mut a, "old");
@@ -132,7 +137,7 @@ fn what_was_deleted_meanwhile_does_not_come_back_and_what_nobody_has_seen_is_not
     }
     a.wait(Duration::from_secs(60));
     a.jump(2 * HOUR);
-    assert!(tags(&a, "old").is_empty() && a.engine.catalog.get(&key("old")).is_none());
+    assert!(tags(&a, "old").is_empty() && a.engine.cluster.catalog.get(&key("old")).is_none());
 
     let mut b = come_back(b, &mut a);
     assert_eq!(b.engine.offer(), Offer::WhatBothHold);
@@ -165,7 +170,7 @@ fn a_day_away_is_not_long() {
 fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
     let (mut a, mut b) = two_that_agree();
     lose(&mut a, &b);
-    b.input(Input::Network(NetworkEvent::Broken(a.engine.me)));
+    b.input(Input::Network(NetworkEvent::Broken(a.engine.cluster.me)));
     for _ in 0..8 {
         a.jump(DAY);
         b.jump(DAY);
@@ -191,6 +196,6 @@ fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
     for _ in 0..8 {
         a.jump(DAY);
     }
-    a.input(Input::Network(NetworkEvent::Connected(b.engine.me)));
+    a.input(Input::Network(NetworkEvent::Connected(b.engine.cluster.me)));
     assert_eq!(a.engine.offer(), Offer::WhatBothHold);
 }

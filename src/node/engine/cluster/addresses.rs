@@ -18,7 +18,7 @@ const WORKED: &[u8] = b"worked/";
 
 /// The address at which this node last reached each member: as given, then as resolved if that differs.
 #[derive(Debug, Default)]
-pub(crate) struct Worked(BTreeMap<NodeKey, Vec<String>>);
+pub(crate) struct ReachedAddresses(BTreeMap<NodeKey, Vec<String>>);
 
 /// The key of the row that holds a member's working address.
 fn row_key(node: &NodeKey) -> Vec<u8> {
@@ -29,7 +29,7 @@ fn row(addresses: &[String]) -> Vec<u8> {
     minicbor::to_vec(addresses).expect("encoding into memory cannot fail")
 }
 
-impl Worked {
+impl ReachedAddresses {
     pub(crate) fn of(&self, node: &NodeKey) -> &[String] {
         self.0.get(node).map_or(&[], Vec::as_slice)
     }
@@ -50,11 +50,11 @@ impl Worked {
     }
 }
 
-/// The addresses at which to dial a member, best first: `set` by users, then the one that `worked` last, then those
+/// The addresses at which to dial a member, best first: `set` by users, then the one that worked last, then those
 /// that the member has `reported`. The last resolved address of a host name comes last, in case name resolution fails.
-pub(crate) fn to_dial<'a>(set: &'a [String], worked: &'a [String], reported: &'a [String]) -> Vec<&'a String> {
-    let (given, looked_up) = worked.split_at(worked.len().min(1));
-    let mut addresses: Vec<&String> = Vec::with_capacity(set.len() + worked.len() + reported.len());
+pub(crate) fn to_dial<'a>(set: &'a [String], reached: &'a [String], reported: &'a [String]) -> Vec<&'a String> {
+    let (given, looked_up) = reached.split_at(reached.len().min(1));
+    let mut addresses: Vec<&String> = Vec::with_capacity(set.len() + reached.len() + reported.len());
     for address in set.iter().chain(given).chain(reported).chain(looked_up) {
         if !addresses.contains(&address) {
             addresses.push(address);
@@ -66,19 +66,20 @@ pub(crate) fn to_dial<'a>(set: &'a [String], worked: &'a [String], reported: &'a
 impl Engine {
     /// Records a successful dial.
     pub(crate) fn reached_at(&mut self, node: NodeKey, addresses: Vec<String>, out: &mut Out) {
-        if !self.cluster.is_member(&node) || addresses.is_empty() || self.worked.of(&node) == addresses {
+        if !self.cluster.nodes.is_member(&node) || addresses.is_empty() || self.reached_addresses.of(&node) == addresses
+        {
             return;
         }
         out.put(Table::Meta, &row_key(&node), row(&addresses));
-        self.worked.0.insert(node, addresses);
+        self.reached_addresses.0.insert(node, addresses);
         // Make the transport dial this address first next time. Usually it already does.
         self.settle_peers(out);
     }
 
     /// Records a change of this host's addresses.
     pub(crate) fn moved(&mut self, addresses: Vec<String>) {
-        if self.config.addresses != addresses {
-            self.config.addresses = addresses;
+        if self.cluster.config.addresses != addresses {
+            self.cluster.config.addresses = addresses;
             self.dirty.cluster = true;
         }
     }
@@ -95,9 +96,9 @@ mod tests {
     #[test]
     fn a_member_is_dialled_where_people_say_then_where_it_was_then_where_it_says() {
         let reported = texts(&["10.0.0.2:7470", "b.example:7470"]);
-        let dialled = |set: &[&str], worked: &[&str]| {
-            let (set, worked) = (texts(set), texts(worked));
-            to_dial(&set, &worked, &reported).into_iter().cloned().collect::<Vec<_>>()
+        let dialled = |set: &[&str], reached: &[&str]| {
+            let (set, reached) = (texts(set), texts(reached));
+            to_dial(&set, &reached, &reported).into_iter().cloned().collect::<Vec<_>>()
         };
         assert_eq!(dialled(&[], &[]), reported);
         assert_eq!(
@@ -113,10 +114,10 @@ mod tests {
     #[test]
     fn what_worked_survives_the_disk() {
         let (node, addresses) = (NodeKey([7; 32]), texts(&["b.example:7470", "10.0.0.7:7470"]));
-        let mut worked = Worked::default();
-        worked.restore(&row_key(&node), &row(&addresses));
-        worked.restore(b"boot", &[0; 8]);
-        worked.restore(b"worked/short", &[0x80]);
-        assert_eq!((worked.of(&node), worked.0.len()), (&addresses[..], 1));
+        let mut reached = ReachedAddresses::default();
+        reached.restore(&row_key(&node), &row(&addresses));
+        reached.restore(b"boot", &[0; 8]);
+        reached.restore(b"worked/short", &[0x80]);
+        assert_eq!((reached.of(&node), reached.0.len()), (&addresses[..], 1));
     }
 }

@@ -3,7 +3,7 @@
 //! A small cluster is a full mesh. In a larger one a node keeps only its neighbors (`narun_gossip_core::neighbors`),
 //! and for a while the members that it has a message for. The transport dials any other member when a stream is opened,
 //! and closes that connection when it is idle. So code that needs a member asks whether it is
-//! [`reachable`](super::Cluster::reachable), not whether it is connected.
+//! [`reachable`](super::Nodes::reachable), not whether it is connected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,50 +66,52 @@ impl Engine {
     /// Checks whether the cluster needs a full mesh. A member that has not reported its version yet does not count:
     /// otherwise every join would connect all nodes. If it is older, it dials all members itself.
     pub(super) fn review_mesh(&mut self) {
-        let is_large = self.cluster.members().len() > FULL_MESH_MAX && !self.has_members_without(Feature::Neighbors);
-        self.cluster.connections.is_large = is_large;
+        let is_large =
+            self.cluster.nodes.members().len() > FULL_MESH_MAX && !self.cluster.has_members_without(Feature::Neighbors);
+        self.cluster.nodes.connections.is_large = is_large;
     }
 
     /// Runs failure detection, dissemination and anti-entropy.
     pub(crate) fn settle_network(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         if self.dirty.cluster {
             self.review_mesh();
         }
         let was_full = self.membership.peers().is_none();
-        let chosen = (self.cluster.connections.is_large && !self.absence.is_returning(now)).then(|| self.chosen());
+        let chosen =
+            (self.cluster.nodes.connections.is_large && !self.absence.is_returning(now)).then(|| self.chosen());
         self.membership.limit_to_neighbors(now, chosen.as_ref());
         self.dissemination.set_flooding(chosen.is_some());
         self.membership.tick(now);
         for (to, message) in self.membership.take_outbox() {
             // foca addresses random members. The other messages go to peers, or respond to members.
             let may_wait = chosen.is_some() && !matches!(message, Message::Swim(_));
-            if may_wait || self.cluster.connected().contains(&to) {
+            if may_wait || self.cluster.nodes.connected().contains(&to) {
                 out.send(to, &message);
             }
         }
         let new_peers = self.membership.take_new_peers();
         if new_peers.is_some() || was_full != chosen.is_none() {
-            self.cluster.connections.is_stale = true;
+            self.cluster.nodes.connections.is_stale = true;
         }
         for peer in new_peers.into_iter().flatten() {
             self.start_syncing(peer, out);
         }
         self.update_kept(out);
 
-        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
+        let peers = self.membership.peers().unwrap_or(self.cluster.nodes.connected());
         for (to, message) in self.dissemination.tick(now, peers) {
             out.send(to, &message);
         }
         if let Some(peer) = self.rounds.begin(now, &mut self.rng, peers) {
-            out.send(peer, &sync::roots(&self.catalog, &self.roster));
+            out.send(peer, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
         }
     }
 
     /// Responds to a round of anti-entropy that a new peer has already started, or else schedules one.
     pub(super) fn start_syncing(&mut self, peer: NodeKey, out: &mut Out) {
-        if let Some(Roots { catalog, roster }) = self.rounds.connected(self.now.mono, peer) {
-            for message in sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)) {
+        if let Some(Roots { catalog, roster }) = self.rounds.connected(self.cluster.now.mono, peer) {
+            for message in sync::compare_roots(&self.cluster.catalog, &self.cluster.roster, (&catalog, &roster)) {
                 out.send(peer, &message);
             }
         }
@@ -118,22 +120,22 @@ impl Engine {
     /// The members that are neighbors regardless of the rings. Voters keep each other, so that an election does not
     /// wait for handshakes.
     fn chosen(&mut self) -> BTreeSet<NodeKey> {
-        let links = self.known.links().iter();
-        let callers = links.filter(|(_, links)| links.missing.contains(&self.me)).map(|(key, _)| *key);
-        let mut chosen = std::mem::take(&mut self.cluster.connections.callers);
+        let links = self.cluster.reports.links().iter();
+        let callers = links.filter(|(_, links)| links.missing.contains(&self.cluster.me)).map(|(key, _)| *key);
+        let mut chosen = std::mem::take(&mut self.cluster.nodes.connections.callers);
         chosen.extend(callers);
-        chosen.retain(|key| self.cluster.is_member(key) && self.cluster.down_since(key).is_none());
-        self.cluster.connections.callers.clone_from(&chosen);
-        if self.runs.voters().contains(&self.me) {
-            chosen.extend(self.runs.voters());
+        chosen.retain(|key| self.cluster.nodes.is_member(key) && self.cluster.nodes.down_since(key).is_none());
+        self.cluster.nodes.connections.callers.clone_from(&chosen);
+        if self.cluster.runs.voters().contains(&self.cluster.me) {
+            chosen.extend(self.cluster.runs.voters());
         }
         chosen
     }
 
     /// Queues this turn's messages to unconnected members and dials those members, unless the cluster is a full mesh.
     pub(crate) fn settle_connections(&mut self, out: &mut Out) {
-        let now = self.now.mono;
-        let super::Cluster { members, connected, connections, .. } = &mut self.cluster;
+        let now = self.cluster.now.mono;
+        let super::Nodes { members, connected, connections, .. } = &mut self.cluster.nodes;
         connections.queued.retain(|(_, until, _)| *until > now);
         for (to, _, bytes) in connections.queued.extract_if(.., |(to, ..)| connected.contains(to)) {
             // The message may have been waiting for the disk when it was queued.
@@ -161,8 +163,8 @@ impl Engine {
 
     /// Recomputes the members that are kept and those that are reachable.
     fn update_kept(&mut self, out: &mut Out) {
-        let super::Cluster { connected, connections, .. } = &mut self.cluster;
-        let expired = connections.held.extract_if(.., |_, until| *until <= self.now.mono).count();
+        let super::Nodes { connected, connections, .. } = &mut self.cluster.nodes;
+        let expired = connections.held.extract_if(.., |_, until| *until <= self.cluster.now.mono).count();
         if !std::mem::take(&mut connections.is_stale) && expired == 0 {
             return;
         }

@@ -22,7 +22,6 @@ use narun_ledger_core::question::{Answer as Answered, LedgerStatus, Question};
 use narun_ledger_core::survey::{Survey, SurveyScope};
 
 use super::votes::PATIENCE;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::impact::nodes::Absentees;
@@ -32,6 +31,7 @@ use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::NodeStatus;
+use crate::{ClusterState, Engine};
 
 /// How often a departure is checked. A change of voters takes a few hundred milliseconds.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -174,33 +174,33 @@ impl Engine {
         how: Departing,
         out: &mut Out,
     ) -> Option<Answer> {
-        match self.cluster.by_name(name).map(|member| member.key) {
-            Some(key) if key != self.me && !how.force => self.begin_departure(id, key, how),
+        match self.cluster.nodes.by_name(name).map(|member| member.key) {
+            Some(key) if key != self.cluster.me && !how.force => self.begin_departure(id, key, how),
             _ => Some(self.remove(name, out)),
         }
     }
 
     /// Leaves once this node has handed everything over. Returns `None` if the response is deferred.
     pub(crate) fn leave_in_order(&mut self, id: u64, how: Departing, out: &mut Out) -> Option<Answer> {
-        if how.force || self.cluster.connected().is_empty() {
+        if how.force || self.cluster.nodes.connected().is_empty() {
             return self.leave(id, out);
         }
-        self.begin_departure(id, self.me, how)
+        self.begin_departure(id, self.cluster.me, how)
     }
 
     fn begin_departure(&mut self, request: u64, node: NodeKey, how: Departing) -> Option<Answer> {
         if self.handover.waiting.contains_key(&node) {
-            let name = self.shown(&node);
+            let name = self.cluster.shown(&node);
             let refusal = Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"));
             return Some(Err(refusal.hint(format!("`narun node uncordon {name}` cancels that"))));
         }
         let (earlier, announced) = ([node].into(), self.departing());
         let copies =
             self.last_copies(&Absentees { node, earlier: &earlier, announced: &announced }, &Survey::default());
-        if let Some(refusal) = self.refusal_for_loss(&node, &copies) {
+        if let Some(refusal) = self.cluster.refusal_for_loss(&node, &copies) {
             return Some(Err(refusal));
         }
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let departure = Departure {
             request,
             id: self.rng.random(),
@@ -220,29 +220,29 @@ impl Engine {
 
     /// Members that are about to be removed, as announced by the nodes removing them.
     pub(crate) fn departing(&self) -> BTreeSet<NodeKey> {
-        let others = self.cluster.members().keys().filter(|node| {
+        let others = self.cluster.nodes.members().keys().filter(|node| {
             // A node that is down will not complete a removal.
-            **node != self.me && self.cluster.status(node).0 != NodeStatus::Down
+            **node != self.cluster.me && self.cluster.nodes.status(node).0 != NodeStatus::Down
         });
-        let others = others.filter_map(|node| self.known.facts(node)).flat_map(|facts| &facts.departing);
+        let others = others.filter_map(|node| self.cluster.reports.facts(node)).flat_map(|facts| &facts.departing);
         others.copied().chain(self.handover.announced()).collect()
     }
 
     /// Handles the root of a member's catalog. A leaving node needs a member that has all its changes.
     pub(crate) fn compare_for_departure(&mut self, from: NodeKey, catalog: [u8; 32], out: &mut Out) {
-        if self.handover.is_departing(&self.me) {
+        if self.handover.is_departing(&self.cluster.me) {
             self.handover.catalogs.insert(from, catalog);
-        } else if self.known.facts(&from).is_some_and(|facts| facts.departing.contains(&from))
-            && catalog == self.catalog.tree().root()
+        } else if self.cluster.reports.facts(&from).is_some_and(|facts| facts.departing.contains(&from))
+            && catalog == self.cluster.catalog.tree().root()
         {
-            out.send_when_durable(from, &sync::roots(&self.catalog, &self.roster));
+            out.send_when_durable(from, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
         }
     }
 
     /// Advances the departures. Returns true if this node's facts have changed.
     pub(crate) fn settle_handover(&mut self, out: &mut Out) -> bool {
-        let now = self.now.mono;
-        let facts = |engine: &Self| (engine.handover.announced(), engine.handover.waits_for_work(&engine.me));
+        let now = self.cluster.now.mono;
+        let facts = |engine: &Self| (engine.handover.announced(), engine.handover.waits_for_work(&engine.cluster.me));
         let before = facts(self);
         self.handover.removed.retain(|_, until| *until > now);
         if std::mem::take(&mut self.handover.has_news) {
@@ -255,36 +255,38 @@ impl Engine {
         }
         let is_changed = facts(self) != before;
         self.dirty.cluster |= is_changed;
-        is_changed && !self.is_over()
+        is_changed && !self.cluster.is_over()
     }
 
     fn ask_for_departures(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         self.handover.is_asking = true;
         self.call(Call::Voters(now), Question::Status, out);
         for node in self.handover.waiting.keys().copied().collect::<Vec<_>>() {
-            if self.may_survey() {
+            if self.cluster.may_survey() {
                 let scope = SurveyScope { node: Some(node), with_unstarted: false };
                 self.call(Call::Departure(node, now), Question::Survey(scope), out);
             }
         }
         let departing = self.departing();
-        let peer = self.cluster.connected().iter().find(|peer| !departing.contains(peer));
-        if let Some(peer) = peer.filter(|_| self.handover.is_departing(&self.me) && !self.is_catalog_handed_over()) {
-            out.send(*peer, &sync::roots(&self.catalog, &self.roster));
+        let peer = self.cluster.nodes.connected().iter().find(|peer| !departing.contains(peer));
+        if let Some(peer) =
+            peer.filter(|_| self.handover.is_departing(&self.cluster.me) && !self.is_catalog_handed_over())
+        {
+            out.send(*peer, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
         }
     }
 
     /// Whether a member that stays has had this node's current catalog, or cannot say so.
     fn is_catalog_handed_over(&self) -> bool {
-        let (root, departing) = (self.catalog.tree().root(), self.departing());
-        !self.all_support(Feature::CatalogHandover)
+        let (root, departing) = (self.cluster.catalog.tree().root(), self.departing());
+        !self.cluster.all_support(Feature::CatalogHandover)
             || self.handover.catalogs.iter().any(|(node, theirs)| *theirs == root && !departing.contains(node))
     }
 
     fn advance_departure(&mut self, node: NodeKey, out: &mut Out) {
         let verdict = match self.judge_departure(node, out) {
-            Verdict::Go if node == self.me && !self.drain_for_departure() => Verdict::Wait,
+            Verdict::Go if node == self.cluster.me && !self.drain_for_departure() => Verdict::Wait,
             verdict => verdict,
         };
         let Some(Departure { request, id, order, .. }) =
@@ -292,19 +294,19 @@ impl Engine {
         else {
             return;
         };
-        let answer = match (verdict, self.name_of(&node).cloned()) {
+        let answer = match (verdict, self.cluster.name_of(&node).cloned()) {
             (Verdict::Refuse(refusal), _) => Some(Err(refusal)),
-            (_, Some(_)) if node == self.me => self.leave(request, out),
+            (_, Some(_)) if node == self.cluster.me => self.leave(request, out),
             (_, Some(name)) => Some(self.remove(&name, out)),
             // Another node has removed it in the meantime.
             (_, None) => Some(Ok(Response::Removed { existed: false })),
         };
         if !answer.as_ref().is_some_and(Result::is_err) {
-            self.handover.removed.insert(node, self.now.mono + ANNOUNCED_FOR);
+            self.handover.removed.insert(node, self.cluster.now.mono + ANNOUNCED_FOR);
         } else if !matches!(order, Order::Unknown) {
             self.call(Call::Ignored, Question::Propose(Command::Stay(command::Departure { node, id })), out);
         }
-        if node == self.me {
+        if node == self.cluster.me {
             self.handover.catalogs.clear();
         }
         if let Some(answer) = answer {
@@ -313,9 +315,9 @@ impl Engine {
     }
 
     fn judge_departure(&mut self, node: NodeKey, out: &mut Out) -> Verdict {
-        let (now, name, departure) = (self.now.mono, self.shown(&node), &self.handover.waiting[&node]);
+        let (now, name, departure) = (self.cluster.now.mono, self.cluster.shown(&node), &self.handover.waiting[&node]);
         let (waited, how, id) = (now.since(departure.since), departure.how, departure.id);
-        if !self.cluster.is_member(&node) {
+        if !self.cluster.nodes.is_member(&node) {
             return Verdict::Go;
         }
         if departure.is_cancelled {
@@ -325,7 +327,7 @@ impl Engine {
             ));
         }
         // The user has confirmed the loss of the volumes that were there before.
-        if let Some(instance) = self.arrivals(&node).next().filter(|_| self.is_up(&node)) {
+        if let Some(instance) = self.arrivals(&node).next().filter(|_| self.cluster.is_up(&node)) {
             let text = format!("`{name}` stays a member: the volumes of `{instance}` are on their way there");
             let hint = "wait until they have arrived and move them again, or cancel the move or restore";
             return Verdict::Refuse(Refusal::new(RefusalCode::Conflict, text).hint(hint));
@@ -342,7 +344,8 @@ impl Engine {
             vote => vote,
         };
         // Without a leader, concurrent departures are known only from their announcements.
-        let is_ordered = (self.runs.runner().is_upgraded() || self.all_support(Feature::UpgradedLedger))
+        let is_ordered = (self.cluster.runs.runner().is_upgraded()
+            || self.cluster.all_support(Feature::UpgradedLedger))
             && (leaderless_for.is_none() || is_electing);
         let mut pending = match self.pending_for(node, is_ordered) {
             Ok(pending) => pending,
@@ -374,7 +377,7 @@ impl Engine {
 
     /// What a departure still waits for, apart from the vote. Fails if something would be lost.
     fn pending_for(&mut self, node: NodeKey, is_ordered: bool) -> Result<Vec<String>, Refusal> {
-        let (now, departure, announced) = (self.now.mono, &self.handover.waiting[&node], self.departing());
+        let (now, departure, announced) = (self.cluster.now.mono, &self.handover.waiting[&node], self.departing());
         let (earlier, known_from, asked_from) = match &departure.order {
             Order::Entered { index, at, earlier } if !bug!(DeparturesNotOrdered) => (earlier.clone(), *index, *at),
             _ if is_ordered => ([node].into(), 0, departure.since),
@@ -382,32 +385,34 @@ impl Engine {
         };
         let announced = if bug!(DeparturesNotOrdered) { BTreeSet::new() } else { announced };
         let absentees = Absentees { node, earlier: &earlier, announced: &announced };
-        if self.cluster.members().keys().all(|member| earlier.contains(member)) {
-            let text = format!("cannot remove `{}`: all other members are leaving", self.shown(&node));
+        if self.cluster.nodes.members().keys().all(|member| earlier.contains(member)) {
+            let text = format!("cannot remove `{}`: all other members are leaving", self.cluster.shown(&node));
             return Err(Refusal::new(RefusalCode::Conflict, text));
         }
         let (none, survey) = (Survey::default(), departure.survey.as_ref().filter(|(asked, _)| *asked >= asked_from));
         let copies = self.last_copies(&absentees, survey.map_or(&none, |(_, survey)| survey));
-        if let Some(refusal) = self.refusal_for_loss(&node, &copies) {
+        if let Some(refusal) = self.cluster.refusal_for_loss(&node, &copies) {
             return Err(refusal);
         }
         let mut pending: Vec<String> =
             copies.iter().map(|one| format!("`{}` has no other copy", one.subject)).collect();
         // The blobs of jobs are known from the renewals.
-        let is_informed = survey.is_some() && self.runs.runner().known() >= known_from && self.demand.knows_jobs();
-        if !self.caught_up || !self.copies.is_known() || (is_ordered && !is_informed) {
+        let is_informed =
+            survey.is_some() && self.cluster.runs.runner().known() >= known_from && self.cluster.demand.knows_jobs();
+        if !self.cluster.caught_up || !self.cluster.copies.is_known() || (is_ordered && !is_informed) {
             pending.push("this node does not know yet what depends on it".to_owned());
         }
-        if node == self.me && !self.is_catalog_handed_over() {
+        if node == self.cluster.me && !self.is_catalog_handed_over() {
             pending.push("no other member has confirmed its changes to the catalog".to_owned());
         }
         let mut work: Vec<String> = survey.iter().flat_map(|(_, it)| &it.on_node).map(ToString::to_string).collect();
-        if work.is_empty() && node == self.me && self.attempted().next().is_some() {
+        if work.is_empty() && node == self.cluster.me && self.cluster.attempted().next().is_some() {
             work.push("a job".to_owned());
         }
         let waits_for_work = departure.how.waits_for_work && !work.is_empty();
         pending.extend(work.iter().filter(|_| waits_for_work).map(|work| format!("{work} has not finished")));
-        let missing = if self.is_up(&node) && !bug!(BlobsNotHandedOver) { self.missing_copies(&absentees) } else { 0 };
+        let missing =
+            if self.cluster.is_up(&node) && !bug!(BlobsNotHandedOver) { self.missing_copies(&absentees) } else { 0 };
         let Some(departure) = self.handover.waiting.get_mut(&node) else { return Ok(pending) };
         departure.waits_for_work |= waits_for_work;
         if missing < departure.missing.0 {
@@ -419,7 +424,9 @@ impl Engine {
         }
         Ok(pending)
     }
+}
 
+impl ClusterState {
     fn refusal_for_loss(&self, node: &NodeKey, consequences: &[Consequence]) -> Option<Refusal> {
         let lost = consequences.iter().filter(|one| one.fate == Fate::Lost);
         let lost: Vec<String> = lost.map(|one| one.message.clone()).collect();

@@ -10,10 +10,10 @@ use narun_core::ids::{NodeKey, NodeName};
 use narun_core::time::Mono;
 use narun_crdt::roster::{Links, Subject};
 
-use super::Cluster;
-use crate::Engine;
+use super::Nodes;
 use crate::out::Out;
 use crate::view::{NodeStatus, ProblemCode};
+use crate::{ClusterState, Engine};
 
 /// How long a member may be up without a connection before that is reported. It is redialled at least every six
 /// seconds.
@@ -93,7 +93,7 @@ impl LinkWatch {
     }
 
     /// The current connection problems, or `None` if nothing can have changed.
-    fn find(&mut self, now: Mono, me: &NodeKey, cluster: &Cluster) -> Option<Links> {
+    fn find(&mut self, now: Mono, me: &NodeKey, cluster: &Nodes) -> Option<Links> {
         if !std::mem::take(&mut self.changed) && self.due.is_none_or(|due| due > now) {
             return None;
         }
@@ -129,31 +129,33 @@ impl LinkWatch {
     }
 }
 
-fn is_up(cluster: &Cluster, key: &NodeKey) -> bool {
+fn is_up(cluster: &Nodes, key: &NodeKey) -> bool {
     matches!(cluster.status(key).0, NodeStatus::Alive | NodeStatus::Suspect)
 }
 
 impl Engine {
     /// Reports this node's connection problems when they change.
     pub(crate) fn settle_links(&mut self, out: &mut Out) {
-        if !self.cluster.is_member(&self.me) {
+        if !self.cluster.nodes.is_member(&self.cluster.me) {
             return;
         }
-        let Some(links) = self.links.find(self.now.mono, &self.me, &self.cluster) else { return };
-        let before = self.known.links().get(&self.me).cloned().unwrap_or_default();
+        let Some(links) = self.links.find(self.cluster.now.mono, &self.cluster.me, &self.cluster.nodes) else { return };
+        let before = self.cluster.reports.links().get(&self.cluster.me).cloned().unwrap_or_default();
         if links != before {
             let wrong = Some(&links).filter(|links| **links != Links::default());
-            self.say(Subject::links(), wrong, out);
+            self.publish(Subject::links(), wrong, out);
         }
     }
+}
 
+impl ClusterState {
     /// Connection problems between members that are up: member, code, message and hint. Each is listed for both ends.
     pub(crate) fn link_problems(&self) -> Vec<(NodeName, ProblemCode, String, &'static str)> {
         let (mut missing, mut failing) = (BTreeMap::new(), BTreeMap::new());
         // The last report of a node that is down is stale.
-        let reports = self.known.links().iter().filter(|(key, _)| is_up(&self.cluster, key));
+        let reports = self.reports.links().iter().filter(|(key, _)| is_up(&self.nodes, key));
         for (reporter, links) in reports {
-            let up: Vec<NodeKey> = links.missing.iter().filter(|peer| is_up(&self.cluster, peer)).copied().collect();
+            let up: Vec<NodeKey> = links.missing.iter().filter(|peer| is_up(&self.nodes, peer)).copied().collect();
             for (peers, pairs) in [(&up, &mut missing), (&links.failing, &mut failing)] {
                 for peer in peers {
                     let (Some(one), Some(other)) = (self.name_of(reporter), self.name_of(peer)) else { continue };
@@ -201,7 +203,7 @@ mod tests {
     }
 
     /// Two members, both up.
-    fn cluster() -> Cluster {
+    fn cluster() -> Nodes {
         let admission = |key: NodeKey| Admission {
             cluster: ClusterId([1; 32]),
             key,
@@ -212,7 +214,7 @@ mod tests {
             addresses: Vec::new(),
             role: Role::MEMBER,
         };
-        let mut cluster = Cluster::new(ME, at(0));
+        let mut cluster = Nodes::new(ME, at(0));
         cluster.set_members(at(0), &[ME, OTHER].map(|key| (key, admission(key))).into());
         let alive = Believed { boot_id: 1 << 24, incarnation: 0, liveness: Liveness::Alive };
         cluster.observe(at(0), &BTreeMap::from([(OTHER, alive)]));

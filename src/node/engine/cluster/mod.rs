@@ -61,7 +61,7 @@ pub enum Availability {
 }
 
 /// The cluster's members as seen by one node.
-pub struct Cluster {
+pub struct Nodes {
     me: NodeKey,
     started: Mono,
     members: BTreeMap<NodeKey, Admission>,
@@ -72,7 +72,7 @@ pub struct Cluster {
     due: Option<Mono>,
 }
 
-impl Cluster {
+impl Nodes {
     /// Creates a cluster in which only this node is known.
     pub fn new(me: NodeKey, now: Now) -> Self {
         Self {
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Each member's availability and highest boot counter.
-    pub fn standings(&self, now: Mono) -> Vec<(NodeKey, Availability, u64)> {
+    pub fn availabilities(&self, now: Mono) -> Vec<(NodeKey, Availability, u64)> {
         self.seen.iter().map(|(key, seen)| (*key, self.membership_proof_of(now, seen), seen.boot)).collect()
     }
 
@@ -305,7 +305,7 @@ mod tests {
     fn one_that_was_never_heard_of_is_down_after_its_grace_and_stays_down() {
         let now = |seconds: u64| Now { mono: Mono(seconds * 1_000), wall: Wall(seconds * 1_000) };
         let [me, other] = [1, 2].map(|byte| NodeKey([byte; 32]));
-        let mut cluster = Cluster::new(me, now(1));
+        let mut cluster = Nodes::new(me, now(1));
         cluster.set_members(now(1), &BTreeMap::from([(me, admission(me, "n1")), (other, admission(other, "n2"))]));
         let believed = BTreeMap::new();
         assert!(!cluster.observe(now(10), &believed));

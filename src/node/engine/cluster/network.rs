@@ -13,12 +13,12 @@ use narun_gossip_core::sync::{self, Offer, Roots};
 
 use super::addresses::to_dial;
 use super::reports::About;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::{Effect, Table};
 use crate::out::Out;
 use crate::restore::BOOT;
 use crate::services::programs;
+use crate::{ClusterState, Engine};
 
 /// The kinds of rejected messages, which are counted separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,12 +51,12 @@ impl Engine {
         match event {
             NetworkEvent::Connected(key) => {
                 self.look_back();
-                self.cluster.connect(key);
+                self.cluster.nodes.connect(key);
                 // Binaries without a reachable holder may have become available.
                 self.dirty.copies |= self.membership.peers().is_none();
-                if self.cluster.connected().contains(&key) {
-                    self.links.connected(self.now.mono, key);
-                    self.membership.connect(self.now.mono, key);
+                if self.cluster.nodes.connected().contains(&key) {
+                    self.links.connected(self.cluster.now.mono, key);
+                    self.membership.connect(self.cluster.now.mono, key);
                     if self.membership.peers().is_none() {
                         self.start_syncing(key, out);
                     }
@@ -65,18 +65,18 @@ impl Engine {
             NetworkEvent::Reached { node, addresses } => self.reached_at(node, addresses, out),
             NetworkEvent::Moved(addresses) => self.moved(addresses),
             NetworkEvent::Broken(key) => {
-                self.cluster.disconnect(&key);
-                self.links.broken(self.now.mono, &key, self.cluster.boot(&key));
-                self.membership.break_off(self.now.mono, key);
+                self.cluster.nodes.disconnect(&key);
+                self.links.broken(self.cluster.now.mono, &key, self.cluster.nodes.boot(&key));
+                self.membership.break_off(self.cluster.now.mono, key);
             }
             // If the member stays up and unconnected, this node reports that, and the member dials this node.
-            NetworkEvent::Unreachable(key) => self.cluster.connections.hold(self.now.mono, key),
+            NetworkEvent::Unreachable(key) => self.cluster.nodes.connections.hold(self.cluster.now.mono, key),
             NetworkEvent::ShutOut(key) => self.shut_out_by(key, out),
             NetworkEvent::MembershipProof(statements) => self.receive_membership_proof(&statements, out),
             NetworkEvent::Message { from, bytes } => {
-                if !self.cluster.is_member(&from) {
+                if !self.cluster.nodes.is_member(&from) {
                     // Messages from a member that was just removed may still be in flight.
-                    if !self.is_gone(&from) {
+                    if !self.cluster.is_gone(&from) {
                         self.refuse(from, Refused::NotAMember);
                     }
                     return;
@@ -91,15 +91,15 @@ impl Engine {
     }
 
     pub(crate) fn refuse(&mut self, from: NodeKey, kind: Refused) {
-        let (count, last) = self.refused.entry((from, kind)).or_insert((0, self.now.mono));
-        (*count, *last) = (*count + 1, self.now.mono);
+        let (count, last) = self.refused.entry((from, kind)).or_insert((0, self.cluster.now.mono));
+        (*count, *last) = (*count + 1, self.cluster.now.mono);
         self.dirty.problems = true;
     }
 
     fn receive(&mut self, from: NodeKey, message: Message, out: &mut Out) {
         match message {
             Message::Swim(bytes) => {
-                if !self.membership.receive(self.now.mono, from, &bytes) {
+                if !self.membership.receive(self.cluster.now.mono, from, &bytes) {
                     self.refuse(from, Refused::SwimMessage);
                 }
             }
@@ -107,16 +107,16 @@ impl Engine {
                 if let Some(said) = you {
                     self.hear_own_boot(said.boot(), false, out);
                 }
-                self.membership.receive_hello(self.now.mono, from, boot_id, incarnation, you);
+                self.membership.receive_hello(self.cluster.now.mono, from, boot_id, incarnation, you);
             }
-            Message::Probe { is_neighbor } => self.membership.receive_probe(self.now.mono, from, is_neighbor),
+            Message::Probe { is_neighbor } => self.membership.receive_probe(self.cluster.now.mono, from, is_neighbor),
             Message::Probed => self.membership.receive_probed(from),
             Message::Digest(digest) => self.membership.receive_digest(from, digest),
-            Message::States { states, renew } => self.membership.receive_states(self.now.mono, &states, &renew),
+            Message::States { states, renew } => self.membership.receive_states(self.cluster.now.mono, &states, &renew),
             Message::Update { news, acknowledge } => self.receive_update(from, &news, acknowledge, out),
             Message::Relay { news, stretch } => self.relay_update(from, &news, &stretch, out),
             Message::Heard(names) => {
-                if let Some(ask) = self.dissemination.heard(self.now.mono, from, &names) {
+                if let Some(ask) = self.dissemination.heard(self.cluster.now.mono, from, &names) {
                     out.send(from, &ask);
                 }
             }
@@ -127,37 +127,45 @@ impl Engine {
                 }
             }
             Message::Roots { catalog, roster } => {
-                if roster == self.roster.tree().root() {
+                if roster == self.cluster.roster.tree().root() {
                     self.catch_up();
                 }
                 self.compare_for_departure(from, catalog, out);
-                if self.membership.peers().is_none() && !self.cluster.connected().contains(&from) {
+                if self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from) {
                     // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });
-                } else if self.rounds.goes_on(self.now.mono, self.me, from) {
-                    answer(from, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
+                } else if self.rounds.goes_on(self.cluster.now.mono, self.cluster.me, from) {
+                    answer(
+                        from,
+                        sync::compare_roots(&self.cluster.catalog, &self.cluster.roster, (&catalog, &roster)),
+                        out,
+                    );
                 }
             }
             Message::Buckets { which, hashes } => {
                 self.rounds.answered(&from);
-                answer(from, sync::compare_buckets(&self.catalog, &self.roster, which, &hashes), out);
+                answer(from, sync::compare_buckets(&self.cluster.catalog, &self.cluster.roster, which, &hashes), out);
             }
             Message::Documents { buckets, states } => {
                 let offer = self.offer();
                 if offer == Offer::WhatBothHold {
-                    answer(from, sync::withheld(&self.catalog, &buckets, &states), out);
+                    answer(from, sync::withheld(&self.cluster.catalog, &buckets, &states), out);
                 }
-                answer(from, sync::compare_documents(&self.catalog, &buckets, &states, offer), out);
+                answer(from, sync::compare_documents(&self.cluster.catalog, &buckets, &states, offer), out);
             }
             Message::Records { buckets, states } => {
-                if !sync::lacks_records(&self.roster, &states) {
+                if !sync::lacks_records(&self.cluster.roster, &states) {
                     self.catch_up();
                 }
-                answer(from, sync::compare_records(&self.roster, &buckets, &states), out);
+                answer(from, sync::compare_records(&self.cluster.roster, &buckets, &states), out);
             }
             Message::Want { documents, records } => {
                 let offer = self.offer();
-                answer(from, sync::supply(&self.catalog, &self.roster, &documents, &records, offer), out);
+                answer(
+                    from,
+                    sync::supply(&self.cluster.catalog, &self.cluster.roster, &documents, &records, offer),
+                    out,
+                );
             }
             Message::Repair { documents, records, more } => self.receive_repair(from, &documents, &records, more, out),
             Message::Forgotten(tombstones) => self.receive_forgotten(from, tombstones, out),
@@ -182,40 +190,25 @@ impl Engine {
                 // Do not relay it: the relaying node would be blamed for it.
                 return self.dissemination.refuse(bytes);
             }
-            self.dissemination.receive(self.now.mono, bytes);
+            self.dissemination.receive(self.cluster.now.mono, bytes);
         }
         self.dissemination.sent_by(from, bytes);
         if acknowledge {
-            self.acknowledge_update(from, bytes, out);
+            self.cluster.acknowledge_update(from, bytes, out);
         }
     }
 
     /// Applies an update and relays it without waiting for the disk, since another node vouches for its content.
     fn relay_update(&mut self, from: NodeKey, bytes: &[u8], stretch: &Stretch, out: &mut Out) {
         self.receive_update(from, bytes, false, out);
-        let connected = self.cluster.connected();
+        let connected = self.cluster.nodes.connected();
         for (to, message) in self.dissemination.relay(&mut self.rng, connected, from, bytes, stretch) {
             out.send(to, &message);
         }
     }
 
-    /// Acknowledges an update once it is on this node's disk. An update with missing dependencies is dropped, and is
-    /// sent again after this node has received them.
-    fn acknowledge_update(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
-        match minicbor::decode::<Update>(bytes) {
-            Ok(Update::Document(delta)) if !self.catalog.contains(&delta) => {
-                out.send(from, &sync::roots(&self.catalog, &self.roster));
-            }
-            Ok(_) => {
-                let id = narun_gossip_core::message::UpdateId::of(bytes);
-                out.send_when_durable(from, &Message::Acknowledge(id));
-            }
-            Err(_) => {}
-        }
-    }
-
     fn receive_repair(&mut self, from: NodeKey, documents: &[DocDelta], records: &[Signed], more: bool, out: &mut Out) {
-        let roots = |engine: &Self| (engine.catalog.tree().root(), engine.roster.tree().root());
+        let roots = |engine: &Self| (engine.cluster.catalog.tree().root(), engine.cluster.roster.tree().root());
         let before = self.membership.peers().map(|_| roots(self));
         // Documents first: they may admit members whose records are in the same message.
         for delta in documents {
@@ -227,11 +220,11 @@ impl Engine {
         if before.is_some_and(|before| before != roots(self)) {
             // The other peers probably lack the same, and are not connected to the sender.
             for peer in self.membership.peers().into_iter().flatten().filter(|peer| **peer != from) {
-                self.rounds.hurry(self.now.mono, *peer);
+                self.rounds.hurry(self.cluster.now.mono, *peer);
             }
         }
         if more {
-            out.send(from, &sync::roots(&self.catalog, &self.roster));
+            out.send(from, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
         } else if !records.is_empty() {
             self.catch_up();
         }
@@ -239,10 +232,10 @@ impl Engine {
 
     /// Marks this node as having caught up with what the others reported while it was down.
     pub(crate) fn catch_up(&mut self) {
-        if !std::mem::replace(&mut self.caught_up, true) {
+        if !std::mem::replace(&mut self.cluster.caught_up, true) {
             self.dirty.copies = true;
-            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
-            self.dirty.services.extend(self.known.reported_services().cloned());
+            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
+            self.dirty.services.extend(self.cluster.reports.reported_services().cloned());
         }
     }
 
@@ -252,11 +245,11 @@ impl Engine {
             self.refuse(from, Refused::Document);
             return false;
         }
-        if self.is_made_up(delta) {
+        if self.cluster.is_made_up(delta) {
             self.refuse(from, Refused::ForgedStatement);
             return false;
         }
-        match self.catalog.merge(delta) {
+        match self.cluster.catalog.merge(delta) {
             Err(_) => {
                 self.refuse(from, Refused::Document);
                 return false;
@@ -269,8 +262,8 @@ impl Engine {
             }
             Ok(Merged::Shortened) => {
                 self.document_changed(&delta.key, out);
-                if self.has_members_without(Feature::BoundedHistory)
-                    && let Some(whole) = self.catalog.since(&DocState::nothing(delta.key.clone()))
+                if self.cluster.has_members_without(Feature::BoundedHistory)
+                    && let Some(whole) = self.cluster.catalog.since(&DocState::nothing(delta.key.clone()))
                 {
                     self.spread_once(whole, out);
                 }
@@ -278,11 +271,11 @@ impl Engine {
             Ok(Merged::Outdated) => {
                 // The update may have been overtaken in transit. The sender requests the newer document only if it
                 // still lacks it.
-                let states = vec![self.catalog.state(&delta.key)];
+                let states = vec![self.cluster.catalog.state(&delta.key)];
                 out.send(from, &Message::Documents { buckets: Vec::new(), states });
             }
             Ok(Merged::Forgotten) => {
-                let tombstones = sync::tombstone(&self.catalog, &delta.key).into_iter().collect();
+                let tombstones = sync::tombstone(&self.cluster.catalog, &delta.key).into_iter().collect();
                 out.send(from, &Message::Forgotten(tombstones));
             }
         }
@@ -291,18 +284,18 @@ impl Engine {
 
     /// Applies a record. Returns false if it was tampered with.
     pub(crate) fn take_record(&mut self, from: NodeKey, signed: &Signed, out: &mut Out) -> bool {
-        match self.roster.take(&*self.config.signatures, signed) {
+        match self.cluster.roster.take(&*self.cluster.config.signatures, signed) {
             Taken::Stale => {}
             Taken::Forged => {
                 self.refuse(from, Refused::ForgedRecord);
                 return false;
             }
-            Taken::New(record) if !self.cluster.is_member(&record.node) => {
+            Taken::New(record) if !self.cluster.nodes.is_member(&record.node) => {
                 // The node's admission may be on its way here, or its removal on its way to the sender.
-                self.roster.remove_node(&record.node);
+                self.cluster.roster.remove_node(&record.node);
                 self.keep_early(&record.node, &record.subject, signed);
             }
-            Taken::New(record) if record.node == self.me => {
+            Taken::New(record) if record.node == self.cluster.me => {
                 // An earlier boot wrote this record and lost it. Applying it makes this boot publish the current state.
                 self.hear_own_boot(record.stamp.boot, true, out);
                 self.record_known(&record);
@@ -320,8 +313,8 @@ impl Engine {
     /// back. `is_unseen` means that their record is new to this node, so it comes from another boot even if the counter
     /// equals the current one.
     fn hear_own_boot(&mut self, boot: u64, is_unseen: bool, out: &mut Out) {
-        let is_later = boot > self.boot || (is_unseen && boot == self.boot);
-        if !is_later && !(self.boot_before + 1..self.boot).contains(&boot) {
+        let is_later = boot > self.cluster.boot || (is_unseen && boot == self.cluster.boot);
+        if !is_later && !(self.boot_before + 1..self.cluster.boot).contains(&boot) {
             return;
         }
         self.boot_before = boot;
@@ -334,15 +327,15 @@ impl Engine {
     /// Raises this node's boot counter above `boot`, so that its new records win. Members know a counter at least as
     /// high as the current one if the clock was rolled back with the disk, or if a copy of this node has run.
     fn live_on_above(&mut self, boot: u64, out: &mut Out) {
-        self.boot = boot + 1;
+        self.cluster.boot = boot + 1;
         self.stamped = 0;
-        out.put(Table::Meta, BOOT, self.boot.to_be_bytes().to_vec());
-        self.membership.live_on(self.now.mono, self.boot);
+        out.put(Table::Meta, BOOT, self.cluster.boot.to_be_bytes().to_vec());
+        self.membership.live_on(self.cluster.now.mono, self.cluster.boot);
         // Republish all records.
         self.dirty.cluster = true;
         self.dirty.copies = true;
-        self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
-        self.dirty.services.extend(self.known.reported_services().cloned());
+        self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
+        self.dirty.services.extend(self.cluster.reports.reported_services().cloned());
     }
 
     fn record_known(&mut self, record: &narun_crdt::roster::Record) {
@@ -351,7 +344,7 @@ impl Engine {
         }
         self.snapshot_record_changed(record);
         self.upgrades.take(record);
-        match self.known.take(record) {
+        match self.cluster.reports.take(record) {
             About::Facts => self.dirty.cluster = true,
             About::Holdings(changed) => {
                 self.dirty.holders.extend(changed.iter().map(HashPart::of));
@@ -368,7 +361,7 @@ impl Engine {
             }
             About::Links => {
                 self.dirty.problems = true;
-                if record.node == self.me {
+                if record.node == self.cluster.me {
                     self.links.look();
                 }
             }
@@ -383,37 +376,38 @@ impl Engine {
         let mut newer = Vec::new();
         for Tombstone { key, version, mut revisions, epoch } in tombstones {
             revisions.sort_unstable();
-            let theirs = Forgotten { version, revisions, at: self.now.wall, epoch };
-            if let Some(forgotten) = self.catalog.forget_as(&key, theirs, was_away) {
+            let theirs = Forgotten { version, revisions, at: self.cluster.now.wall, epoch };
+            if let Some(forgotten) = self.cluster.catalog.forget_as(&key, theirs, was_away) {
                 let row = forgotten.row();
                 self.document_forgotten(&key, row, out);
-            } else if self.catalog.get(&key).is_some() {
+            } else if self.cluster.catalog.get(&key).is_some() {
                 newer.push(DocState::nothing(key));
             }
         }
         // These documents are known to be newer, so send them regardless of this node's offer.
-        answer(from, sync::supply(&self.catalog, &self.roster, &newer, &[], Offer::Everything), out);
+        answer(from, sync::supply(&self.cluster.catalog, &self.cluster.roster, &newer, &[], Offer::Everything), out);
     }
 
     /// Writes and gossips a record of this node. Returns true if the record changed.
-    pub(crate) fn say<T: minicbor::Encode<()>>(
+    pub(crate) fn publish<T: minicbor::Encode<()>>(
         &mut self,
         subject: Subject,
         content: Option<&T>,
         out: &mut Out,
     ) -> bool {
-        let stamp = narun_crdt::roster::Stamp { boot: self.boot, version: self.stamped + 1 };
-        let Some(signed) = self.roster.write(&*self.config.signatures, subject.clone(), stamp, content) else {
+        let stamp = narun_crdt::roster::Stamp { boot: self.cluster.boot, version: self.stamped + 1 };
+        let Some(signed) = self.cluster.roster.write(&*self.cluster.config.signatures, subject.clone(), stamp, content)
+        else {
             return false;
         };
         self.stamped += 1;
         let row = minicbor::to_vec(&signed).expect("encoding into memory cannot fail");
-        out.put(Table::Roster, &record_key(&self.me, &subject), row);
+        out.put(Table::Roster, &record_key(&self.cluster.me, &subject), row);
         let record = minicbor::decode(&signed.body).expect("it was encoded just now");
         self.record_known(&record);
         let news = Update::Record(signed).encode();
-        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
-        let (_, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, false);
+        let peers = self.membership.peers().unwrap_or(self.cluster.nodes.connected());
+        let (_, outbox) = self.dissemination.tell(self.cluster.now.mono, &mut self.rng, peers, news, false);
         for (to, message) in outbox {
             out.send(to, &message);
         }
@@ -433,11 +427,6 @@ impl Engine {
         }
     }
 
-    pub(super) fn has_members_without(&self, feature: Feature) -> bool {
-        let facts = self.cluster.members().keys().filter_map(|key| self.known.facts(key));
-        facts.into_iter().any(|facts| !feature.is_in(&facts.version))
-    }
-
     pub(crate) fn spread_document_and(
         &mut self,
         delta: DocDelta,
@@ -445,8 +434,8 @@ impl Engine {
         out: &mut Out,
     ) -> narun_gossip_core::message::UpdateId {
         let news = Update::Document(delta).encode();
-        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
-        let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, acknowledge);
+        let peers = self.membership.peers().unwrap_or(self.cluster.nodes.connected());
+        let (id, outbox) = self.dissemination.tell(self.cluster.now.mono, &mut self.rng, peers, news, acknowledge);
         for (to, message) in outbox {
             out.send_when_durable(to, &message);
         }
@@ -456,9 +445,9 @@ impl Engine {
     /// Resends whole documents that were compacted while a client waits for acknowledgements of a change to them. The
     /// change alone cannot be merged after compaction.
     pub(crate) fn tell_overtaken(&mut self, out: &mut Out) {
-        let epoch = |key: &DocKey| self.catalog.get(key).map(Entry::epoch);
+        let epoch = |key: &DocKey| self.cluster.catalog.get(key).map(Entry::epoch);
         for (key, epoch) in self.acks.overtaken(epoch) {
-            if let Some(whole) = self.catalog.since(&DocState::nothing(key.clone())) {
+            if let Some(whole) = self.cluster.catalog.since(&DocState::nothing(key.clone())) {
                 let news = self.spread_document_and(whole, true, out);
                 self.acks.renew(&key, epoch, news);
             }
@@ -524,18 +513,23 @@ impl Engine {
     }
 
     pub(crate) fn store_document(&mut self, key: &DocKey, out: &mut Out) {
-        let row = self.catalog.row(key).expect("a document that changed is there");
+        let row = self.cluster.catalog.row(key).expect("a document that changed is there");
         out.put(Table::Catalog, key.as_bytes(), row);
     }
 
     pub(crate) fn service_changed(&mut self, name: &ServiceName) {
-        let entry = self.catalog.get(&DocKey::service(name));
-        self.services.update(name, entry.map(|entry| entry.content()), &self.files, &self.secrets);
+        let entry = self.cluster.catalog.get(&DocKey::service(name));
+        self.cluster.services.update(
+            name,
+            entry.map(|entry| entry.content()),
+            &self.cluster.files,
+            &self.cluster.secrets,
+        );
         self.index_traffic(name);
         self.note_owner(name);
-        self.runs.set_spec(self.now.wall, name, self.services.get(name));
-        let current = self.services.get(name).map(|service| &service.current);
-        self.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
+        self.cluster.runs.set_spec(self.cluster.now.wall, name, self.cluster.services.get(name));
+        let current = self.cluster.services.get(name).map(|service| &service.current);
+        self.cluster.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
         self.dirty.services.insert(name.clone());
         self.dirty.copies = true;
         self.dirty.rows.insert(name.clone());
@@ -548,7 +542,7 @@ impl Engine {
         // of them.
         let mut before = self.peers.iter().peekable();
         let mut peers = Vec::with_capacity(self.peers.len() + 1);
-        for (key, addresses) in self.peers_now().filter(|(key, _)| *key != self.me) {
+        for (key, addresses) in self.peers_now().filter(|(key, _)| *key != self.cluster.me) {
             while before.next_if(|peer| peer.key < key).is_some() {}
             let same = before.next_if(|peer| peer.key == key);
             let same = same.filter(|peer| peer.addresses.iter().eq(addresses.iter().copied()));
@@ -565,9 +559,12 @@ impl Engine {
 
     /// The other members with their names and addresses.
     pub fn others(&self) -> Vec<(NodeName, Peer)> {
-        let others = self.peers_now().filter(|(key, _)| *key != self.me);
+        let others = self.peers_now().filter(|(key, _)| *key != self.cluster.me);
         let named = others.filter_map(|(key, addresses)| {
-            Some((self.name_of(&key)?.clone(), Peer { key, addresses: addresses.into_iter().cloned().collect() }))
+            Some((
+                self.cluster.name_of(&key)?.clone(),
+                Peer { key, addresses: addresses.into_iter().cloned().collect() },
+            ))
         });
         named.collect()
     }
@@ -575,14 +572,36 @@ impl Engine {
     /// All members and where to dial them. Uses their reported addresses, or those from their admission if they have
     /// not reported yet.
     pub(crate) fn peers_now(&self) -> impl Iterator<Item = (NodeKey, Vec<&String>)> {
-        self.cluster.members().iter().map(|(key, member)| {
+        self.cluster.nodes.members().iter().map(|(key, member)| {
             let welcomed = || self.welcomed.get(key).filter(|known| !known.is_empty());
-            let addresses = match self.known.facts(key) {
+            let addresses = match self.cluster.reports.facts(key) {
                 Some(facts) => &facts.addresses,
                 None => welcomed().unwrap_or(&member.addresses),
             };
-            (*key, to_dial(self.settings.addresses(key), self.worked.of(key), addresses))
+            (*key, to_dial(self.cluster.node_settings.addresses(key), self.reached_addresses.of(key), addresses))
         })
+    }
+}
+
+impl ClusterState {
+    /// Acknowledges an update once it is on this node's disk. An update with missing dependencies is dropped, and is
+    /// sent again after this node has received them.
+    fn acknowledge_update(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
+        match minicbor::decode::<Update>(bytes) {
+            Ok(Update::Document(delta)) if !self.catalog.contains(&delta) => {
+                out.send(from, &sync::roots(&self.catalog, &self.roster));
+            }
+            Ok(_) => {
+                let id = narun_gossip_core::message::UpdateId::of(bytes);
+                out.send_when_durable(from, &Message::Acknowledge(id));
+            }
+            Err(_) => {}
+        }
+    }
+
+    pub(super) fn has_members_without(&self, feature: Feature) -> bool {
+        let facts = self.nodes.members().keys().filter_map(|key| self.reports.facts(key));
+        facts.into_iter().any(|facts| !feature.is_in(&facts.version))
     }
 }
 

@@ -15,10 +15,10 @@ use narun_crdt::node_settings::{Drained, NodeSettings, is_address};
 use narun_crdt::roster::{HeldVolume, InstanceReport, State};
 use narun_spec::{Placement, check_label};
 
-use crate::Engine;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::services::placement::Drain;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of labels per node. They are part of its facts, which every node stores.
 pub(crate) const LABELS_MAX: usize = 64;
@@ -30,11 +30,11 @@ type Answer = Result<Response, Refusal>;
 
 /// All nodes' settings.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
+pub(crate) struct NodeSettingsTable {
     of: BTreeMap<NodeKey, NodeSettings>,
 }
 
-impl Settings {
+impl NodeSettingsTable {
     /// Applies a node's current document. Settings from a later version that this one cannot read count as absent.
     fn update(&mut self, node: NodeKey, content: Option<&Content>) {
         let body = content.filter(|content| content.deleted_at.is_none());
@@ -91,12 +91,12 @@ impl Engine {
         if let Some(both) = remove.iter().find(|key| set.contains_key(*key)) {
             return Err(invalid(format!("the label `{both}` cannot be both set and removed at once")));
         }
-        let node = self.member(name)?.key;
-        let reported = match node == self.me {
-            true => Some(&self.config.labels),
-            false => self.known.facts(&node).map(|facts| &facts.labels),
+        let node = self.cluster.member(name)?.key;
+        let reported = match node == self.cluster.me {
+            true => Some(&self.cluster.config.labels),
+            false => self.cluster.reports.facts(&node).map(|facts| &facts.labels),
         };
-        let mut after = self.settings_of(&node);
+        let mut after = self.cluster.settings_of(&node);
         let before = after.labels.clone();
         for key in remove {
             // No removal needs to be recorded for a label that the node is known not to have.
@@ -126,8 +126,8 @@ impl Engine {
             let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
             return Err(Refusal::new(RefusalCode::Limit, text));
         }
-        let node = self.member(name)?.key;
-        let mut settings = self.settings_of(&node);
+        let node = self.cluster.member(name)?.key;
+        let mut settings = self.cluster.settings_of(&node);
         let changed = settings.addresses != addresses;
         if changed {
             settings.addresses = addresses;
@@ -137,19 +137,20 @@ impl Engine {
     }
 
     pub(crate) fn drain_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
-        let node = self.member(name)?.key;
-        let mut settings = self.settings_of(&node);
+        let node = self.cluster.member(name)?.key;
+        let mut settings = self.cluster.settings_of(&node);
         let changed = settings.drained.is_none();
         if changed {
-            settings.drained = Some(Drained { since: self.now.wall, asked_at: self.config.name.to_string() });
+            settings.drained =
+                Some(Drained { since: self.cluster.now.wall, asked_at: self.cluster.config.name.to_string() });
             self.write_settings(&node, settings, out);
         }
         Ok(Response::NodeSet { changed })
     }
 
     pub(crate) fn uncordon_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
-        let node = self.member(name)?.key;
-        let mut settings = self.settings_of(&node);
+        let node = self.cluster.member(name)?.key;
+        let mut settings = self.cluster.settings_of(&node);
         self.handover.cancel(&node);
         let changed = settings.drained.take().is_some();
         if changed {
@@ -158,17 +159,65 @@ impl Engine {
         Ok(Response::NodeSet { changed })
     }
 
+    pub(crate) fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
+        let key = DocKey::node(node);
+        let settings = NodeSettings { author: self.cluster.me, at: self.cluster.now.wall, ..settings };
+        let (_, delta) = self
+            .cluster
+            .catalog
+            .put_revision(&key, self.cluster.actor(), |number| NodeSettings { number, ..settings }.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+
+    /// Applies a change of a node's document.
+    pub(crate) fn node_settings_changed(&mut self, node: NodeKey) {
+        let entry = self.cluster.catalog.get(&DocKey::node(&node));
+        let was_drained = self.cluster.node_settings.drained(&node).is_some();
+        self.cluster.node_settings.update(node, entry.map(|entry| entry.content()));
+        if was_drained && self.cluster.node_settings.drained(&node).is_none() {
+            self.handover.cancel(&node);
+        }
+        self.dirty.cluster = true;
+    }
+
+    /// Recomputes the progress of each drain. If any changed, marks all services dirty, since node-bound instances are
+    /// affected.
+    pub(crate) fn settle_drains(&mut self) {
+        // This runs every turn, so it must not scan all members.
+        let drained = self
+            .cluster
+            .node_settings
+            .of
+            .iter()
+            .filter(|(_, settings)| settings.drained.is_some())
+            .map(|(node, _)| node);
+        let stopping =
+            self.cluster.reports.stopping().iter().chain([&self.cluster.me]).filter(|node| self.is_stopping(node));
+        let members = drained.chain(stopping).filter(|node| self.cluster.nodes.is_member(node));
+        let drains: BTreeMap<NodeKey, Drain> = members
+            .map(|node| (*node, if self.cluster.has_movable(node) { Drain::Moving } else { Drain::Empty }))
+            .collect();
+        if drains != self.cluster.drains {
+            self.cluster.drains = drains;
+            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
+            self.dirty.view = true;
+        }
+    }
+}
+
+impl ClusterState {
     /// Looks up a member by name. The refusal lists the existing names.
     pub(crate) fn member(&self, name: &NodeName) -> Result<&Admission, Refusal> {
-        self.cluster.by_name(name).ok_or_else(|| {
-            let names: Vec<&str> = self.cluster.members().values().map(|member| member.name.as_str()).collect();
+        self.nodes.by_name(name).ok_or_else(|| {
+            let names: Vec<&str> = self.nodes.members().values().map(|member| member.name.as_str()).collect();
             Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
                 .hint(format!("its nodes are: {}", names.join(", ")))
         })
     }
 
     pub(crate) fn settings_of(&self, node: &NodeKey) -> NodeSettings {
-        self.settings.of.get(node).cloned().unwrap_or_else(|| NodeSettings {
+        self.node_settings.of.get(node).cloned().unwrap_or_else(|| NodeSettings {
             number: 0,
             labels: BTreeMap::new(),
             drained: None,
@@ -179,42 +228,6 @@ impl Engine {
             purged: Vec::new(),
             undeleted: Vec::new(),
         })
-    }
-
-    pub(crate) fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
-        let key = DocKey::node(node);
-        let settings = NodeSettings { author: self.me, at: self.now.wall, ..settings };
-        let (_, delta) =
-            self.catalog.put_revision(&key, self.actor(), |number| NodeSettings { number, ..settings }.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-    }
-
-    /// Applies a change of a node's document.
-    pub(crate) fn node_settings_changed(&mut self, node: NodeKey) {
-        let entry = self.catalog.get(&DocKey::node(&node));
-        let was_drained = self.settings.drained(&node).is_some();
-        self.settings.update(node, entry.map(|entry| entry.content()));
-        if was_drained && self.settings.drained(&node).is_none() {
-            self.handover.cancel(&node);
-        }
-        self.dirty.cluster = true;
-    }
-
-    /// Recomputes the progress of each drain. If any changed, marks all services dirty, since node-bound instances are
-    /// affected.
-    pub(crate) fn settle_drains(&mut self) {
-        // This runs every turn, so it must not scan all members.
-        let drained = self.settings.of.iter().filter(|(_, settings)| settings.drained.is_some()).map(|(node, _)| node);
-        let stopping = self.known.stopping().iter().chain([&self.me]).filter(|node| self.is_stopping(node));
-        let members = drained.chain(stopping).filter(|node| self.cluster.is_member(node));
-        let drains: BTreeMap<NodeKey, Drain> =
-            members.map(|node| (*node, if self.has_movable(node) { Drain::Moving } else { Drain::Empty })).collect();
-        if drains != self.drains {
-            self.drains = drains;
-            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
-            self.dirty.view = true;
-        }
     }
 
     /// A node's drain progress.
@@ -229,9 +242,9 @@ impl Engine {
             // A finished instance stays where it is and does not hold up the drain.
             let is_over =
                 |one: &InstanceReport| one.state() == State::Finished && one.launch_hash == service.current.launch_hash;
-            self.known.report(name, node).is_some_and(|report| !report.instances.iter().all(is_over))
+            self.reports.report(name, node).is_some_and(|report| !report.instances.iter().all(is_over))
         };
-        self.known.services_of(node).any(goes)
+        self.reports.services_of(node).any(goes)
     }
 }
 

@@ -32,17 +32,17 @@ impl Engine {
 
     /// Whether a member is about to stop.
     pub(crate) fn is_stopping(&self, node: &NodeKey) -> bool {
-        if *node == self.me {
+        if *node == self.cluster.me {
             return self.shutdown_drain != ShutdownDrain::No || self.handover.waits_for_work(node);
         }
-        self.known.stopping().contains(node) && self.cluster.status(node).0 != NodeStatus::Down
+        self.cluster.reports.stopping().contains(node) && self.cluster.nodes.status(node).0 != NodeStatus::Down
     }
 
     /// Responds once no local instance is waiting for its successor on another node.
     pub(crate) fn settle_shutdown_drain(&mut self, out: &mut Out) {
         let ShutdownDrain::Until(request) = self.shutdown_drain else { return };
-        let here: Vec<&ServiceName> = self.instances.services().collect();
-        if here.into_iter().all(|name| self.lingering(name).is_empty() && !self.instances.is_leaving(name)) {
+        let here: Vec<&ServiceName> = self.cluster.instances.services().collect();
+        if here.into_iter().all(|name| self.lingering(name).is_empty() && !self.cluster.instances.is_leaving(name)) {
             self.shutdown_drain = ShutdownDrain::Done;
             out.reply(request, Ok(Response::NodeSet { changed: true }));
         }

@@ -17,10 +17,10 @@ use narun_crdt::trust::{ADMISSIONS_MAX, Gone, Trust};
 use narun_gossip_core::event::Admit;
 use narun_gossip_core::message::{Message, Update, UpdateId};
 
-use crate::Engine;
 use crate::effect::{Effect, Response, Table};
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::{ClusterState, Engine};
 
 /// The row that records that this node is no longer a member, and why.
 pub(crate) const GONE: &[u8] = b"gone";
@@ -71,22 +71,316 @@ impl Engine {
 
     /// Reads all revisions, not only the current one, because two nodes may have removed a third concurrently.
     pub(crate) fn read_statements(&mut self, key: &DocKey) {
-        let content = self.catalog.get(key).map(|entry| entry.content());
+        let content = self.cluster.catalog.get(key).map(|entry| entry.content());
         for body in content.into_iter().flat_map(|content| content.revisions.values()) {
             if let Ok(signed) = minicbor::decode::<Signed>(body) {
-                self.trust_state.trust.take(&*self.config.signatures, &signed);
+                self.cluster.trust_state.trust.take(&*self.cluster.config.signatures, &signed);
             }
         }
     }
 
     /// Reads the statements that the join server sent when this node joined.
     pub(crate) fn read_welcome(&mut self) {
-        let welcome = self.config.welcome.iter();
+        let welcome = self.cluster.config.welcome.iter();
         for signed in welcome.flat_map(|welcome| welcome.admissions.iter().chain(&welcome.removals)) {
-            self.trust_state.trust.take(&*self.config.signatures, signed);
+            self.cluster.trust_state.trust.take(&*self.cluster.config.signatures, signed);
         }
     }
 
+    /// Recomputes the members.
+    pub(crate) fn refresh_members(&mut self, out: &mut Out) {
+        let verdict = self.cluster.trust_state.trust.verdict();
+        let changed = self.cluster.nodes.set_members(self.cluster.now, &verdict.members);
+        if self.cluster.trust_state.gone != verdict.gone {
+            let before = std::mem::replace(&mut self.cluster.trust_state.gone, verdict.gone.clone());
+            let is_new = |key: &&NodeKey| **key != self.cluster.me && !before.contains_key(*key);
+            let newly: Vec<NodeKey> = self.cluster.trust_state.gone.keys().filter(is_new).copied().collect();
+            for key in newly {
+                self.forget_node(&key, out);
+            }
+        }
+        if let Some(gone) = self.cluster.trust_state.gone.get(&self.cluster.me)
+            && self.cluster.trust_state.end.is_none()
+        {
+            self.begin_end(gone.clone(), None, out);
+        }
+        if changed {
+            self.membership.set_members(self.cluster.now.mono, self.cluster.nodes.members().keys().copied().collect());
+            self.dirty.cluster = true;
+            self.dirty.view = true;
+        }
+    }
+
+    /// Computes the members after a restore. The consequences of each removal were persisted with it.
+    pub(crate) fn refresh_restored(&mut self) {
+        let verdict = self.cluster.trust_state.trust.verdict();
+        for key in verdict.gone.keys() {
+            self.cluster.roster.remove_node(key);
+            self.cluster.reports.forget(key);
+        }
+        self.cluster.trust_state.gone.clone_from(&verdict.gone);
+        self.cluster.nodes.set_members(self.cluster.now, &verdict.members);
+        self.membership.set_members(self.cluster.now.mono, self.cluster.nodes.members().keys().copied().collect());
+    }
+
+    /// Drops everything that a node reported.
+    fn forget_node(&mut self, key: &NodeKey, out: &mut Out) {
+        let subjects: Vec<Subject> = self.cluster.roster.subjects_of(key).cloned().collect();
+        self.dirty.services.extend(subjects.iter().filter_map(Subject::as_service));
+        self.dirty.copies = true;
+        for subject in subjects {
+            out.remove(Table::Roster, &record_key(key, &subject));
+        }
+        self.cluster.roster.remove_node(key);
+        self.cluster.reports.forget(key);
+        self.reached_addresses.forget(key, out);
+        self.refused.retain(|(node, _), _| node != key);
+    }
+
+    /// Buffers a record until its node is admitted. Drops it if the node was removed.
+    pub(crate) fn keep_early(&mut self, key: &NodeKey, subject: &Subject, signed: &Signed) {
+        let space = self.cluster.trust_state.early.len() < EARLY_MAX;
+        if space && !self.cluster.trust_state.gone.contains_key(key) {
+            self.cluster.trust_state.early.insert(record_key(key, subject), signed.clone());
+        }
+    }
+
+    /// Takes the buffered records of nodes that have become members.
+    pub(crate) fn take_early(&mut self) -> Vec<Signed> {
+        let cluster = &self.cluster.nodes;
+        let is_due = |key: &Vec<u8>, _: &mut Signed| {
+            key.first_chunk::<32>().is_some_and(|node| cluster.is_member(&NodeKey(*node)))
+        };
+        self.cluster.trust_state.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
+    }
+
+    pub(crate) fn admit(&mut self, admit: &Admit, out: &mut Out) -> Answer {
+        if let Some(member) = self.cluster.nodes.members().get(&admit.key) {
+            // A retry after a lost response. The first request already consumed the ticket's use.
+            if member.name == admit.name {
+                return Ok(self.welcome(admit));
+            }
+            let text = format!("this node is already a member, named `{}`", member.name);
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun start` resumes it"));
+        }
+        if let Some(gone) = self.cluster.trust_state.gone.get(&admit.key) {
+            return Err(Refusal::new(RefusalCode::NotAllowed, gone)
+                .hint("a removed key cannot rejoin: join with an empty data directory"));
+        }
+        if let Some(other) = self.cluster.nodes.by_name(&admit.name) {
+            let text = format!("a node named `{}` has been a member since {}", admit.name, other.at);
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint(
+                "choose another name with `--name`; if that node is permanently gone, `narun node remove` frees its name",
+            ));
+        }
+        let members_max = self.cluster.config.members_max;
+        if self.cluster.nodes.members().len() >= members_max {
+            return Err(Refusal::new(
+                RefusalCode::Limit,
+                format!("the cluster is full: the limit is {members_max} members"),
+            ));
+        }
+        if self.cluster.trust_state.trust.admissions_made() >= ADMISSIONS_MAX {
+            let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
+            return Err(Refusal::new(RefusalCode::Limit, text).hint("create a new cluster and migrate to it"));
+        }
+        self.cluster.check_joining_version(&admit.version)?;
+        let (ticket, role) = self.tickets.redeem(self.cluster.now.wall, &admit.secret, out)?;
+        let admission = Admission {
+            cluster: self.cluster.config.founding.cluster(),
+            key: admit.key,
+            name: admit.name.clone(),
+            by: self.cluster.me,
+            ticket,
+            at: self.cluster.now.wall,
+            addresses: admit.addresses.clone(),
+            role,
+        };
+        let signed = Signed::new(&*self.cluster.config.signatures, ADMISSION_DOMAIN, &admission);
+        self.state(&DocKey::admission(&admit.key), &signed, out);
+        Ok(self.welcome(admit))
+    }
+
+    fn welcome(&self, admit: &Admit) -> Response {
+        let members = self.peers_now().filter(|(key, _)| *key != admit.key);
+        let peer = |(key, addresses): (NodeKey, Vec<&String>)| Peer {
+            key,
+            addresses: addresses.into_iter().cloned().collect(),
+        };
+        let members = members.map(peer).collect();
+        let (admissions, removals) = self.cluster.trust_state.trust.signed();
+        Response::Admitted(Box::new(Welcome {
+            founding: self.cluster.config.founding.clone(),
+            name: admit.name.clone(),
+            admissions,
+            members,
+            removals,
+        }))
+    }
+
+    /// Removes a member.
+    pub(crate) fn remove(&mut self, name: &NodeName, out: &mut Out) -> Answer {
+        let Some(member) = self.cluster.nodes.by_name(name).cloned() else {
+            if self.cluster.trust_state.gone.values().any(|gone| gone.name == *name) {
+                return Ok(Response::Removed { existed: false });
+            }
+            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
+                .hint("`narun node list` shows all nodes"));
+        };
+        if member.key == self.cluster.me {
+            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is this node"))
+                .hint("use `narun leave`, or remove it from another node"));
+        }
+        let delta = self.write_removal(member.key, &member.name, out);
+        self.spread_document(delta.clone(), out);
+        // Notify the removed node before disconnecting it.
+        let news = Message::Update { news: Update::Document(delta).encode(), acknowledge: false };
+        if self.cluster.nodes.connected().contains(&member.key) {
+            out.send_when_durable(member.key, &news);
+        }
+        self.refresh_members(out);
+        Ok(Response::Removed { existed: true })
+    }
+
+    /// Writes a removal, without gossiping it or updating the members.
+    fn write_removal(&mut self, key: NodeKey, name: &NodeName, out: &mut Out) -> DocDelta {
+        // Re-sign the removals that the removed node made, so that they stay valid.
+        for theirs in self.cluster.trust_state.trust.removals_by(&key) {
+            let ours = Removal { by: self.cluster.me, by_name: self.cluster.config.name.clone(), ..theirs };
+            let signed = Signed::new(&*self.cluster.config.signatures, REMOVAL_DOMAIN, &ours);
+            self.state(&DocKey::removal(&ours.key), &signed, out);
+        }
+        let removal = Removal {
+            cluster: self.cluster.config.founding.cluster(),
+            key,
+            name: name.clone(),
+            by: self.cluster.me,
+            by_name: self.cluster.config.name.clone(),
+            at: self.cluster.now.wall,
+            admissions: self.cluster.trust_state.trust.admissions_by(&key),
+        };
+        let signed = Signed::new(&*self.cluster.config.signatures, REMOVAL_DOMAIN, &removal);
+        let body = minicbor::to_vec(&signed).expect("encoding into memory cannot fail");
+        let document = DocKey::removal(&key);
+        let (_, delta) = self.cluster.catalog.put_revision(&document, self.cluster.actor(), |_| body);
+        self.store_document(&document, out);
+        self.read_statements(&document);
+        delta
+    }
+
+    /// Stores, applies and gossips a signed statement about a member.
+    fn state(&mut self, document: &DocKey, signed: &Signed, out: &mut Out) -> UpdateId {
+        let body = minicbor::to_vec(signed).expect("encoding into memory cannot fail");
+        let (_, delta) = self.cluster.catalog.put_revision(document, self.cluster.actor(), |_| body);
+        self.document_changed(document, out);
+        self.spread_document(delta, out)
+    }
+
+    /// Removes this node from the cluster permanently. Returns `None` if the response is deferred until another member
+    /// has persisted the removal.
+    pub(crate) fn leave(&mut self, id: u64, out: &mut Out) -> Option<Answer> {
+        if self.cluster.nodes.members().len() == 1 {
+            return Some(Err(Refusal::new(RefusalCode::Conflict, "this node is the only member of its cluster")
+                .hint("stop it with `narun stop`; you can then delete its data directory")));
+        }
+        if self.cluster.nodes.connected().is_empty() {
+            let text = "cannot leave: no other member is reachable to record it";
+            return Some(Err(Refusal::new(RefusalCode::Unavailable, text)
+                .hint("stop it with `narun stop`, then run `narun node remove` on another member")));
+        }
+        let name = self.cluster.config.name.clone();
+        let delta = self.write_removal(self.cluster.me, &name, out);
+        // Sent once, to all peers: a member that has received it accepts nothing more from this node.
+        let news = Update::Document(delta).encode();
+        let peers = self.membership.peers().unwrap_or(self.cluster.nodes.connected());
+        let (news, outbox) = self.dissemination.tell(self.cluster.now.mono, &mut self.rng, peers, news, true);
+        for (to, message) in outbox {
+            out.send_when_durable(to, &message);
+        }
+        // Release the leases now instead of when the session expires.
+        self.close_session(out);
+        let deadline = self.cluster.now.mono + LEAVE_WITHIN;
+        self.acks.wait(self.cluster.now.mono, id, news, 2, deadline, Response::Left);
+        let gone = self.cluster.trust_state.trust.verdict().gone.get(&self.cluster.me).cloned();
+        self.begin_end(gone.expect("this node has just said so"), Some(id), out);
+        None
+    }
+
+    fn begin_end(&mut self, gone: Gone, leaving: Option<u64>, out: &mut Out) {
+        let row = minicbor::to_vec(&gone).expect("encoding into memory cannot fail");
+        out.put(Table::Meta, GONE, row);
+        self.cluster.trust_state.end = Some(End { gone, leaving, told: false });
+    }
+
+    /// Stops the node once it is no longer a member. A leaving node first responds to the request.
+    pub(crate) fn settle_end(&mut self, out: &mut Out) {
+        let is_waited_for = |request: u64| self.acks.is_waited_for(request);
+        if let Some(end) = &mut self.cluster.trust_state.end
+            && !end.told
+            && !end.leaving.is_some_and(is_waited_for)
+        {
+            end.told = true;
+            out.act_when_durable(Effect::End(end.gone.clone()));
+        }
+    }
+
+    /// Handles a member that treats this node as a non-member. The member has either not seen this node's admission
+    /// yet, or knows of its removal.
+    pub(crate) fn shut_out_by(&mut self, member: NodeKey, out: &mut Out) {
+        let now = self.cluster.now.mono;
+        let leaving = self.cluster.trust_state.end.as_ref().and_then(|end| end.leaving);
+        if let Some(request) = leaving.filter(|_| self.cluster.nodes.connected().is_empty()) {
+            // All members have disconnected this node, so they know that it leaves. Their acknowledgements were lost
+            // with the connections.
+            if let Some(response) = self.acks.confirm(request) {
+                out.reply(request, Ok(response));
+            }
+            return;
+        }
+        if now >= self.cluster.trust_state.ask_again && self.cluster.nodes.is_member(&member) {
+            self.cluster.trust_state.ask_again = now + ASK_EVERY;
+            out.act(Effect::RequestMembershipProof(member, self.cluster.trust_state.trust.proof(&self.cluster.me)));
+        }
+    }
+
+    /// Handles a member's response to that request. Only validly signed statements count.
+    pub(crate) fn receive_membership_proof(&mut self, statements: &[Signed], out: &mut Out) {
+        let mut trust = self.cluster.trust_state.trust.clone();
+        for signed in statements {
+            trust.take(&*self.cluster.config.signatures, signed);
+        }
+        // Use them only if they show this node's removal; gossip delivers everything else.
+        if let Some(gone) = trust.verdict().gone.get(&self.cluster.me).cloned()
+            && self.cluster.trust_state.end.is_none()
+        {
+            self.begin_end(gone, None, out);
+        }
+    }
+
+    /// Returns the signed statements that prove a former member's removal. If `shown` proves a membership that this
+    /// node has not heard of, accepts it, because the admitting node may be gone.
+    pub(crate) fn membership_proof_of(&mut self, key: &NodeKey, shown: &[Signed], out: &mut Out) -> Answer {
+        if self.cluster.trust_state.gone.contains_key(key) {
+            return Ok(Response::MembershipProof(self.cluster.trust_state.trust.proof(key)));
+        }
+        let mut trust = self.cluster.trust_state.trust.clone();
+        let news: Vec<&Signed> = shown.iter().filter(|signed| trust.statement(signed).is_none()).collect();
+        for signed in &news {
+            trust.take(&*self.cluster.config.signatures, signed);
+        }
+        if !news.is_empty() && trust.verdict().members.contains_key(key) {
+            for signed in news {
+                if let Some(document) = trust.statement(signed).map(DocKey::statement) {
+                    self.state(&document, signed, out);
+                }
+            }
+            return Ok(Response::MembershipProof(Vec::new()));
+        }
+        Err(Refusal::new(RefusalCode::NotAllowed, "this node is not known here"))
+    }
+}
+
+impl ClusterState {
     /// Whether an update of an admission or removal contains an unsigned statement or retracts one. Such an update is
     /// rejected before it is merged, so that only its forger is blamed and not the nodes that would relay it.
     pub(crate) fn is_made_up(&self, delta: &DocDelta) -> bool {
@@ -104,73 +398,6 @@ impl Engine {
             known.len() >= REVISIONS_MAX || known.keys().all(|id| merged.revisions.contains_key(id))
         };
         merged.deleted_at.is_some() || !known.is_none_or(is_kept) || !merged.revisions.values().all(is_signed)
-    }
-
-    /// Recomputes the members.
-    pub(crate) fn refresh_members(&mut self, out: &mut Out) {
-        let verdict = self.trust_state.trust.verdict();
-        let changed = self.cluster.set_members(self.now, &verdict.members);
-        if self.trust_state.gone != verdict.gone {
-            let before = std::mem::replace(&mut self.trust_state.gone, verdict.gone.clone());
-            let is_new = |key: &&NodeKey| **key != self.me && !before.contains_key(*key);
-            let newly: Vec<NodeKey> = self.trust_state.gone.keys().filter(is_new).copied().collect();
-            for key in newly {
-                self.forget_node(&key, out);
-            }
-        }
-        if let Some(gone) = self.trust_state.gone.get(&self.me)
-            && self.trust_state.end.is_none()
-        {
-            self.begin_end(gone.clone(), None, out);
-        }
-        if changed {
-            self.membership.set_members(self.now.mono, self.cluster.members().keys().copied().collect());
-            self.dirty.cluster = true;
-            self.dirty.view = true;
-        }
-    }
-
-    /// Computes the members after a restore. The consequences of each removal were persisted with it.
-    pub(crate) fn refresh_restored(&mut self) {
-        let verdict = self.trust_state.trust.verdict();
-        for key in verdict.gone.keys() {
-            self.roster.remove_node(key);
-            self.known.forget(key);
-        }
-        self.trust_state.gone.clone_from(&verdict.gone);
-        self.cluster.set_members(self.now, &verdict.members);
-        self.membership.set_members(self.now.mono, self.cluster.members().keys().copied().collect());
-    }
-
-    /// Drops everything that a node reported.
-    fn forget_node(&mut self, key: &NodeKey, out: &mut Out) {
-        let subjects: Vec<Subject> = self.roster.subjects_of(key).cloned().collect();
-        self.dirty.services.extend(subjects.iter().filter_map(Subject::as_service));
-        self.dirty.copies = true;
-        for subject in subjects {
-            out.remove(Table::Roster, &record_key(key, &subject));
-        }
-        self.roster.remove_node(key);
-        self.known.forget(key);
-        self.worked.forget(key, out);
-        self.refused.retain(|(node, _), _| node != key);
-    }
-
-    /// Buffers a record until its node is admitted. Drops it if the node was removed.
-    pub(crate) fn keep_early(&mut self, key: &NodeKey, subject: &Subject, signed: &Signed) {
-        let space = self.trust_state.early.len() < EARLY_MAX;
-        if space && !self.trust_state.gone.contains_key(key) {
-            self.trust_state.early.insert(record_key(key, subject), signed.clone());
-        }
-    }
-
-    /// Takes the buffered records of nodes that have become members.
-    pub(crate) fn take_early(&mut self) -> Vec<Signed> {
-        let cluster = &self.cluster;
-        let is_due = |key: &Vec<u8>, _: &mut Signed| {
-            key.first_chunk::<32>().is_some_and(|node| cluster.is_member(&NodeKey(*node)))
-        };
-        self.trust_state.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
     }
 
     /// The names of former members.
@@ -191,239 +418,14 @@ impl Engine {
         self.trust_state.gone.contains_key(key)
     }
 
-    pub(crate) fn admit(&mut self, admit: &Admit, out: &mut Out) -> Answer {
-        if let Some(member) = self.cluster.members().get(&admit.key) {
-            // A retry after a lost response. The first request already consumed the ticket's use.
-            if member.name == admit.name {
-                return Ok(self.welcome(admit));
-            }
-            let text = format!("this node is already a member, named `{}`", member.name);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun start` resumes it"));
-        }
-        if let Some(gone) = self.trust_state.gone.get(&admit.key) {
-            return Err(Refusal::new(RefusalCode::NotAllowed, gone)
-                .hint("a removed key cannot rejoin: join with an empty data directory"));
-        }
-        if let Some(other) = self.cluster.by_name(&admit.name) {
-            let text = format!("a node named `{}` has been a member since {}", admit.name, other.at);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(
-                "choose another name with `--name`; if that node is permanently gone, `narun node remove` frees its name",
-            ));
-        }
-        let members_max = self.config.members_max;
-        if self.cluster.members().len() >= members_max {
-            return Err(Refusal::new(
-                RefusalCode::Limit,
-                format!("the cluster is full: the limit is {members_max} members"),
-            ));
-        }
-        if self.trust_state.trust.admissions_made() >= ADMISSIONS_MAX {
-            let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("create a new cluster and migrate to it"));
-        }
-        self.check_joining_version(&admit.version)?;
-        let (ticket, role) = self.tickets.redeem(self.now.wall, &admit.secret, out)?;
-        let admission = Admission {
-            cluster: self.config.founding.cluster(),
-            key: admit.key,
-            name: admit.name.clone(),
-            by: self.me,
-            ticket,
-            at: self.now.wall,
-            addresses: admit.addresses.clone(),
-            role,
-        };
-        let signed = Signed::new(&*self.config.signatures, ADMISSION_DOMAIN, &admission);
-        self.state(&DocKey::admission(&admit.key), &signed, out);
-        Ok(self.welcome(admit))
-    }
-
-    fn welcome(&self, admit: &Admit) -> Response {
-        let members = self.peers_now().filter(|(key, _)| *key != admit.key);
-        let peer = |(key, addresses): (NodeKey, Vec<&String>)| Peer {
-            key,
-            addresses: addresses.into_iter().cloned().collect(),
-        };
-        let members = members.map(peer).collect();
-        let (admissions, removals) = self.trust_state.trust.signed();
-        Response::Admitted(Box::new(Welcome {
-            founding: self.config.founding.clone(),
-            name: admit.name.clone(),
-            admissions,
-            members,
-            removals,
-        }))
-    }
-
-    /// Removes a member.
-    pub(crate) fn remove(&mut self, name: &NodeName, out: &mut Out) -> Answer {
-        let Some(member) = self.cluster.by_name(name).cloned() else {
-            if self.trust_state.gone.values().any(|gone| gone.name == *name) {
-                return Ok(Response::Removed { existed: false });
-            }
-            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
-                .hint("`narun node list` shows all nodes"));
-        };
-        if member.key == self.me {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is this node"))
-                .hint("use `narun leave`, or remove it from another node"));
-        }
-        let delta = self.write_removal(member.key, &member.name, out);
-        self.spread_document(delta.clone(), out);
-        // Notify the removed node before disconnecting it.
-        let news = Message::Update { news: Update::Document(delta).encode(), acknowledge: false };
-        if self.cluster.connected().contains(&member.key) {
-            out.send_when_durable(member.key, &news);
-        }
-        self.refresh_members(out);
-        Ok(Response::Removed { existed: true })
-    }
-
-    /// Writes a removal, without gossiping it or updating the members.
-    fn write_removal(&mut self, key: NodeKey, name: &NodeName, out: &mut Out) -> DocDelta {
-        // Re-sign the removals that the removed node made, so that they stay valid.
-        for theirs in self.trust_state.trust.removals_by(&key) {
-            let ours = Removal { by: self.me, by_name: self.config.name.clone(), ..theirs };
-            let signed = Signed::new(&*self.config.signatures, REMOVAL_DOMAIN, &ours);
-            self.state(&DocKey::removal(&ours.key), &signed, out);
-        }
-        let removal = Removal {
-            cluster: self.config.founding.cluster(),
-            key,
-            name: name.clone(),
-            by: self.me,
-            by_name: self.config.name.clone(),
-            at: self.now.wall,
-            admissions: self.trust_state.trust.admissions_by(&key),
-        };
-        let signed = Signed::new(&*self.config.signatures, REMOVAL_DOMAIN, &removal);
-        let body = minicbor::to_vec(&signed).expect("encoding into memory cannot fail");
-        let document = DocKey::removal(&key);
-        let (_, delta) = self.catalog.put_revision(&document, self.actor(), |_| body);
-        self.store_document(&document, out);
-        self.read_statements(&document);
-        delta
-    }
-
-    /// Stores, applies and gossips a signed statement about a member.
-    fn state(&mut self, document: &DocKey, signed: &Signed, out: &mut Out) -> UpdateId {
-        let body = minicbor::to_vec(signed).expect("encoding into memory cannot fail");
-        let (_, delta) = self.catalog.put_revision(document, self.actor(), |_| body);
-        self.document_changed(document, out);
-        self.spread_document(delta, out)
-    }
-
-    /// Removes this node from the cluster permanently. Returns `None` if the response is deferred until another member
-    /// has persisted the removal.
-    pub(crate) fn leave(&mut self, id: u64, out: &mut Out) -> Option<Answer> {
-        if self.cluster.members().len() == 1 {
-            return Some(Err(Refusal::new(RefusalCode::Conflict, "this node is the only member of its cluster")
-                .hint("stop it with `narun stop`; you can then delete its data directory")));
-        }
-        if self.cluster.connected().is_empty() {
-            let text = "cannot leave: no other member is reachable to record it";
-            return Some(Err(Refusal::new(RefusalCode::Unavailable, text)
-                .hint("stop it with `narun stop`, then run `narun node remove` on another member")));
-        }
-        let name = self.config.name.clone();
-        let delta = self.write_removal(self.me, &name, out);
-        // Sent once, to all peers: a member that has received it accepts nothing more from this node.
-        let news = Update::Document(delta).encode();
-        let peers = self.membership.peers().unwrap_or(self.cluster.connected());
-        let (news, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, peers, news, true);
-        for (to, message) in outbox {
-            out.send_when_durable(to, &message);
-        }
-        // Release the leases now instead of when the session expires.
-        self.close_session(out);
-        let deadline = self.now.mono + LEAVE_WITHIN;
-        self.acks.wait(self.now.mono, id, news, 2, deadline, Response::Left);
-        let gone = self.trust_state.trust.verdict().gone.get(&self.me).cloned();
-        self.begin_end(gone.expect("this node has just said so"), Some(id), out);
-        None
-    }
-
-    fn begin_end(&mut self, gone: Gone, leaving: Option<u64>, out: &mut Out) {
-        let row = minicbor::to_vec(&gone).expect("encoding into memory cannot fail");
-        out.put(Table::Meta, GONE, row);
-        self.trust_state.end = Some(End { gone, leaving, told: false });
-    }
-
-    /// Stops the node once it is no longer a member. A leaving node first responds to the request.
-    pub(crate) fn settle_end(&mut self, out: &mut Out) {
-        let is_waited_for = |request: u64| self.acks.is_waited_for(request);
-        if let Some(end) = &mut self.trust_state.end
-            && !end.told
-            && !end.leaving.is_some_and(is_waited_for)
-        {
-            end.told = true;
-            out.act_when_durable(Effect::End(end.gone.clone()));
-        }
-    }
-
     /// Whether this node is no longer a member and has nothing left to send.
     pub(crate) fn is_over(&self) -> bool {
         self.trust_state.end.as_ref().is_some_and(|end| end.told || end.leaving.is_none())
     }
 
-    /// Handles a member that treats this node as a non-member. The member has either not seen this node's admission
-    /// yet, or knows of its removal.
-    pub(crate) fn shut_out_by(&mut self, member: NodeKey, out: &mut Out) {
-        let now = self.now.mono;
-        let leaving = self.trust_state.end.as_ref().and_then(|end| end.leaving);
-        if let Some(request) = leaving.filter(|_| self.cluster.connected().is_empty()) {
-            // All members have disconnected this node, so they know that it leaves. Their acknowledgements were lost
-            // with the connections.
-            if let Some(response) = self.acks.confirm(request) {
-                out.reply(request, Ok(response));
-            }
-            return;
-        }
-        if now >= self.trust_state.ask_again && self.cluster.is_member(&member) {
-            self.trust_state.ask_again = now + ASK_EVERY;
-            out.act(Effect::RequestMembershipProof(member, self.trust_state.trust.proof(&self.me)));
-        }
-    }
-
-    /// Handles a member's response to that request. Only validly signed statements count.
-    pub(crate) fn receive_membership_proof(&mut self, statements: &[Signed], out: &mut Out) {
-        let mut trust = self.trust_state.trust.clone();
-        for signed in statements {
-            trust.take(&*self.config.signatures, signed);
-        }
-        // Use them only if they show this node's removal; gossip delivers everything else.
-        if let Some(gone) = trust.verdict().gone.get(&self.me).cloned()
-            && self.trust_state.end.is_none()
-        {
-            self.begin_end(gone, None, out);
-        }
-    }
-
     /// The signed statements that prove this node's membership.
     pub(crate) fn own_proof(&self) -> Vec<Signed> {
         self.trust_state.trust.proof(&self.me)
-    }
-
-    /// Returns the signed statements that prove a former member's removal. If `shown` proves a membership that this
-    /// node has not heard of, accepts it, because the admitting node may be gone.
-    pub(crate) fn membership_proof_of(&mut self, key: &NodeKey, shown: &[Signed], out: &mut Out) -> Answer {
-        if self.trust_state.gone.contains_key(key) {
-            return Ok(Response::MembershipProof(self.trust_state.trust.proof(key)));
-        }
-        let mut trust = self.trust_state.trust.clone();
-        let news: Vec<&Signed> = shown.iter().filter(|signed| trust.statement(signed).is_none()).collect();
-        for signed in &news {
-            trust.take(&*self.config.signatures, signed);
-        }
-        if !news.is_empty() && trust.verdict().members.contains_key(key) {
-            for signed in news {
-                if let Some(document) = trust.statement(signed).map(DocKey::statement) {
-                    self.state(&document, signed, out);
-                }
-            }
-            return Ok(Response::MembershipProof(Vec::new()));
-        }
-        Err(Refusal::new(RefusalCode::NotAllowed, "this node is not known here"))
     }
 }
 

@@ -15,7 +15,6 @@ use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::{Content, Pinned, SharedFile};
 use narun_spec::{Mount, ServiceSpec, Source};
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::NewFile;
@@ -23,6 +22,7 @@ use crate::out::Out;
 use crate::requests::{Answer, Draft};
 use crate::services::Service;
 use crate::view::FileView;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of shared files in a cluster, equal to the limit on services.
 const FILES_MAX: usize = 10_000;
@@ -107,16 +107,16 @@ fn check_places(spec: &ServiceSpec, pinned: &[Pinned]) -> Result<(), Refusal> {
 
 impl Engine {
     pub(crate) fn put_file(&mut self, new: NewFile, out: &mut Out) -> Answer {
-        self.check_file(&new, false)?;
+        self.cluster.check_file(&new, false)?;
         let name = new.name.clone();
-        let content = self.content_of(&new);
-        let there = self.files.get(&name);
+        let content = self.cluster.content_of(&new);
+        let there = self.cluster.files.get(&name);
         let NewFile { original, service, services, .. } = new;
         let services = services.or_else(|| Some(there?.services.clone())).unwrap_or_default();
         if there.is_some_and(|there| is_same(&there.content, &content) && there.services == services) {
             return Ok(Response::FileStored { changed: false });
         }
-        let file = SharedFile { number: 0, content, original, author: self.me, service, services };
+        let file = SharedFile { number: 0, content, original, author: self.cluster.me, service, services };
         self.write_file(&name, file, out);
         Ok(Response::FileStored { changed: true })
     }
@@ -124,7 +124,10 @@ impl Engine {
     /// Adds a revision to a file's document.
     pub(crate) fn write_file(&mut self, name: &FileName, file: SharedFile, out: &mut Out) {
         let key = DocKey::file(name);
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |number| SharedFile { number, ..file }.encode());
+        let (_, delta) = self
+            .cluster
+            .catalog
+            .put_revision(&key, self.cluster.actor(), |number| SharedFile { number, ..file }.encode());
         self.document_changed(&key, out);
         self.spread_document(delta, out);
     }
@@ -135,19 +138,21 @@ impl Engine {
         for Pinned { name, content } in earlier {
             let is_own = |file: &&SharedFile| {
                 file.service.as_ref() == Some(service)
-                    && self.users_of(name).all(|user| user.name == *service)
-                    && self.outlines().all(|(_, outline)| !outline.files.contains(name))
+                    && self.cluster.users_of(name).all(|user| user.name == *service)
+                    && self.cluster.outlines().all(|(_, outline)| !outline.files.contains(name))
             };
-            if let Some(file) = self.files.get(name).filter(|file| !is_same(&file.content, content)).filter(is_own) {
-                let file = SharedFile { content: content.clone(), author: self.me, ..file.clone() };
+            if let Some(file) =
+                self.cluster.files.get(name).filter(|file| !is_same(&file.content, content)).filter(is_own)
+            {
+                let file = SharedFile { content: content.clone(), author: self.cluster.me, ..file.clone() };
                 self.write_file(name, file, out);
             }
         }
     }
 
     pub(crate) fn delete_file(&mut self, name: &FileName, force: bool, out: &mut Out) -> Answer {
-        let users: Vec<String> = self.file_users(name).iter().map(ToString::to_string).collect();
-        if self.files.get(name).is_some() && !users.is_empty() && !force {
+        let users: Vec<String> = self.cluster.file_users(name).iter().map(ToString::to_string).collect();
+        if self.cluster.files.get(name).is_some() && !users.is_empty() && !force {
             let text = format!("`{name}` is mounted by {}", users.join(", "));
             let hint =
                 "deploy them without it first, or use `--force`: services then keep its content, and workflows fail";
@@ -156,7 +161,7 @@ impl Engine {
         // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
         // were deployed with.
         let follows = |service: &&Service| service.current.spec.on_change.is_followed();
-        let followers: Vec<Service> = self.users_of(name).filter(follows).cloned().collect();
+        let followers: Vec<Service> = self.cluster.users_of(name).filter(follows).cloned().collect();
         for service in followers {
             let draft = Draft { files: service.current.files.clone(), ..Draft::like(&service, "files delete") };
             self.revise(&service.current.spec, draft, false, out);
@@ -167,7 +172,9 @@ impl Engine {
     /// Deletes the file's document. Returns false if it did not exist.
     fn forget_file(&mut self, name: &FileName, out: &mut Out) -> bool {
         let key = DocKey::file(name);
-        let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else { return false };
+        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
+            return false;
+        };
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         true
@@ -176,14 +183,30 @@ impl Engine {
     /// Deletes a service's files that no service mounts. Retained revisions still have their content.
     pub(crate) fn forget_unused_files(&mut self, service: &ServiceName, out: &mut Out) {
         let is_unused = |(name, file): &(&FileName, &SharedFile)| {
-            file.service.as_ref() == Some(service) && self.file_users(name).is_empty()
+            file.service.as_ref() == Some(service) && self.cluster.file_users(name).is_empty()
         };
-        let unused: Vec<FileName> = self.files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
+        let unused: Vec<FileName> = self.cluster.files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
         for name in unused {
             self.forget_file(&name, out);
         }
     }
 
+    /// Handles a change of a file's document.
+    pub(crate) fn file_changed(&mut self, name: &FileName) {
+        let entry = self.cluster.catalog.get(&DocKey::file(name));
+        self.cluster.files.update(name, entry.map(|entry| entry.content()));
+        let follows = |service: &&Service| service.current.spec.on_change.is_followed();
+        let users: Vec<ServiceName> =
+            self.cluster.users_of(name).filter(follows).map(|service| service.name.clone()).collect();
+        for user in users {
+            self.service_changed(&user);
+        }
+        self.dirty.copies = true;
+        self.dirty.files = true;
+    }
+}
+
+impl ClusterState {
     /// Checks whether a file can be stored. A dry run comes before the upload.
     pub(crate) fn check_file(&self, new: &NewFile, dry_run: bool) -> Result<(), Refusal> {
         let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
@@ -258,19 +281,6 @@ impl Engine {
     /// Services whose current revision mounts a file.
     pub(crate) fn users_of(&self, name: &FileName) -> impl Iterator<Item = &Service> {
         self.services.iter().filter(move |service| service.current.spec.files().any(|file| file == name))
-    }
-
-    /// Handles a change of a file's document.
-    pub(crate) fn file_changed(&mut self, name: &FileName) {
-        let entry = self.catalog.get(&DocKey::file(name));
-        self.files.update(name, entry.map(|entry| entry.content()));
-        let follows = |service: &&Service| service.current.spec.on_change.is_followed();
-        let users: Vec<ServiceName> = self.users_of(name).filter(follows).map(|service| service.name.clone()).collect();
-        for user in users {
-            self.service_changed(&user);
-        }
-        self.dirty.copies = true;
-        self.dirty.files = true;
     }
 
     /// Whether a blob belongs to the current revision of a service, or to one that a local instance still has.
@@ -508,7 +518,10 @@ pub(crate) mod tests {
         assert_eq!((refusal.code, refusal.message.contains("`web`")), (RefusalCode::Conflict, true));
         assert_eq!(delete(&mut node, "conf", true), Ok(Response::Deleted { existed: true }));
         assert_eq!(delete(&mut node, "conf", false), Ok(Response::Deleted { existed: false }));
-        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine
+            .cluster
+            .demand
+            .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         // The blob stays as long as a retained revision needs it.
         node.wait(std::time::Duration::from_secs(3600));
         assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());

@@ -21,10 +21,10 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::revision::Revision;
 use narun_ledger_core::question::{Answer, Question};
 
-use crate::Engine;
 use crate::effect::{Effect, Table};
 use crate::input::Data;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// How long data outlives its service: long enough to notice an accidental deletion and restore the service.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -145,9 +145,9 @@ impl Leftovers {
 
 impl Engine {
     pub(crate) fn settle_leftovers(&mut self, out: &mut Out) {
-        let is_due = self.leftovers.is_due(self.now.mono);
+        let is_due = self.leftovers.is_due(self.cluster.now.mono);
         // Until the keeper has reported, it is unknown what is running.
-        if is_due && !self.leftovers.is_asked && self.instances.is_known() {
+        if is_due && !self.leftovers.is_asked && self.cluster.instances.is_known() {
             self.leftovers.is_asked = true;
             out.act(Effect::ListData);
         }
@@ -155,10 +155,10 @@ impl Engine {
 
     /// Handles the result of a scan.
     pub(crate) fn found_data(&mut self, mut found: BTreeSet<(ServiceName, Data)>, out: &mut Out) {
-        self.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
+        self.cluster.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
         let is_asked_for = |name: &ServiceName| job_digits(name).or_else(|| workflow_run_digits(name)).is_some();
         self.found_jobs(found.extract_if(.., |(name, _)| is_asked_for(name)), out);
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let passed = self.leftovers.looked_at.map_or(Duration::ZERO, |at| now.since(at));
         let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
         self.leftovers.is_asked = false;
@@ -170,7 +170,7 @@ impl Engine {
         }
         for key in &orphaned {
             let before = self.leftovers.left.get(key).copied();
-            let is_kept = before.is_some_and(|left| left.is_kept) || self.keeps_data(key);
+            let is_kept = before.is_some_and(|left| left.is_kept) || self.cluster.keeps_data(key);
             let for_ms = before.map_or(0, |left| left.for_ms.saturating_add(if is_kept { 0 } else { passed_ms }));
             let left = Left { for_ms, is_kept };
             if before != Some(left) {
@@ -192,15 +192,6 @@ impl Engine {
             };
             if !is_kept && is_over && self.leftovers.removing.insert(key.clone()) {
                 out.act(Effect::RemoveData(name.clone(), *data));
-            }
-        }
-    }
-
-    /// Removes the working directories of finished attempts. Such a directory remains only if the node crashed.
-    fn found_attempts(&self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
-        for (name, data) in found.filter(|(_, data)| *data != Data::Logs) {
-            if !self.runs.works_in(&name) {
-                out.act(Effect::RemoveData(name, data));
             }
         }
     }
@@ -236,12 +227,12 @@ impl Engine {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&job.to_be_bytes());
             let workspaces = workflow_run_service(WorkflowRunId(id));
-            if self.leftovers.workspaces.contains(job) && !self.runs.works_in(&workspaces) {
+            if self.leftovers.workspaces.contains(job) && !self.cluster.runs.works_in(&workspaces) {
                 out.act(Effect::RemoveData(workspaces, Data::Files(0)));
                 continue;
             }
             let name = job_service(RunId(id));
-            if !self.runs.has_attempts(&name) {
+            if !self.cluster.runs.has_attempts(&name) {
                 forgotten.insert(name);
             }
         }
@@ -252,21 +243,13 @@ impl Engine {
 
     /// Whether data belongs to no service and is not in use.
     fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
-        if self.services.unreadable().contains(name) || self.proxies.uses(name) {
+        if self.cluster.services.unreadable().contains(name) || self.proxies.uses(name) {
             return false;
         }
-        match self.services.get(name) {
+        match self.cluster.services.get(name) {
             Some(service) => matches!(data, Data::Files(origin) if origin != service.current.revision.origin),
-            None => !self.instances.has(name) && !self.runs.has_attempts(name),
+            None => !self.cluster.instances.has(name) && !self.cluster.runs.has_attempts(name),
         }
-    }
-
-    /// Whether a service was deleted with `--keep-data`.
-    fn keeps_data(&self, (name, data): &(ServiceName, Data)) -> bool {
-        let content = self.catalog.get(&DocKey::service(name)).map(|entry| entry.content());
-        let last = content.and_then(|content| content.revisions.get(&content.current?));
-        let last = last.and_then(|body| minicbor::decode::<Revision>(body).ok());
-        last.is_some_and(|last| last.keep_data && !matches!(data, Data::Files(origin) if *origin != last.origin))
     }
 
     pub(crate) fn removed_data(&mut self, service: &ServiceName, data: Data, out: &mut Out) {
@@ -278,6 +261,25 @@ impl Engine {
         // The service may have been deployed again in the meantime.
         self.dirty.services.insert(service.clone());
         self.volumes.look();
+    }
+}
+
+impl ClusterState {
+    /// Removes the working directories of finished attempts. Such a directory remains only if the node crashed.
+    fn found_attempts(&self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
+        for (name, data) in found.filter(|(_, data)| *data != Data::Logs) {
+            if !self.runs.works_in(&name) {
+                out.act(Effect::RemoveData(name, data));
+            }
+        }
+    }
+
+    /// Whether a service was deleted with `--keep-data`.
+    fn keeps_data(&self, (name, data): &(ServiceName, Data)) -> bool {
+        let content = self.catalog.get(&DocKey::service(name)).map(|entry| entry.content());
+        let last = content.and_then(|content| content.revisions.get(&content.current?));
+        let last = last.and_then(|body| minicbor::decode::<Revision>(body).ok());
+        last.is_some_and(|last| last.keep_data && !matches!(data, Data::Files(origin) if *origin != last.origin))
     }
 }
 

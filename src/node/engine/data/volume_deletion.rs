@@ -9,7 +9,6 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::node_settings::NodeSettings;
 use narun_crdt::roster::HeldVolume;
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::WhichVolumes;
@@ -17,6 +16,7 @@ use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::Service;
 use crate::view::{Problem, ProblemCode, VolumeState, VolumeView};
+use crate::{ClusterState, Engine};
 
 /// The maximum number of volumes with a pending change on one node.
 const PENDING_MAX: usize = 1_000;
@@ -27,7 +27,7 @@ pub(crate) type Selected = Vec<(NodeKey, HeldVolume)>;
 impl Engine {
     /// The volumes that a request names, among those in a state that `is_state` accepts.
     fn select(&self, which: &WhichVolumes, is_state: impl Fn(VolumeState) -> bool) -> Result<Selected, Refusal> {
-        let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
+        let node = which.node.as_ref().map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
         let is_meant = |one: &VolumeView| {
             let VolumeId { instance, name, .. } = &one.id;
             instance.service == which.service
@@ -52,10 +52,11 @@ impl Engine {
             return self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted));
         }
         let is_used = |(node, held): &&(NodeKey, HeldVolume)| {
-            self.known.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
+            self.cluster.reports.volumes_on(node).contains(held) && self.cluster.is_volume_used(node, &held.id)
         };
         let Some((node, held)) = meant.iter().find(is_used) else { return Ok(meant) };
-        let text = format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.shown(node), held.id.name);
+        let text =
+            format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.cluster.shown(node), held.id.name);
         let hint = match meant.iter().all(|one| is_used(&one)) {
             true => format!("`narun service stop {}` stops it", which.service),
             false => "`--unused` deletes only the unused volumes".to_owned(),
@@ -80,8 +81,10 @@ impl Engine {
     pub(crate) fn undelete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
         let found = self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted))?;
         let mut newest: BTreeMap<(NodeKey, VolumeId), (bool, HeldVolume)> = BTreeMap::new();
-        for (node, held) in found.into_iter().filter(|(node, held)| !self.settings.purged(node).contains(held)) {
-            let is_pending = self.known.volumes_on(&node).contains(&held);
+        for (node, held) in
+            found.into_iter().filter(|(node, held)| !self.cluster.node_settings.purged(node).contains(held))
+        {
+            let is_pending = self.cluster.reports.volumes_on(&node).contains(&held);
             let known = newest.entry((node, held.id.clone())).or_insert_with(|| (is_pending, held.clone()));
             *known = known.clone().max((is_pending, held));
         }
@@ -90,10 +93,10 @@ impl Engine {
             let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
             return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
         }
-        self.all_know("`volume undelete`", Feature::VolumeUndelete)?;
+        self.cluster.all_know("`volume undelete`", Feature::VolumeUndelete)?;
         for ((node, id), (is_pending, _)) in &newest {
-            let (instance, name, shown) = (&id.instance, &id.name, self.shown(node));
-            if !is_pending && self.known.volumes_on(node).iter().any(|present| present.id == *id) {
+            let (instance, name, shown) = (&id.instance, &id.name, self.cluster.shown(node));
+            if !is_pending && self.cluster.reports.volumes_on(node).iter().any(|present| present.id == *id) {
                 let text = format!("`{instance}` has a new volume `{name}` on `{shown}`");
                 let hint = format!(
                     "`narun volume delete {instance}/{name} --node {shown} --now` discards the new one and keeps the \
@@ -111,29 +114,6 @@ impl Engine {
         })
     }
 
-    /// The problems of deleted volumes that a concurrent start has kept in use.
-    pub(crate) fn blocked_deletions(&self, service: &Service) -> impl Iterator<Item = Problem> {
-        let is_wanted = |node: &NodeKey, id: &VolumeId| {
-            let mut assignments = self.assignments.get(&service.name).into_iter().flatten();
-            assignments.any(|it| it.index == id.instance.index && it.is_of(node))
-        };
-        let blocked = self.known.volumes_of(&service.name).filter(move |(node, held)| {
-            self.settings.discarded(node).contains(held)
-                && is_wanted(node, &held.id)
-                && self.is_volume_used(node, &held.id)
-        });
-        blocked.map(|(node, held)| {
-            let (id, shown) = (&held.id, self.shown(node));
-            let mut hint = format!("`narun service stop {}` completes the deletion", service.name);
-            if !self.settings.purged(node).contains(held) {
-                hint += &format!("; `narun volume undelete {id} --node {shown}` keeps the data");
-            }
-            let message =
-                format!("was deleted, but is in use on `{shown}`; it gets no backups, and goes with the next stop");
-            Problem { subject: id.to_string(), code: ProblemCode::VolumeDeletionPending, message, hint }
-        })
-    }
-
     /// Writes the settings of the volumes' nodes. `change` also learns whether the volume has not been set aside.
     fn request_changes(
         &mut self,
@@ -143,8 +123,9 @@ impl Engine {
     ) -> Answer {
         let mut changed = Vec::new();
         for node in volumes.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
-            let (present, deleted) = (self.known.volumes_on(&node), self.known.deleted_volumes_on(&node));
-            let mut settings = self.settings_of(&node);
+            let (present, deleted) =
+                (self.cluster.reports.volumes_on(&node), self.cluster.reports.deleted_volumes_on(&node));
+            let mut settings = self.cluster.settings_of(&node);
             // Requests about volumes that the node no longer reports have been carried out.
             for list in [&mut settings.discarded, &mut settings.purged, &mut settings.undeleted] {
                 list.retain(|held| present.contains(held) || deleted.contains(held));
@@ -153,7 +134,8 @@ impl Engine {
                 change(&mut settings, held, present.contains(held));
             }
             if settings.discarded.len().max(settings.purged.len()).max(settings.undeleted.len()) > PENDING_MAX {
-                let text = format!("`{}` already has {PENDING_MAX} volumes with pending changes", self.shown(&node));
+                let text =
+                    format!("`{}` already has {PENDING_MAX} volumes with pending changes", self.cluster.shown(&node));
                 return Err(Refusal::new(RefusalCode::Limit, text));
             }
             changed.push((node, settings));
@@ -161,7 +143,32 @@ impl Engine {
         for (node, settings) in changed {
             self.write_settings(&node, settings, out);
         }
-        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.name_of(&node)?.clone(), held.id));
+        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.cluster.name_of(&node)?.clone(), held.id));
         Ok(Response::VolumesChanged(volumes.into_iter().filter_map(named).collect()))
+    }
+}
+
+impl ClusterState {
+    /// The problems of deleted volumes that a concurrent start has kept in use.
+    pub(crate) fn blocked_deletions(&self, service: &Service) -> impl Iterator<Item = Problem> {
+        let is_wanted = |node: &NodeKey, id: &VolumeId| {
+            let mut assignments = self.assignments.get(&service.name).into_iter().flatten();
+            assignments.any(|it| it.index == id.instance.index && it.is_of(node))
+        };
+        let blocked = self.reports.volumes_of(&service.name).filter(move |(node, held)| {
+            self.node_settings.discarded(node).contains(held)
+                && is_wanted(node, &held.id)
+                && self.is_volume_used(node, &held.id)
+        });
+        blocked.map(|(node, held)| {
+            let (id, shown) = (&held.id, self.shown(node));
+            let mut hint = format!("`narun service stop {}` completes the deletion", service.name);
+            if !self.node_settings.purged(node).contains(held) {
+                hint += &format!("; `narun volume undelete {id} --node {shown}` keeps the data");
+            }
+            let message =
+                format!("was deleted, but is in use on `{shown}`; it gets no backups, and goes with the next stop");
+            Problem { subject: id.to_string(), code: ProblemCode::VolumeDeletionPending, message, hint }
+        })
     }
 }

@@ -13,7 +13,6 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report};
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::{Effect, VolumeChange};
 use crate::out::Out;
@@ -21,6 +20,7 @@ use crate::services::eligibility::Obstacle;
 use crate::services::placement::Incumbent;
 use crate::services::{Rev, Service};
 use crate::view::{NodeStatus, VolumeState, VolumeView};
+use crate::{ClusterState, Engine};
 
 /// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
 pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
@@ -74,7 +74,11 @@ impl Engine {
             return out.act(Effect::ListVolumes);
         }
         // A user may have undone a deletion while this node was down.
-        let changes = if self.instances.is_known() && self.caught_up { self.volume_changes() } else { Vec::new() };
+        let changes = if self.cluster.instances.is_known() && self.cluster.caught_up {
+            self.volume_changes()
+        } else {
+            Vec::new()
+        };
         if !changes.is_empty() {
             self.volumes.is_asked = true;
             let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
@@ -85,22 +89,24 @@ impl Engine {
 
     /// The changes to this node's volumes that are due.
     fn volume_changes(&self) -> Vec<(VolumeId, VolumeChange)> {
-        let (me, settings, here) = (&self.me, &self.settings, self.known.volumes_on(&self.me));
+        let (me, settings, here) =
+            (&self.cluster.me, &self.cluster.node_settings, self.cluster.reports.volumes_on(&self.cluster.me));
         let is_used = |id: &VolumeId| {
             let InstanceId { service, index } = &id.instance;
-            self.instances.is_active(service, *index) || self.runs.has_attempts(service)
+            self.cluster.instances.is_active(service, *index) || self.cluster.runs.has_attempts(service)
         };
         let discarded = settings.discarded(me).iter().filter(|held| here.contains(held) && !is_used(&held.id));
         let deletions = discarded.map(|held| match settings.purged(me).contains(held) || bug!(DeletedVolumeWiped) {
             true => (held.id.clone(), VolumeChange::Remove),
-            false => (held.id.clone(), VolumeChange::SetAside(self.now.wall)),
+            false => (held.id.clone(), VolumeChange::SetAside(self.cluster.now.wall)),
         });
         let replaced = here.iter().filter(|held| !settings.discarded(me).contains(held) && !is_used(&held.id));
         let replaced =
             replaced.filter_map(|held| Some((held.id.clone(), VolumeChange::SetAside(self.makes_way(held)?))));
-        let of_deleted = self.known.deleted_volumes_on(me).iter().filter_map(|held| {
+        let of_deleted = self.cluster.reports.deleted_volumes_on(me).iter().filter_map(|held| {
             let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
-            let is_expired = || self.now.wall.since(held.since) >= DELETED_KEPT && !self.is_kept_aside(me, held);
+            let is_expired =
+                || self.cluster.now.wall.since(held.since) >= DELETED_KEPT && !self.is_kept_aside(me, held);
             let change = if settings.undeleted(me).contains(held) && is_free() {
                 VolumeChange::Restore(held.since)
             } else if settings.purged(me).contains(held) || is_expired() {
@@ -119,15 +125,15 @@ impl Engine {
         (self.volumes.is_asked, self.volumes.is_known) = (false, true);
         let changed = std::mem::take(&mut self.volumes.removing);
         self.dirty.services.extend(changed.into_iter().map(|id| id.instance.service));
-        let before = self.known.volumes_on(&self.me);
+        let before = self.cluster.reports.volumes_on(&self.cluster.me);
         let held = |id: &VolumeId| {
             let known = before.iter().find(|held| held.id == *id);
-            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
+            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.cluster.now.wall })
         };
         let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
         let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
         self.volumes_vanished(vanished.collect());
-        self.say(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
+        self.publish(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
     }
 
     /// A service's current volumes with their nodes, except those that are pending deletion or were replaced.
@@ -136,11 +142,11 @@ impl Engine {
         service: &'a Service,
     ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
-        let volumes = self.known.volumes_of(&service.name).filter(|_| spec.has_volumes());
+        let volumes = self.cluster.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
         volumes.filter(move |(node, held)| {
             held.id.origin == service.current.revision.origin
                 && spec.volumes.iter().any(|volume| volume.name == held.id.name)
-                && !self.settings.discarded(node).contains(held)
+                && !self.cluster.node_settings.discarded(node).contains(held)
                 && self.replaced(node, held).is_none()
         })
     }
@@ -170,21 +176,21 @@ impl Engine {
         }
         // An earlier revision may have had more instances, whose volumes are of no use to this one.
         let holders = self.holders_of(service, 0);
-        let name = self.name_of(holders.first()?).cloned()?;
+        let name = self.cluster.name_of(holders.first()?).cloned()?;
         (!holders.contains(node)).then_some(Obstacle::Volumes(name))
     }
 
     /// Rejects a deploy that would silently leave data behind.
     pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.has_volumes() {
-            self.all_know("volumes", Feature::Volumes)?;
+            self.cluster.all_know("volumes", Feature::Volumes)?;
         }
-        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
+        let (Placement::Named(places), Some(service)) = (&spec.placement, self.cluster.services.get(&spec.name)) else {
             return Ok(());
         };
         let named = |places: &[NamedPlace]| -> BTreeSet<NodeKey> {
             let members = places.iter().filter_map(|place| match &place.node {
-                Place::Node(name) => self.cluster.by_name(name),
+                Place::Node(name) => self.cluster.nodes.by_name(name),
                 Place::Local => None,
             });
             members.map(|member| member.key).collect()
@@ -199,7 +205,8 @@ impl Engine {
         let left = (&used - &wanted).pop_first();
         let new = (&wanted - &used).pop_first().filter(|_| spec.has_volumes());
         let (Some(left), Some(new)) = (left, new) else { return Ok(()) };
-        let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
+        let [left, to] =
+            [left, new].map(|node| self.cluster.name_of(&node).map(ToString::to_string).unwrap_or_default());
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
@@ -208,35 +215,21 @@ impl Engine {
         )))
     }
 
-    /// Whether a running instance uses a volume, as far as is known.
-    pub(crate) fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
-        let has_it = |one: &InstanceReport| {
-            let Some(service) = self.services.get(&id.instance.service) else { return true };
-            let Rev { revision, spec, launch_hash, .. } = &service.current;
-            // An instance of an earlier revision with the same origin may use it.
-            let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
-            revision.origin == id.origin && is_given
-        };
-        let report = self.known.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
-        let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
-        running.any(has_it) && self.cluster.status(node).0 != NodeStatus::Down
-    }
-
     pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
         let view = |(node, held): (&NodeKey, &HeldVolume)| {
             let VolumeId { instance, origin, name } = &held.id;
-            let service = self.services.get(&instance.service);
+            let service = self.cluster.services.get(&instance.service);
             let service = service.filter(|service| service.current.revision.origin == *origin);
             let is_wanted = |service: &Service| {
-                let assignments = self.assignments.get(&service.name).into_iter().flatten();
+                let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
                 service.current.spec.volumes.iter().any(|volume| volume.name == *name)
                     // A singleton has no node while nobody holds its lease.
                     && assignments.into_iter().any(|it| it.index == instance.index && it.node.is_none_or(|it| it == *node))
             };
             let state = match service {
-                _ if self.settings.discarded(node).contains(held) => VolumeState::Deleting,
+                _ if self.cluster.node_settings.discarded(node).contains(held) => VolumeState::Deleting,
                 None => VolumeState::Orphaned,
-                Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
+                Some(_) if self.cluster.is_volume_used(node, &held.id) => VolumeState::Used,
                 Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
                 Some(service) if is_wanted(service) => VolumeState::Idle,
                 Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
@@ -246,24 +239,40 @@ impl Engine {
             };
             Some(VolumeView {
                 id: held.id.clone(),
-                node: self.name_of(node)?.clone(),
+                node: self.cluster.name_of(node)?.clone(),
                 node_key: *node,
                 since: held.since,
                 state,
             })
         };
         let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
-            let state = match self.settings.purged(node).contains(held) {
+            let state = match self.cluster.node_settings.purged(node).contains(held) {
                 true => VolumeState::Deleting,
                 false => VolumeState::Deleted,
             };
             let (id, since) = (held.id.clone(), held.since);
-            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state })
+            Some(VolumeView { id, node: self.cluster.name_of(node)?.clone(), node_key: *node, since, state })
         };
-        let mut views: Vec<VolumeView> = self.known.volumes().filter_map(view).collect();
-        views.extend(self.known.deleted_volumes().filter_map(deleted));
+        let mut views: Vec<VolumeView> = self.cluster.reports.volumes().filter_map(view).collect();
+        views.extend(self.cluster.reports.deleted_volumes().filter_map(deleted));
         views.sort_by(|one, other| (&one.id, &one.node).cmp(&(&other.id, &other.node)));
         views
+    }
+}
+
+impl ClusterState {
+    /// Whether a running instance uses a volume, as far as is known.
+    pub(crate) fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
+        let has_it = |one: &InstanceReport| {
+            let Some(service) = self.services.get(&id.instance.service) else { return true };
+            let Rev { revision, spec, launch_hash, .. } = &service.current;
+            // An instance of an earlier revision with the same origin may use it.
+            let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
+            revision.origin == id.origin && is_given
+        };
+        let report = self.reports.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
+        let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
+        running.any(has_it) && self.nodes.status(node).0 != NodeStatus::Down
     }
 }
 
@@ -377,8 +386,8 @@ mod tests {
         obey(&mut b, &mut disks[1]);
         exchange(&mut a, &mut b);
         a.deploy(&DB.replace("tag: v1", "tag: v2, singleton: true")).unwrap();
-        let service = a.engine.services.get(&db()).unwrap();
-        for (node, disk) in [a.engine.me, b.engine.me].iter().zip(disks) {
+        let service = a.engine.cluster.services.get(&db()).unwrap();
+        for (node, disk) in [a.engine.cluster.me, b.engine.cluster.me].iter().zip(disks) {
             let has_first = disk.first().unwrap().instance.index == 0;
             assert_eq!(a.engine.lacks_volumes(service, node).is_none(), has_first);
         }
@@ -471,17 +480,17 @@ mod tests {
     #[test]
     fn a_singleton_runs_where_its_volumes_are() {
         let (mut a, b) = two_nodes();
-        let (me, other) = (a.engine.me, b.engine.me);
+        let (me, other) = (a.engine.cluster.me, b.engine.cluster.me);
         let mut disk = BTreeSet::new();
         a.deploy(&DB.replace("tag: v1", "tag: v1, singleton: true")).unwrap();
         obey(&mut a, &mut disk);
-        let eligible = |node: &Node| node.engine.eligible(node.engine.services.get(&db()).unwrap());
+        let eligible = |node: &Node| node.engine.eligible(node.engine.cluster.services.get(&db()).unwrap());
         assert_eq!(eligible(&a).len(), 2);
         let instance = InstanceId { service: db(), index: 0 };
         disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
         a.input(Input::Files(FilesEvent::Volumes { present: disk, deleted: BTreeSet::new() }));
         assert_eq!(eligible(&a), [me]);
-        let service = a.engine.services.get(&db()).unwrap();
+        let service = a.engine.cluster.services.get(&db()).unwrap();
         assert_eq!(a.engine.lacks_volumes(service, &other), Some(Obstacle::Volumes(NodeName::new("n1").unwrap())));
         a.input(Input::Network(NetworkEvent::Broken(other)));
     }

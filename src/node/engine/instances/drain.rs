@@ -24,11 +24,11 @@ use narun_spec::{ServiceSpec, Timing};
 
 use super::Instances;
 use super::supervisor::{Act, Desired, Supervisor};
-use crate::Engine;
 use crate::effect::{Effect, Response};
 use crate::out::Out;
 use crate::traffic::LocalRun;
 use crate::traffic::proxy::Proxies;
+use crate::{ClusterState, Engine};
 
 /// What bounds the drains of one service.
 pub(crate) struct DrainRules<'a> {
@@ -160,14 +160,14 @@ pub(super) fn startup_probe(spec: &ServiceSpec, one: &Supervisor, name: RunId) -
 impl Engine {
     /// The `drainSeconds` of a service that takes traffic.
     pub(crate) fn drain_time(&self, name: &ServiceName) -> Option<Duration> {
-        let service = self.services.get(name).filter(|_| self.is_proxied(name))?;
+        let service = self.cluster.services.get(name).filter(|_| self.is_proxied(name))?;
         Some(Duration::from_secs(service.current.spec.traffic.drain_seconds.into()))
     }
 
     /// The drain times of the runs that the keeper reports.
     pub(crate) fn drain_times(&self, event: &ProcessEvent) -> BTreeMap<RunId, Duration> {
         let ProcessEvent::Holding(kept) = event else { return BTreeMap::new() };
-        let time = |name: &ServiceName| match self.services.get(name) {
+        let time = |name: &ServiceName| match self.cluster.services.get(name) {
             Some(_) => self.drain_time(name),
             // A deleted service may have had routes.
             None => self.proxies.is_running().then(|| Duration::from_secs(DRAIN_SECONDS.into())),
@@ -175,43 +175,41 @@ impl Engine {
         kept.iter().filter_map(|kept| Some((kept.plan.run, time(&kept.plan.instance.service)?))).collect()
     }
 
-    /// How long a singleton may still drain if its lease is no longer extended: half of the rest of the lease, which
-    /// leaves the other half for the stop signal.
-    pub(crate) fn lease_drain_time(&self, name: &ServiceName) -> Option<Duration> {
-        let runner = self.runs.runner();
-        let is_singleton = runner.singletons().contains_key(&LeaseKey::Singleton(name.clone()))
-            || self.services.get(name).is_some_and(|service| service.current.spec.singleton);
-        let left = || runner.sure_until().map_or(Duration::ZERO, |until| until.since(self.now.mono) / 2);
-        (is_singleton && self.held_lease(name).is_none()).then(left)
-    }
-
     /// While no instance of a service is ready, its new requests are held. A drain that delays a replacement then gets
     /// half of `holdSeconds`, which leaves the other half for the stop and the start.
     pub(crate) fn shorten_blocking_drains(&mut self, name: &ServiceName) {
         // A node that has not caught up has sent no table, and a node that stops starts no replacement.
-        let is_replacing = self.caught_up && self.node_drain == NodeDrain::No;
-        if !is_replacing || self.instances.all_of(name).all(|(_, one)| one.drains_until().is_none()) {
+        let is_replacing = self.cluster.caught_up && self.node_drain == NodeDrain::No;
+        if !is_replacing || self.cluster.instances.all_of(name).all(|(_, one)| one.drains_until().is_none()) {
             return;
         }
-        let Some(service) = self.services.get(name).filter(|service| service.wants_instances()) else { return };
+        let Some(service) = self.cluster.services.get(name).filter(|service| service.wants_instances()) else { return };
         let hold = Duration::from_secs(service.current.spec.traffic.hold_seconds.into());
-        let elsewhere = self.known.reports(name).filter(|(node, _)| **node != self.me && self.is_up(node));
+        let elsewhere = self
+            .cluster
+            .reports
+            .reports(name)
+            .filter(|(node, _)| **node != self.cluster.me && self.cluster.is_up(node));
         let is_served = (elsewhere.flat_map(|(_, report)| &report.instances))
             .any(|one| one.ready && one.state() == State::Running)
-            || self.instances.backends(name).any(|run| !run.is_draining);
+            || self.cluster.instances.backends(name).any(|run| !run.is_draining);
         if is_served || hold.is_zero() || !self.is_proxied(name) {
             return;
         }
-        for assignment in self.assignments.get(name).into_iter().flatten().filter(|it| it.node == Some(self.me)) {
-            if let Some(one) = self.instances.here.get_mut(name).and_then(|here| here.get_mut(&assignment.index)) {
-                one.end_drain_by(self.now.mono + hold / 2);
+        for assignment in
+            self.cluster.assignments.get(name).into_iter().flatten().filter(|it| it.node == Some(self.cluster.me))
+        {
+            if let Some(one) =
+                self.cluster.instances.here.get_mut(name).and_then(|here| here.get_mut(&assignment.index))
+            {
+                one.end_drain_by(self.cluster.now.mono + hold / 2);
             }
         }
     }
 
     /// Starts the shutdown of this node with its instances. The response is sent once they are drained.
     pub(crate) fn end_with_instances(&mut self, request: u64) {
-        self.is_ending = true;
+        self.cluster.is_ending = true;
         self.drain_node_instances(NodeDrain::Ending(request));
     }
 
@@ -226,11 +224,12 @@ impl Engine {
     fn drain_node_instances(&mut self, why: NodeDrain) {
         self.node_drain = why;
         // Targets of `connect` keep accepting connections, which open requests may need.
-        let is_routed =
-            |name: &&ServiceName| self.services.get(name).is_some_and(|it| !it.current.spec.traffic.routes.is_empty());
-        for name in self.instances.services().filter(is_routed).cloned().collect::<Vec<_>>() {
+        let is_routed = |name: &&ServiceName| {
+            self.cluster.services.get(name).is_some_and(|it| !it.current.spec.traffic.routes.is_empty())
+        };
+        for name in self.cluster.instances.services().filter(is_routed).cloned().collect::<Vec<_>>() {
             let within = self.drain_time(&name).unwrap_or_default();
-            self.instances.drain_service(&name, within, self.now.mono);
+            self.cluster.instances.drain_service(&name, within, self.cluster.now.mono);
             self.dirty.services.insert(name);
         }
     }
@@ -240,26 +239,40 @@ impl Engine {
         if matches!(self.node_drain, NodeDrain::No | NodeDrain::Ended) {
             return None;
         }
-        let open = self.instances.draining().filter(|(id, run, _)| !self.proxies.is_drained(id, *run));
-        open.map(|(.., until)| until).filter(|until| *until > self.now.mono).min()
+        let open = self.cluster.instances.draining().filter(|(id, run, _)| !self.proxies.is_drained(id, *run));
+        open.map(|(.., until)| until).filter(|until| *until > self.cluster.now.mono).min()
     }
 
     pub(crate) fn settle_node_drain(&mut self, out: &mut Out) {
         match self.node_drain {
             NodeDrain::Ending(request) if self.node_drain_deadline().is_none() => {
                 self.node_drain = NodeDrain::Ended;
-                self.instances.end(self.now);
+                self.cluster.instances.end(self.cluster.now);
                 out.reply(request, Ok(Response::NodeSet { changed: true }));
             }
             // The departure was cancelled or refused, so the drained instances are restarted.
-            NodeDrain::Leaving if !self.handover.is_departing(&self.me) && self.cluster.is_member(&self.me) => {
+            NodeDrain::Leaving
+                if !self.handover.is_departing(&self.cluster.me) && self.cluster.nodes.is_member(&self.cluster.me) =>
+            {
                 self.node_drain = NodeDrain::No;
-                self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+                self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
             }
             NodeDrain::Leaving => {}
             NodeDrain::No | NodeDrain::Ending(_) | NodeDrain::Ended => return,
         }
-        self.dirty.services.extend(self.instances.services().cloned());
+        self.dirty.services.extend(self.cluster.instances.services().cloned());
         self.settle_services(out);
+    }
+}
+
+impl ClusterState {
+    /// How long a singleton may still drain if its lease is no longer extended: half of the rest of the lease, which
+    /// leaves the other half for the stop signal.
+    pub(crate) fn lease_drain_time(&self, name: &ServiceName) -> Option<Duration> {
+        let runner = self.runs.runner();
+        let is_singleton = runner.singletons().contains_key(&LeaseKey::Singleton(name.clone()))
+            || self.services.get(name).is_some_and(|service| service.current.spec.singleton);
+        let left = || runner.sure_until().map_or(Duration::ZERO, |until| until.since(self.now.mono) / 2);
+        (is_singleton && self.held_lease(name).is_none()).then(left)
     }
 }

@@ -18,14 +18,14 @@ impl Engine {
     pub(crate) fn exec(&mut self, exec: Exec) -> Answer {
         let Exec { instance: id, job, command, env, terminal, grant } = exec;
         let gone = || {
-            Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.config.name))
+            Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.cluster.config.name))
                 .hint("`narun service info` and `narun job info` show where instances run")
         };
-        let job_rev = job.and_then(|body| self.rev_of_job(&body));
-        let service = self.services.get(&id.service);
-        let (run, rev, ports) = match self.runs.running_attempt(&id) {
+        let job_rev = job.and_then(|body| self.cluster.rev_of_job(&body));
+        let service = self.cluster.services.get(&id.service);
+        let (run, rev, ports) = match self.cluster.runs.running_attempt(&id) {
             Some(run) => (run, job_rev.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
-            None => match service.and_then(|service| self.instances.running(service, id.index)) {
+            None => match service.and_then(|service| self.cluster.instances.running(service, id.index)) {
                 Some((run, rev, ports)) => (run, Some(rev), ports),
                 None => return Err(gone()),
             },
@@ -36,23 +36,23 @@ impl Engine {
             authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
             // A command beside any step can change what a later step deploys.
             if rev.spec.args.first().is_some_and(|word| word == STEP_COMMAND) {
-                authorize(&grant, self.deployers_behind(&rev.spec.name, None))?;
+                authorize(&grant, self.cluster.deployers_behind(&rev.spec.name, None))?;
             }
         }
         let start = rev.and_then(|rev| {
-            let (program, secrets) = (program_for(rev, &self.config)?, self.secrets.given(&rev.spec));
+            let (program, secrets) = (program_for(rev, &self.cluster.config)?, self.cluster.secrets.given(&rev.spec));
             Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
         });
         let Some(start) = start else { return Err(gone()) };
         let placed = match job_digits(&id.service) {
             // A job's working directory is named after its attempt.
-            Some(_) => start.job(&self.config),
-            None => start.plan(&self.config),
+            Some(_) => start.job(&self.cluster.config),
+            None => start.plan(&self.cluster.config),
         };
         let probe =
             Probe { run, command, within_ms: 0, pid: None, silent_max_ms: None, is_logged: false, is_handed: true };
         let name = RunId(self.rng.random());
-        let mut plan = beside(LaunchPlan { run: name, ..placed }, &self.config, probe, ports);
+        let mut plan = beside(LaunchPlan { run: name, ..placed }, &self.cluster.config, probe, ports);
         plan.terminal = terminal;
         plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
         plan.env.extend(env);

@@ -8,12 +8,12 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::roster::HostProblem;
 
 use super::satisfied_by;
-use crate::Engine;
+use crate::ClusterState;
 
 /// The maximum number of these problems per node. They are part of the node's facts, which every member stores.
 const PROBLEMS_MAX: usize = 16;
 
-impl Engine {
+impl ClusterState {
     pub(crate) fn keeper_problems(&self) -> impl Iterator<Item = HostProblem> {
         self.host.limitations.iter().filter_map(|limitation| self.problem_of(limitation)).take(PROBLEMS_MAX)
     }
@@ -87,7 +87,7 @@ mod tests {
         node.deploy("{name: web, tag: v1, openFilesMax: 100}").unwrap();
         let of_0_4 = |name| {
             let service = ServiceName::new(name).unwrap();
-            let launch_hash = node.engine.services.get(&service).unwrap().current.launch_hash;
+            let launch_hash = node.engine.cluster.services.get(&service).unwrap().current.launch_hash;
             Limitation::FieldsIgnored { service, launch_hash }
         };
         let limitations = ["plain", "web"].map(of_0_4).into();

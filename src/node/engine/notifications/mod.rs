@@ -25,10 +25,10 @@ use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{AREA, Notice, Progress, Target};
 use narun_crdt::roster::Subject;
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::out::Out;
 use crate::view::{NodeStatus, Problem};
+use crate::{ClusterState, Engine};
 
 pub(crate) use runs::Query;
 pub use targets::Request;
@@ -121,7 +121,7 @@ impl Engine {
         if name.area() != Some(AREA) {
             return;
         }
-        let targets = self.secrets.internal(AREA).filter_map(|(secret, stored)| {
+        let targets = self.cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
             let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
             let target = Target::of_description(&stored.description)?;
             Some((name, Known { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
@@ -141,8 +141,9 @@ impl Engine {
 
     /// The nodes that may be the sender.
     pub(crate) fn sender_candidates(&self) -> Vec<NodeKey> {
-        let members = self.cluster.members().values().filter(|_| !self.notifications.targets.is_empty());
-        let able = members.filter(|it| it.role.carries_work() && self.supports(&it.key, Feature::Notifications));
+        let members = self.cluster.nodes.members().values().filter(|_| !self.notifications.targets.is_empty());
+        let able =
+            members.filter(|it| it.role.carries_work() && self.cluster.supports(&it.key, Feature::Notifications));
         let (departing, all): (_, Vec<NodeKey>) = (self.departing(), able.map(|member| member.key).collect());
         // A member's record is dropped when it leaves, so a successor must have taken over by then.
         let staying: Vec<NodeKey> = all.iter().copied().filter(|node| !departing.contains(node)).collect();
@@ -152,13 +153,13 @@ impl Engine {
     /// Runs after the view was built, because the problems are part of the view.
     pub(crate) fn settle_notifications(&mut self, out: &mut Out) {
         let all = &mut self.notifications;
-        let is_due = all.due.take_if(|due| *due <= self.now.mono).is_some();
+        let is_due = all.due.take_if(|due| *due <= self.cluster.now.mono).is_some();
         if all.targets.is_empty() && !all.is_dirty {
             return;
         }
         let is_dirty = std::mem::take(&mut all.is_dirty);
-        let has_lease = self.lease_of(&sender_lease()).is_some();
-        let is_sender = (self.sends_without_lease() || has_lease) && self.caught_up && !self.is_ending;
+        let has_lease = self.cluster.lease_of(&sender_lease()).is_some();
+        let is_sender = (self.sends_without_lease() || has_lease) && self.cluster.caught_up && !self.cluster.is_ending;
         match self.notifications.sender.take().filter(|_| is_sender && !self.notifications.targets.is_empty()) {
             Some(mut sender) => {
                 if is_dirty {
@@ -185,8 +186,8 @@ impl Engine {
 
     /// Whether the ledger has been silent for a while, and no candidate in reach has a lower name.
     fn sends_without_lease(&mut self) -> bool {
-        let (now, all) = (self.now.mono, &mut self.notifications);
-        if !self.runs.is_ledger_silent() || all.targets.is_empty() {
+        let (now, all) = (self.cluster.now.mono, &mut self.notifications);
+        if !self.cluster.runs.is_ledger_silent() || all.targets.is_empty() {
             all.fallback_at = None;
             return false;
         }
@@ -195,28 +196,23 @@ impl Engine {
             all.wake_at(from);
             return false;
         }
-        let in_reach = |node: &NodeKey| self.cluster.status(node).0 != NodeStatus::Down;
-        self.sender_candidates().into_iter().filter(in_reach).min_by_key(|node| self.name_of(node)) == Some(self.me)
-    }
-
-    /// The records of the members that are or were senders.
-    fn sender_records(&self) -> Vec<(NodeKey, Progress)> {
-        let subject = Subject::notifications();
-        self.cluster.members().keys().filter_map(|node| Some((*node, self.roster.read(node, &subject)?))).collect()
+        let in_reach = |node: &NodeKey| self.cluster.nodes.status(node).0 != NodeStatus::Down;
+        self.sender_candidates().into_iter().filter(in_reach).min_by_key(|node| self.cluster.name_of(node))
+            == Some(self.cluster.me)
     }
 
     fn take_over(&mut self) -> Box<Sender> {
-        let progress = progress::newest(&self.sender_records()).map(|(_, it)| it.clone()).unwrap_or_default();
-        let (watch, runs) = (watch::Watch::new(self.now.mono), runs::Follower::default());
+        let progress = progress::newest(&self.cluster.sender_records()).map(|(_, it)| it.clone()).unwrap_or_default();
+        let (watch, runs) = (watch::Watch::new(self.cluster.now.mono), runs::Follower::default());
         let mut sender = Box::new(Sender { progress, is_unpublished: true, watch, runs, outboxes: BTreeMap::new() });
         self.merge_others(&mut sender);
         // What this node knows of failed runs may be older than what its predecessor knew.
-        self.checkup.hurry(self.now.mono + Duration::from_millis(1));
+        self.checkup.hurry(self.cluster.now.mono + Duration::from_millis(1));
         sender
     }
 
     fn merge_others(&self, sender: &mut Sender) {
-        for (node, other) in self.sender_records() {
+        for (node, other) in self.cluster.sender_records() {
             sender.is_unpublished |= progress::merge(&mut sender.progress, &node, other);
         }
         let is_target = |name: &ServiceName| self.notifications.targets.contains_key(name);
@@ -232,20 +228,29 @@ impl Engine {
         if std::mem::take(&mut sender.is_unpublished) {
             sender.progress.has_lease = has_lease;
             let clock = &mut sender.progress.clock;
-            clock.retain(|node, _| self.cluster.is_member(node));
-            *clock.entry(self.me).or_default() += 1;
-            self.say(Subject::notifications(), Some(&sender.progress), out);
+            clock.retain(|node, _| self.cluster.nodes.is_member(node));
+            *clock.entry(self.cluster.me).or_default() += 1;
+            self.publish(Subject::notifications(), Some(&sender.progress), out);
         }
         deliveries.into_iter().for_each(|effect| out.act_when_durable(effect));
     }
 
     /// Withdraws this node's record once it is of no use: another sender has continued it, or no target is left.
     fn withdraw_progress(&mut self, out: &mut Out) {
-        let records = self.sender_records();
-        let Some((_, own)) = records.iter().find(|(node, _)| *node == self.me) else { return };
-        let is_continued = records.iter().any(|(node, it)| *node != self.me && progress::includes(it, &self.me, own));
+        let records = self.cluster.sender_records();
+        let Some((_, own)) = records.iter().find(|(node, _)| *node == self.cluster.me) else { return };
+        let is_continued =
+            records.iter().any(|(node, it)| *node != self.cluster.me && progress::includes(it, &self.cluster.me, own));
         if is_continued || self.notifications.targets.is_empty() {
-            self.say::<Progress>(Subject::notifications(), None, out);
+            self.publish::<Progress>(Subject::notifications(), None, out);
         }
+    }
+}
+
+impl ClusterState {
+    /// The records of the members that are or were senders.
+    fn sender_records(&self) -> Vec<(NodeKey, Progress)> {
+        let subject = Subject::notifications();
+        self.nodes.members().keys().filter_map(|node| Some((*node, self.roster.read(node, &subject)?))).collect()
     }
 }

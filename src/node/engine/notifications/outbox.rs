@@ -8,10 +8,10 @@ use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 
 use super::topics::short;
 use super::{Known, Sender, digest, progress};
-use crate::Engine;
 use crate::data::secrets::Readability;
 use crate::effect::Effect;
 use crate::settings::Setting;
+use crate::{ClusterState, Engine};
 
 /// How long a notice waits for others with the same cause.
 const GROUPED_WITHIN: Duration = Duration::from_millis(250);
@@ -121,7 +121,7 @@ impl Engine {
         id: u64,
         has_lease: bool,
     ) -> Result<Delivery, Option<Mono>> {
-        let (now, known) = (self.now.mono, &self.notifications.targets[name]);
+        let (now, known) = (self.cluster.now.mono, &self.notifications.targets[name]);
         let outbox = sender.outboxes.entry(name.clone()).or_default();
         if outbox.running.is_some() {
             return Err(None);
@@ -140,7 +140,7 @@ impl Engine {
         };
         let running = Running { id, notices: notices.iter().map(Notice::id).collect(), omitted };
         let outbox = sender.outboxes.entry(name.clone()).or_default();
-        let Some(delivery) = self.delivery(name, known, notices, omitted) else {
+        let Some(delivery) = self.cluster.delivery(name, known, notices, omitted) else {
             let (is_problem, next) = (outbox.fail(now, None), outbox.not_before);
             if is_problem {
                 sender.set_error(name, Some("the sender cannot decrypt the target's URL".to_owned()));
@@ -151,31 +151,9 @@ impl Engine {
         Ok(delivery)
     }
 
-    /// `None` if this node cannot decrypt the target.
-    pub(super) fn delivery(
-        &self,
-        name: &ServiceName,
-        known: &Known,
-        notices: Vec<Notice>,
-        omitted: u32,
-    ) -> Option<Delivery> {
-        let Readability::Readable(address) = self.readability(&known.secret) else { return None };
-        let mut ids: Vec<u64> = notices.iter().map(Notice::id).collect();
-        ids.sort_unstable();
-        let ids: Vec<u8> = ids.into_iter().flat_map(u64::to_be_bytes).collect();
-        let message = Message {
-            id: format!("msg_{:016x}", digest(&[name.as_str().as_bytes(), &ids])),
-            title: self.values().text(Setting::NotificationTitle).unwrap_or_default().to_owned(),
-            sender: self.config.name.to_string(),
-            notices,
-            omitted,
-        };
-        Some(Delivery { format: known.target.format, address, message })
-    }
-
     /// Applies the outcome of an attempt. If this node is no longer the sender, its successor repeats the message.
     pub(crate) fn apply_notified(&mut self, id: u64, outcome: Result<(), DeliveryError>) {
-        let (now, all) = (self.now, &mut self.notifications);
+        let (now, all) = (self.cluster.now, &mut self.notifications);
         all.look();
         let Some(sender) = &mut all.sender else { return };
         let mut outboxes = sender.outboxes.iter_mut();
@@ -200,5 +178,29 @@ impl Engine {
                 }
             }
         }
+    }
+}
+
+impl ClusterState {
+    /// `None` if this node cannot decrypt the target.
+    pub(super) fn delivery(
+        &self,
+        name: &ServiceName,
+        known: &Known,
+        notices: Vec<Notice>,
+        omitted: u32,
+    ) -> Option<Delivery> {
+        let Readability::Readable(address) = self.readability(&known.secret) else { return None };
+        let mut ids: Vec<u64> = notices.iter().map(Notice::id).collect();
+        ids.sort_unstable();
+        let ids: Vec<u8> = ids.into_iter().flat_map(u64::to_be_bytes).collect();
+        let message = Message {
+            id: format!("msg_{:016x}", digest(&[name.as_str().as_bytes(), &ids])),
+            title: self.values().text(Setting::NotificationTitle).unwrap_or_default().to_owned(),
+            sender: self.config.name.to_string(),
+            notices,
+            omitted,
+        };
+        Some(Delivery { format: known.target.format, address, message })
     }
 }

@@ -56,7 +56,7 @@ impl Engine {
         if !has_lease || !is_wanted || sender.runs.is_asking {
             return;
         }
-        if sender.runs.next > self.now.mono {
+        if sender.runs.next > self.cluster.now.mono {
             return self.notifications.wake_at(sender.runs.next);
         }
         sender.runs.is_asking = true;
@@ -67,7 +67,7 @@ impl Engine {
         let Some(mut sender) = self.notifications.sender.take() else { return };
         match (query, answer) {
             (Query::Events, answer) => {
-                sender.runs = Follower { is_asking: false, next: self.now.mono + ASK_EVERY };
+                sender.runs = Follower { is_asking: false, next: self.cluster.now.mono + ASK_EVERY };
                 if let Answer::Happened(page) = answer {
                     self.read_events(&mut sender, page, out);
                 }
@@ -82,7 +82,7 @@ impl Engine {
             }
         }
         self.notifications.sender = Some(sender);
-        self.notifications.wake_at(self.now.mono);
+        self.notifications.wake_at(self.cluster.now.mono);
     }
 
     /// The position is published only with a notice, because reading other events again does no harm.
@@ -105,7 +105,7 @@ impl Engine {
                     self.tell_event(sender, notice);
                 }
                 Happened::WorkflowRun { run, workflow, state } if has_open_runs || state != "succeeded" => {
-                    self.checkup.hurry(self.now.mono);
+                    self.checkup.hurry(self.cluster.now.mono);
                     if state == "failed" && self.is_kind_wanted(Kind::Run) && lookups.next().is_some() {
                         let query =
                             WorkflowRunQuery { id: Some(run.to_string()), limit: 1, ..WorkflowRunQuery::default() };
@@ -114,7 +114,7 @@ impl Engine {
                     }
                 }
                 Happened::RunEnded { cron_job: Some(_), run } if has_open_runs || has_failed(&run) => {
-                    self.checkup.hurry(self.now.mono);
+                    self.checkup.hurry(self.cluster.now.mono);
                 }
                 Happened::RunEnded { cron_job: None, run }
                     if has_failed(&run) && self.is_kind_wanted(Kind::Job) && lookups.next().is_some() =>
@@ -134,7 +134,7 @@ impl Engine {
             return;
         };
         let id = &run.id.to_string()[..10];
-        let name = job.and_then(|job| self.rev_of_job(&job.new.body)).map(|rev| rev.spec.name.to_string());
+        let name = job.and_then(|job| self.cluster.rev_of_job(&job.new.body)).map(|rev| rev.spec.name.to_string());
         let why = end.reason().or_else(|| end.code.map(|code| format!("exited with code {code}")));
         let notice = Notice {
             incident: digest(&[&run.id.0, &index.to_be_bytes()]),

@@ -98,8 +98,8 @@ impl Engine {
 
     fn check_target(&self, name: &ServiceName, target: &Target, may_replace: bool) -> Result<(), Refusal> {
         check(target)?;
-        self.all_know("notifications", Feature::Notifications)?;
-        if self.services.iter().any(|service| service.name.as_str() == SENDER) {
+        self.cluster.all_know("notifications", Feature::Notifications)?;
+        if self.cluster.services.iter().any(|service| service.name.as_str() == SENDER) {
             let text = format!("notifications need the name `{SENDER}`, which a service has");
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("deploy the service under another name"));
         }
@@ -121,13 +121,13 @@ impl Engine {
             about: About { kind: Kind::Cluster, code: "test".to_owned(), names: vec![name.to_string()] },
             message: "this is a test message".to_owned(),
             hint: String::new(),
-            at: self.now.wall,
+            at: self.cluster.now.wall,
         };
         let Some(known) = self.notifications.targets.get(name) else {
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no notification target `{name}`"))
                 .hint("`narun notify list` shows all targets"));
         };
-        match self.delivery(name, known, vec![notice], 0) {
+        match self.cluster.delivery(name, known, vec![notice], 0) {
             Some(delivery) => Ok(Response::TestMessage(Box::new(delivery))),
             None => {
                 Err(Refusal::new(RefusalCode::Unavailable, format!("this node cannot decrypt the URL of `{name}`"))

@@ -176,15 +176,16 @@ fn failing_exports_are_one_incident_whose_end_says_what_has_ended() {
 #[test]
 fn an_idle_sender_publishes_nothing_and_the_last_target_takes_the_record_with_it() {
     let mut world = World::new();
-    let stamp =
-        |world: &World| world.solo.node.engine.roster.stamp(&world.solo.node.engine.me, &Subject::notifications());
+    let stamp = |world: &World| {
+        world.solo.node.engine.cluster.roster.stamp(&world.solo.node.engine.cluster.me, &Subject::notifications())
+    };
     let before = stamp(&world);
     world.wait(70);
     assert!(before.is_some() && stamp(&world) == before);
     world.solo.node.request(input::Request::Notify(Box::new(Request::Delete(name("ops"))))).unwrap();
     world.wait(1);
     let engine = &world.solo.node.engine;
-    assert!(engine.sender_records().is_empty() && engine.notifications.next_deadline().is_none());
+    assert!(engine.cluster.sender_records().is_empty() && engine.notifications.next_deadline().is_none());
     assert!(world.solo.wants.leases.is_empty());
 }
 

@@ -43,7 +43,7 @@ impl Notifications {
 
 impl Engine {
     pub(super) fn show_notifications(&mut self) {
-        let records = self.sender_records();
+        let records = self.cluster.sender_records();
         let newest = progress::newest(&records).filter(|_| !self.notifications.targets.is_empty());
         let targets = self.notifications.targets.iter().map(|(name, known)| {
             let queue = newest.and_then(|(_, progress)| progress.queues.get(name));
@@ -56,7 +56,7 @@ impl Engine {
                 error: queue.and_then(|queue| queue.error.clone()),
             }
         });
-        let sender = newest.and_then(|(node, _)| self.name_of(node)).cloned();
+        let sender = newest.and_then(|(node, _)| self.cluster.name_of(node)).cloned();
         let view = NotificationsView { targets: targets.collect(), sender };
         if view == *self.notifications.view {
             return;
@@ -71,8 +71,8 @@ impl Engine {
         });
         (self.notifications.problems, self.notifications.view) = (problems.collect(), Arc::new(view));
         self.dirty.problems = true;
-        self.show();
+        self.update_view();
         // The other targets are notified of a failing one.
-        self.notifications.wake_at(self.now.mono + std::time::Duration::from_millis(1));
+        self.notifications.wake_at(self.cluster.now.mono + std::time::Duration::from_millis(1));
     }
 }

@@ -17,8 +17,8 @@ use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
 
 use super::topics::{INSTANCES_FAILING, Topic, summary, topics};
 use super::{Sender, digest, progress};
-use crate::Engine;
 use crate::view::Problem;
+use crate::{ClusterState, Engine};
 
 /// How long a problem must last before it is reported. Instances wait briefly during every deploy.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ fn length(span: Duration) -> String {
 
 impl Engine {
     pub(super) fn watch_problems(&mut self, sender: &mut Sender, has_lease: bool) {
-        let (now, view, watch) = (self.now.mono, self.view(), &mut sender.watch);
+        let (now, view, watch) = (self.cluster.now.mono, self.view(), &mut sender.watch);
         if watch.is_outdated(&view.problems, has_lease) {
             watch.current = topics(&view, has_lease);
             watch.source = Some((view.problems.clone(), has_lease));
@@ -93,7 +93,7 @@ impl Engine {
         for (key, open) in &sender.progress.open {
             // A new sender needs a moment to find what its predecessor knew.
             let last = if open.absent_since.is_some() { now } else { now.max(watch.began + QUIET) };
-            let absent_before = open.absent_since.map_or(Duration::ZERO, |at| self.now.wall.since(at));
+            let absent_before = open.absent_since.map_or(Duration::ZERO, |at| self.cluster.now.wall.since(at));
             let quiet = quiet_of(&open.about.code);
             watch.seen.entry(*key).or_insert(Seen { first: now, last, absent_before, quiet, is_present: false });
         }
@@ -108,7 +108,8 @@ impl Engine {
             });
         }
         for (key, seen) in &mut watch.seen {
-            let is_unknown = sender.progress.open.get(key).is_some_and(|open| self.is_out_of_sight(open, has_lease));
+            let is_unknown =
+                sender.progress.open.get(key).is_some_and(|open| self.cluster.is_out_of_sight(open, has_lease));
             let is_present = is_unknown || watch.current.contains_key(key);
             if std::mem::replace(&mut seen.is_present, is_present) || is_present {
                 (seen.last, seen.absent_before) = (now, Duration::ZERO);
@@ -127,28 +128,22 @@ impl Engine {
         }
     }
 
-    /// Whether this node cannot know if a problem has ended.
-    fn is_out_of_sight(&self, open: &Open, has_lease: bool) -> bool {
-        let is_witness_away = open.witness.is_some_and(|node| self.cluster.is_member(&node) && !self.is_up(&node));
-        open.absent_since.is_none() && (is_witness_away || (open.about.kind == Kind::Run && !has_lease))
-    }
-
     /// Returns when to look again.
     fn start_if_lasting(&self, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
         let Topic { about, message, hint, witness, more } = sender.watch.current.get(&key)?.clone();
         let due = seen.first + if about.kind == Kind::Rollback { Duration::ZERO } else { STARTED_AFTER };
-        if due > self.now.mono {
+        if due > self.cluster.now.mono {
             return Some(due);
         }
         if sender.progress.open.len() >= OPEN_MAX {
-            return Some(self.now.mono + QUIET);
+            return Some(self.cluster.now.mono + QUIET);
         }
-        let wall = self.now.wall;
+        let wall = self.cluster.now.wall;
         let before = sender.progress.closed.iter().rfind(|closed| closed.topic == key);
         let relapses = before.filter(|it| wall.since(it.at) < RELAPSE_WITHIN).map_or(0, |it| it.relapses + 1);
         // Senders with the same history derive the same number. The day keeps it unique if the history is lost.
         let history = before.map_or(sender.progress.forgotten, |closed| closed.incident);
-        let cluster = self.config.founding.cluster();
+        let cluster = self.cluster.config.founding.cluster();
         let incident =
             digest(&[&cluster.0, &key.to_be_bytes(), &history.to_be_bytes(), &(wall.0 / DAY_MS).to_be_bytes()]);
         let open = Open {
@@ -175,7 +170,7 @@ impl Engine {
             let quiet = if is_deleted { QUIET } else { seen.quiet };
             quiet.saturating_mul(2_u32.saturating_pow(open.relapses)).min(RELAPSE_WITHIN)
         });
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let due = (seen.last + quiet.saturating_sub(seen.absent_before)).max(sender.watch.began + QUIET);
         let absent = now.since(seen.last) + seen.absent_before;
         if due > now {
@@ -185,14 +180,14 @@ impl Engine {
                     return Some(due.min(seen.last + QUIET));
                 }
                 let absent_ms = u64::try_from(absent.as_millis()).unwrap_or(u64::MAX);
-                open.absent_since = Some(Wall(self.now.wall.0.saturating_sub(absent_ms)));
+                open.absent_since = Some(Wall(self.cluster.now.wall.0.saturating_sub(absent_ms)));
                 sender.is_unpublished = true;
             }
             return Some(due);
         }
         sender.watch.seen.remove(&key);
         let Open { incident, about, since, relapses, summary, .. } = sender.progress.open.remove(&key)?;
-        let at = self.now.wall;
+        let at = self.cluster.now.wall;
         progress::close(&mut sender.progress, Closed { topic: key, incident, at, relapses });
         let lasted = at.since(since).saturating_sub(absent).max(STARTED_AFTER);
         let message = format!("`{}` has ended after {} (was: {summary})", about.code, length(lasted));
@@ -200,5 +195,13 @@ impl Engine {
         let notice = Notice { incident, state: State::Resolved, about, message, hint: String::new(), at };
         sender.tell(&self.notifications.targets, notice, |_| has_end);
         None
+    }
+}
+
+impl ClusterState {
+    /// Whether this node cannot know if a problem has ended.
+    fn is_out_of_sight(&self, open: &Open, has_lease: bool) -> bool {
+        let is_witness_away = open.witness.is_some_and(|node| self.nodes.is_member(&node) && !self.is_up(&node));
+        open.absent_since.is_none() && (is_witness_away || (open.about.kind == Kind::Run && !has_lease))
     }
 }

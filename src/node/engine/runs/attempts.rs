@@ -18,7 +18,6 @@ use narun_spec::RunMode;
 use narun_spec::workflow::recipe::Report;
 
 use super::steps::Given;
-use crate::Engine;
 use crate::access::deploy_steps::StepToken;
 use crate::effect::Effect;
 use crate::instances::launch::{LocalResources, Program, Start, program_for};
@@ -27,6 +26,7 @@ use crate::out::Out;
 use crate::services::failures::Process;
 use crate::services::pre_deploy::permits;
 use crate::services::{Rev, Service};
+use crate::{ClusterState, Engine};
 use deadlines::{Handed, LAUNCHED_WITHIN};
 
 /// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during
@@ -274,8 +274,8 @@ fn is_job(kept: &Kept) -> bool {
 impl Engine {
     /// Applies keeper events that concern attempts, and returns any other event.
     pub(crate) fn apply_attempt(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
-        let now = self.now;
-        let runs = &mut self.runs;
+        let now = self.cluster.now;
+        let runs = &mut self.cluster.runs;
         let overdue = match &event {
             ProcessEvent::LaunchFailed { run, .. } | ProcessEvent::Exited { run, ended: Ended { code: None, .. } } => {
                 runs.attempts.overdue(run).map(|error| ProcessEvent::LaunchFailed { run: *run, error })
@@ -307,7 +307,7 @@ impl Engine {
                 let held: Vec<HeldAttempt> = held.collect();
                 runs.runner.holding(now, held);
                 for kept in attempts.iter().filter(|kept| !is_job(kept)) {
-                    runs.own.recall(self.me, kept);
+                    runs.own.recall(self.cluster.me, kept);
                     runs.own.ended(&kept.plan.run, &runs.runner);
                 }
                 for (run, ended) in attempts.iter().filter_map(|kept| Some((kept.plan.run, kept.ended?))) {
@@ -340,8 +340,9 @@ impl Engine {
             ProcessEvent::LaunchFailed { run, error } if runs.attempts.set(run, Phase::Ended) => {
                 runs.runner.failed_to_start(now, run, error);
                 runs.own.ended(&run, &runs.runner);
-                let blobs: Vec<_> = self.run_by(&self.runs.attempts.all[&run]).flat_map(Rev::blobs).collect();
-                blobs.iter().for_each(|hash| self.copies.doubt(hash));
+                let blobs: Vec<_> =
+                    self.cluster.run_by(&self.cluster.runs.attempts.all[&run]).flat_map(Rev::blobs).collect();
+                blobs.iter().for_each(|hash| self.cluster.copies.doubt(hash));
                 self.dirty.mark_blobs(blobs);
             }
             ProcessEvent::Reported { run, text } => {
@@ -350,12 +351,12 @@ impl Engine {
                 }
             }
             ProcessEvent::Exited { run, ended } if runs.attempts.set(run, Phase::Ended) => {
-                if self.is_ending && ended.code != Some(0) {
+                if self.cluster.is_ending && ended.code != Some(0) {
                     runs.runner.node_ends(&run);
                 }
                 if !self.store_result(run, &ended, out) {
-                    self.runs.runner.ended(run, &ended);
-                    self.runs.own.ended(&run, &self.runs.runner);
+                    self.cluster.runs.runner.ended(run, &ended);
+                    self.cluster.runs.own.ended(&run, &self.cluster.runs.runner);
                 }
             }
             other => {
@@ -374,7 +375,7 @@ impl Engine {
     /// Starts storing what an attempt has left and returns true, if there is something. Its exit is reported
     /// afterwards.
     fn store_result(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
-        match self.runs.attempts.all.get(&attempt).and_then(|attempt| attempt.build_dir.clone()) {
+        match self.cluster.runs.attempts.all.get(&attempt).and_then(|attempt| attempt.build_dir.clone()) {
             Some(folder) if ended.code == Some(0) => {
                 self.store_build(attempt, &folder, ended, out);
                 true
@@ -388,10 +389,12 @@ impl Engine {
     /// Returns true if there is something to report to the ledger.
     pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
         self.extend_waits();
-        let pre_deploys = self.runs.attempts.waiting().filter(|(name, id, run, _)| self.is_pre_deploy(name, id, run));
+        let pre_deploys =
+            self.cluster.runs.attempts.waiting().filter(|(name, id, run, _)| self.cluster.is_pre_deploy(name, id, run));
         let pre_deploys = pre_deploys.map(|(_, id, run, _)| (id.service.clone(), run.id, run.trigger)).collect();
         self.settle_permits(pre_deploys, out);
         let decided: Vec<(RunId, Verdict)> = self
+            .cluster
             .runs
             .attempts
             .waiting()
@@ -402,15 +405,15 @@ impl Engine {
             match verdict {
                 Verdict::Wait => {}
                 Verdict::Launch(mut plan) => {
-                    if self.values().flag(crate::settings::Setting::NatsValues) {
+                    if self.cluster.values().flag(crate::settings::Setting::NatsValues) {
                         super::own::count_attempts_from_zero(&mut plan);
                     }
-                    if let Some(attempt) = self.runs.attempts.all.get_mut(&name) {
+                    if let Some(attempt) = self.cluster.runs.attempts.all.get_mut(&name) {
                         if let Some(given) = attempt.given.take() {
-                            given.add_to(&mut plan, &Layout::new(&self.config.data_dir));
+                            given.add_to(&mut plan, &Layout::new(&self.cluster.config.data_dir));
                         }
                         if let Some(rev) = attempt.job.as_ref().filter(|_| plan.build_dir().is_some()) {
-                            super::builds::prepare(&mut plan, &rev.spec, &Layout::new(&self.config.data_dir));
+                            super::builds::prepare(&mut plan, &rev.spec, &Layout::new(&self.cluster.config.data_dir));
                         }
                         attempt.build_dir = plan.build_dir();
                         attempt.token = StepToken::of(&plan);
@@ -418,22 +421,22 @@ impl Engine {
                         attempt.process = Some(process_of(&plan));
                         attempt.is_program = plan.instead.is_empty();
                         plan.timeout_seconds = Some(attempt.timeout_seconds);
-                        plan.start_by = Some(self.now.mono + LAUNCHED_WITHIN);
+                        plan.start_by = Some(self.cluster.now.mono + LAUNCHED_WITHIN);
                         attempt.stop = plan.stop;
-                        attempt.phase = Phase::Handed(Handed::launching(self.now.mono, &plan));
+                        attempt.phase = Phase::Handed(Handed::launching(self.cluster.now.mono, &plan));
                     }
                     out.act(Effect::Launch(plan));
                 }
                 Verdict::Fail(error) => {
-                    self.runs.attempts.set(name, Phase::Ended);
-                    self.runs.runner.failed_to_start(self.now, name, error);
-                    self.runs.own.ended(&name, &self.runs.runner);
+                    self.cluster.runs.attempts.set(name, Phase::Ended);
+                    self.cluster.runs.runner.failed_to_start(self.cluster.now, name, error);
+                    self.cluster.runs.own.ended(&name, &self.cluster.runs.runner);
                     has_failed = true;
                 }
                 Verdict::Skip(why) => {
-                    self.runs.attempts.set(name, Phase::Ended);
-                    self.runs.runner.skipped(self.now, name, why);
-                    self.runs.own.ended(&name, &self.runs.runner);
+                    self.cluster.runs.attempts.set(name, Phase::Ended);
+                    self.cluster.runs.runner.skipped(self.cluster.now, name, why);
+                    self.cluster.runs.own.ended(&name, &self.cluster.runs.runner);
                     has_failed = true;
                 }
             }
@@ -444,13 +447,13 @@ impl Engine {
     /// Postpones the deadlines of waiting attempts by the time that their transfers have been in progress.
     fn extend_waits(&mut self) {
         let is_fetching = |(name, id, run, _): (RunId, &InstanceId, &Run, Mono)| {
-            let mut blobs = self.revision_of(&name, id, run).into_iter().flat_map(Rev::blobs);
-            (name, blobs.any(|hash| self.copies.is_fetching(&hash)))
+            let mut blobs = self.cluster.revision_of(&name, id, run).into_iter().flat_map(Rev::blobs);
+            (name, blobs.any(|hash| self.cluster.copies.is_fetching(&hash)))
         };
-        let waiting: Vec<(RunId, bool)> = self.runs.attempts.waiting().map(is_fetching).collect();
-        let now = self.now.mono;
+        let waiting: Vec<(RunId, bool)> = self.cluster.runs.attempts.waiting().map(is_fetching).collect();
+        let now = self.cluster.now.mono;
         for (name, is_fetching) in waiting {
-            let Some(attempt) = self.runs.attempts.all.get_mut(&name) else { continue };
+            let Some(attempt) = self.cluster.runs.attempts.all.get_mut(&name) else { continue };
             let before = std::mem::replace(&mut attempt.fetching_at, is_fetching.then_some(now));
             if let (Phase::Waiting(_, until), Some(before)) = (&mut attempt.phase, before) {
                 *until = *until + now.since(before);
@@ -459,13 +462,13 @@ impl Engine {
     }
 
     fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {
-        let Some(rev) = self.revision_of(&name, id, run) else {
+        let Some(rev) = self.cluster.revision_of(&name, id, run) else {
             return Verdict::Fail(format!(
                 "revision {} of `{}` is no longer retained",
                 run.revision.number, id.service
             ));
         };
-        if self.is_pre_deploy(&name, id, run) {
+        if self.cluster.is_pre_deploy(&name, id, run) {
             match self.pre_deploy_permit(&id.service, run, until) {
                 permits::Permit::Run => {}
                 permits::Permit::Wait => return Verdict::Wait,
@@ -473,51 +476,70 @@ impl Engine {
             }
         }
         // A schedule of an app waits like its services.
-        if let Some(hold) = self.apps.hold_of(self.services.get(&id.service), rev)
+        if let Some(hold) = self.cluster.apps.hold_of(self.cluster.services.get(&id.service), rev)
             && rev.spec.mode != RunMode::Service
         {
-            return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(format!("it still {hold}")) };
+            return if self.cluster.now.mono < until {
+                Verdict::Wait
+            } else {
+                Verdict::Fail(format!("it still {hold}"))
+            };
         }
         // A waiting attempt would keep the volumes in use.
         if let Some(hold) = self.schedule_hold(id) {
             return Verdict::Fail(hold.to_string());
         }
-        if rev.spec.mode != RunMode::Service && self.services.get(&id.service).is_some_and(Service::wants_instances) {
+        if rev.spec.mode != RunMode::Service
+            && self.cluster.services.get(&id.service).is_some_and(Service::wants_instances)
+        {
             return Verdict::Fail(format!("`{}` is no longer a schedule", id.service));
         }
         // A service that has become a schedule may still be stopping, in the same directory.
-        if rev.spec.mode != RunMode::Service && self.instances.is_active(&id.service, id.index) {
+        if rev.spec.mode != RunMode::Service && self.cluster.instances.is_active(&id.service, id.index) {
             let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
-            return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
+            return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
         }
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
-            return if self.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
+            return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
         }
-        let Some(program) = program_for(rev, &self.config) else {
-            return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.config.platform));
+        let Some(program) = program_for(rev, &self.cluster.config) else {
+            return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.cluster.config.platform));
         };
-        let resources = LocalResources { copies: &self.copies, programs: &self.programs, secrets: &self.secrets };
+        let resources = LocalResources {
+            copies: &self.cluster.copies,
+            programs: &self.cluster.programs,
+            secrets: &self.cluster.secrets,
+        };
         let is_here = program.is_here(rev, resources);
-        match self.runs.runner.permit(self.now.mono, &name) {
+        match self.cluster.runs.runner.permit(self.cluster.now.mono, &name) {
             Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
-            Permit::Unconfirmed if is_here && self.now.mono >= until => {
+            Permit::Unconfirmed if is_here && self.cluster.now.mono >= until => {
                 return Verdict::Fail(format!("the ledger did not confirm the run within {} s", WAIT_MAX.as_secs()));
             }
             Permit::Unconfirmed if is_here => return Verdict::Wait,
             Permit::Stands | Permit::Unconfirmed => {}
         }
         if is_here {
-            let start =
-                Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.secrets.given(&rev.spec) };
+            let start = Start {
+                rev,
+                program,
+                id,
+                name,
+                run: Some(run),
+                lease: None,
+                secrets: self.cluster.secrets.given(&rev.spec),
+            };
             let is_job = job_digits(&id.service).is_some();
             return Verdict::Launch(Box::new(match rev.spec.mode {
-                _ if is_job => start.job(&self.config),
-                RunMode::Service => start.pre_deploy(&self.config),
-                RunMode::Cron(_) | RunMode::Job(_) => self.traced(start.plan(&self.config), &rev.spec, run),
+                _ if is_job => start.job(&self.cluster.config),
+                RunMode::Service => start.pre_deploy(&self.cluster.config),
+                RunMode::Cron(_) | RunMode::Job(_) => {
+                    self.cluster.traced(start.plan(&self.cluster.config), &rev.spec, run)
+                }
             }));
         }
-        if self.now.mono < until {
+        if self.cluster.now.mono < until {
             return Verdict::Wait;
         }
         let trouble = program.trouble(rev, resources);
@@ -535,7 +557,9 @@ impl Engine {
         };
         Verdict::Fail(format!("{what} was not available after {waited} s: {trouble}"))
     }
+}
 
+impl ClusterState {
     fn revision_of(&self, name: &RunId, id: &InstanceId, run: &Run) -> Option<&Rev> {
         match self.runs.attempts.all.get(name).and_then(|attempt| attempt.job.as_deref()) {
             Some(rev) => Some(rev),

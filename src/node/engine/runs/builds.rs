@@ -42,14 +42,14 @@ pub(super) fn prepare(plan: &mut LaunchPlan, spec: &ServiceSpec, layout: &Layout
 impl Engine {
     /// Starts storing the result of a successful build. Its exit is reported afterwards.
     pub(super) fn store_build(&mut self, attempt: RunId, folder: &Path, ended: &Ended, out: &mut Out) {
-        if self.runs.storing.insert(attempt, *ended).is_none() {
+        if self.cluster.runs.storing.insert(attempt, *ended).is_none() {
             out.act(Effect::StoreBuild(attempt, folder.to_owned()));
         }
     }
 
     /// Handles the result of storing a build. The job fails if that failed.
     pub(crate) fn build_stored(&mut self, attempt: RunId, stored: Result<Vec<Blob>, String>) {
-        let Some(ended) = self.runs.storing.remove(&attempt) else { return };
+        let Some(ended) = self.cluster.runs.storing.remove(&attempt) else { return };
         let (code, report) = match stored {
             Ok(built) => (ended.code, Report { built: Some(built), ..Report::default() }),
             Err(error) => (
@@ -57,7 +57,7 @@ impl Engine {
                 Report { built: Some(Vec::new()), error: Some(error), ..Report::default() },
             ),
         };
-        self.runs.runner.reported(attempt, report);
-        self.runs.runner.ended(attempt, &Ended { code, ..ended });
+        self.cluster.runs.runner.reported(attempt, report);
+        self.cluster.runs.runner.ended(attempt, &Ended { code, ..ended });
     }
 }

@@ -116,7 +116,7 @@ impl Story {
     }
 
     fn firing(&self) -> Option<CronSpec> {
-        let current = &self.solo.node.engine.services.get(&name("tick"))?.current;
+        let current = &self.solo.node.engine.cluster.services.get(&name("tick"))?.current;
         current.cron().filter(|_| !current.is_suspended()).cloned()
     }
 
@@ -133,7 +133,7 @@ impl Story {
     }
 
     fn observe(&mut self) {
-        for node in [None, Some(self.solo.node.engine.me)] {
+        for node in [None, Some(self.solo.node.engine.cluster.me)] {
             let key = CronKey { is_workflow: false, name: name("tick"), node };
             let Some(account) = self.solo.machine.account(&key) else { continue };
             self.recorded.extend(account.gaps.iter().flat_map(|gap| gap.first.0..=gap.last.0).map(Slot));
@@ -281,12 +281,12 @@ proptest! {
 fn a_rollback_undoes_the_last_deploy_whatever_it_changed() {
     for (field, value) in settings() {
         let mut story = Story::new();
-        let before = story.solo.node.engine.services.get(&name("tick")).unwrap().current.spec.clone();
+        let before = story.solo.node.engine.cluster.services.get(&name("tick")).unwrap().current.spec.clone();
         story.change(Change::Set(field.clone(), value));
-        let is_changed = story.solo.node.engine.services.get(&name("tick")).unwrap().current.spec != before;
+        let is_changed = story.solo.node.engine.cluster.services.get(&name("tick")).unwrap().current.spec != before;
         let response = story.solo.node.request(Request::RollBack { service: name("tick"), revision: None });
         assert_eq!(matches!(response, Ok(Response::Revised { changed: true, .. })), is_changed, "{field}");
-        assert_eq!(story.solo.node.engine.services.get(&name("tick")).unwrap().current.spec, before, "{field}");
+        assert_eq!(story.solo.node.engine.cluster.services.get(&name("tick")).unwrap().current.spec, before, "{field}");
     }
 }
 
@@ -296,6 +296,6 @@ fn a_rollback_keeps_a_later_pause() {
     for change in [Change::Set("cronSchedule".into(), json!(EXPRESSIONS[1])), Change::Pause(true), Change::RollBack] {
         story.change(change);
     }
-    let cron = story.solo.node.engine.services.get(&name("tick")).unwrap().current.cron().unwrap();
+    let cron = story.solo.node.engine.cluster.services.get(&name("tick")).unwrap().current.cron().unwrap();
     assert_eq!((cron.schedule.as_str(), cron.policy.suspend), (EXPRESSIONS[0], true));
 }

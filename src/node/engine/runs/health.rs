@@ -3,8 +3,8 @@
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_crdt::roster::HostProblem;
 
-use crate::Engine;
 use crate::view::LeftoverRun;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of runs in each list. The lists are part of the node's facts, which every member stores.
 const LISTED_MAX: usize = 16;
@@ -36,28 +36,30 @@ impl Health {
 
 impl Engine {
     pub(super) fn set_keeper_silent(&mut self, is_silent: bool) {
-        self.runs.health.is_keeper_silent = is_silent;
-        self.runs.runner.set_keeper_silent(is_silent);
+        self.cluster.runs.health.is_keeper_silent = is_silent;
+        self.cluster.runs.runner.set_keeper_silent(is_silent);
         self.dirty.cluster = true;
     }
 
     /// Updates the lists of runs in this node's facts. Returns whether they have changed.
     pub(crate) fn look_at_attempts(&mut self) -> bool {
-        let runs = &mut self.runs;
+        let runs = &mut self.cluster.runs;
         // Until this node has caught up, any schedule could seem to be deleted.
-        let leftovers = runs.runner.leftovers(&runs.specs).filter(|_| self.caught_up).take(LISTED_MAX);
+        let leftovers = runs.runner.leftovers(&runs.specs).filter(|_| self.cluster.caught_up).take(LISTED_MAX);
         let leftovers: Vec<_> = leftovers.map(|(name, run)| (name.clone(), run)).collect();
-        let stuck: Vec<_> = runs.attempts.stuck(self.now.mono).take(LISTED_MAX).cloned().collect();
+        let stuck: Vec<_> = runs.attempts.stuck(self.cluster.now.mono).take(LISTED_MAX).cloned().collect();
         let is_changed = leftovers != runs.health.leftovers || stuck != runs.health.stuck;
         (runs.health.leftovers, runs.health.stuck) = (leftovers, stuck);
         self.dirty.cluster |= is_changed;
         is_changed
     }
+}
 
+impl ClusterState {
     /// The leftover runs of the members that are up.
     pub(crate) fn leftover_runs(&self) -> Vec<LeftoverRun> {
-        let of_members = self.cluster.members().iter().flat_map(|(key, member)| {
-            let runs = self.known.facts(key).into_iter().flat_map(|facts| &facts.leftover_runs);
+        let of_members = self.nodes.members().iter().flat_map(|(key, member)| {
+            let runs = self.reports.facts(key).into_iter().flat_map(|facts| &facts.leftover_runs);
             let runs = runs.filter(|_| self.is_up(key));
             runs.map(|(schedule, run)| LeftoverRun { schedule: schedule.clone(), run: *run, node: member.name.clone() })
         });

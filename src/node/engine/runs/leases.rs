@@ -18,7 +18,6 @@ use narun_ledger_core::rules::Rules;
 use narun_ledger_core::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
-use crate::Engine;
 use crate::certificates::ISSUER;
 use crate::cluster::Availability;
 use crate::compat::Feature;
@@ -27,6 +26,7 @@ use crate::out::Out;
 use crate::services::Service;
 use crate::services::placement::Drain;
 use crate::settings::Setting;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of candidates per lease. The first with a session gets the lease, and the order is recomputed
 /// when one dies.
@@ -138,25 +138,25 @@ impl Leases {
 impl Engine {
     /// Recomputes the leases of one service.
     pub(crate) fn settle_leases(&mut self, name: &ServiceName) {
-        let wanted = match self.services.get(name) {
+        let wanted = match self.cluster.services.get(name) {
             Some(service) => self.leases_of(service),
             None if name.as_str() == ISSUER => self.issuer_leases(name),
             None if name.as_str() == crate::notifications::SENDER => {
-                self.reserved_leases(name, self.sender_candidates())
+                self.cluster.reserved_leases(name, self.sender_candidates())
             }
             // This version cannot read the service, but it exists, so the ledger must keep its state.
-            None if self.services.unreadable().contains(name) => {
+            None if self.cluster.services.unreadable().contains(name) => {
                 let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
                 [(LeaseKey::Cron(cron_job), Wanted::default())].into()
             }
             None => BTreeMap::new(),
         };
-        self.leases.replace(name, wanted);
+        self.cluster.leases.replace(name, wanted);
         // A lease stays with its holder while no other node is eligible, but a drained holder must not fire.
-        let is_suspended = self.services.get(name).is_some_and(|service| service.current.is_suspended());
-        let is_withheld =
-            self.drain_of(&self.me) != Drain::No && self.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
-        self.runs.suspend(name, is_suspended || is_withheld);
+        let is_suspended = self.cluster.services.get(name).is_some_and(|service| service.current.is_suspended());
+        let is_withheld = self.cluster.drain_of(&self.cluster.me) != Drain::No
+            && self.cluster.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
+        self.cluster.runs.suspend(name, is_suspended || is_withheld);
     }
 
     fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
@@ -190,41 +190,24 @@ impl Engine {
 
     /// The lease of the node that orders certificates, if there is work for it.
     fn issuer_leases(&self, name: &ServiceName) -> BTreeMap<LeaseKey, Wanted> {
-        self.reserved_leases(name, self.issuer_candidates())
-    }
-
-    /// The lease of a role that narun itself gives to one of these nodes.
-    fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
-        let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));
-        nodes.truncate(NODES_MAX);
-        let wanted = Some(Wanted { nodes, ..Wanted::default() }).filter(|wanted| !wanted.nodes.is_empty());
-        wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
+        self.cluster.reserved_leases(name, self.issuer_candidates())
     }
 
     /// The members that can run a service and accept work, the preferred lease holder first.
     pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
-        let members = self.cluster.members().iter();
+        let members = self.cluster.nodes.members().iter();
         let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
         // A singleton stays where it is: a move would stop it.
         let is_schedule = matches!(service.current.spec.mode, RunMode::Cron(_));
         let is_impaired = |facts: &Facts| facts.is_disk_full || facts.is_keeper_silent;
-        let is_avoided = |key: &NodeKey| is_schedule && self.known.facts(key).is_some_and(is_impaired);
-        self.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
-    }
-
-    /// Orders candidates for a lease. Those that are down come last, after those that are marked as avoided.
-    fn ranked(&self, name: &ServiceName, nodes: impl Iterator<Item = (NodeKey, bool)>) -> Vec<NodeKey> {
-        let seed = first_eight(blake3::hash(name.as_str().as_bytes()).as_bytes());
-        let is_down = |key: &NodeKey| self.cluster.availability(self.now.mono, key) != Availability::Good;
-        let mut ranked: Vec<_> = nodes.map(|(key, avoided)| (is_down(&key), avoided, score(seed, &key), key)).collect();
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(.., key)| key).collect()
+        let is_avoided = |key: &NodeKey| is_schedule && self.cluster.reports.facts(key).is_some_and(is_impaired);
+        self.cluster.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
     }
 
     /// Recomputes the lease of a workflow's schedule. Its holder only starts the runs, so any member will do.
     pub(crate) fn settle_workflow_lease(&mut self, name: &ServiceName) {
         let lease = LeaseKey::Cron(CronKey::of_workflow(name));
-        let wanted = self.workflows.get(name).and_then(|workflow| {
+        let wanted = self.cluster.workflows.get(name).and_then(|workflow| {
             let since = workflow.scheduled_since();
             // This version cannot read the workflow, but it exists, so the ledger must keep its state.
             if workflow.outline.is_none() {
@@ -234,43 +217,32 @@ impl Engine {
             let earlier = workflow.file.earlier.iter().cloned();
             let earlier =
                 earlier.map(|(at, it)| Deployed { at, timetable: Arc::new(it), is_per_node: false }).collect();
-            let members = self
-                .cluster
-                .members()
-                .iter()
-                .filter(|(key, member)| member.role.carries_work() && self.supports(key, Feature::UpgradedLedger));
-            let nodes = self.ranked(name, members.map(|(key, _)| (*key, false))).into_iter().take(NODES_MAX).collect();
+            let members = self.cluster.nodes.members().iter().filter(|(key, member)| {
+                member.role.carries_work() && self.cluster.supports(key, Feature::UpgradedLedger)
+            });
+            let nodes =
+                self.cluster.ranked(name, members.map(|(key, _)| (*key, false))).into_iter().take(NODES_MAX).collect();
             Some(Wanted { nodes, since, slots, earlier, ..Wanted::default() })
         });
         let before = match &wanted {
-            Some(wanted) => self.leases.wanted.insert(lease, wanted.clone()),
-            None => self.leases.wanted.remove(&lease),
+            Some(wanted) => self.cluster.leases.wanted.insert(lease, wanted.clone()),
+            None => self.cluster.leases.wanted.remove(&lease),
         };
-        self.leases.is_changed |= before != wanted;
-    }
-
-    /// Whether a member has reported a version with the feature.
-    pub(crate) fn supports(&self, node: &NodeKey, feature: Feature) -> bool {
-        self.known.facts(node).is_some_and(|facts| feature.is_in(&facts.version))
-    }
-
-    /// Whether every member has reported a version with the feature.
-    pub(crate) fn all_support(&self, feature: Feature) -> bool {
-        self.cluster.members().keys().all(|node| self.supports(node, feature))
+        self.cluster.leases.is_changed |= before != wanted;
     }
 
     /// Recomputes what the ledger's leader needs to know about the members, after they have changed.
     pub(crate) fn settle_member_leases(&mut self) {
-        self.leases.members_changed = true;
+        self.cluster.leases.members_changed = true;
         self.members_changed_for_certificates();
         self.members_changed_for_notifications();
         self.apply_settings();
-        let supported = RULES.into_iter().find(|(_, feature)| self.all_support(*feature));
+        let supported = RULES.into_iter().find(|(_, feature)| self.cluster.all_support(*feature));
         let rules = supported.map_or(Rules::V0_12, |(rules, _)| rules);
-        let grace = self.values().duration(Setting::LostAfter);
-        self.leases.is_changed |= (rules, grace) != (self.leases.rules, self.leases.grace);
-        (self.leases.rules, self.leases.grace) = (rules, grace);
-        for name in self.workflows.keys().cloned().collect::<Vec<_>>() {
+        let grace = self.cluster.values().duration(Setting::LostAfter);
+        self.cluster.leases.is_changed |= (rules, grace) != (self.cluster.leases.rules, self.cluster.leases.grace);
+        (self.cluster.leases.rules, self.cluster.leases.grace) = (rules, grace);
+        for name in self.cluster.workflows.keys().cloned().collect::<Vec<_>>() {
             self.settle_workflow_lease(&name);
         }
     }
@@ -278,38 +250,39 @@ impl Engine {
     /// Sends the ledger what has changed since the last update.
     pub(crate) fn tell_ledger(&mut self, out: &mut Out) {
         self.tell_candidates(out);
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         // Until this node has caught up, it would mistake services that it has not heard of for deleted ones.
-        let is_unseen = self.leases.is_changed || self.leases.version == 0;
-        if !self.caught_up || !is_unseen || self.leases.pause > now {
+        let is_unseen = self.cluster.leases.is_changed || self.cluster.leases.version == 0;
+        if !self.cluster.caught_up || !is_unseen || self.cluster.leases.pause > now {
             return;
         }
-        self.leases.version += 1;
-        self.leases.is_changed = false;
-        self.leases.pause = now + TELL_EVERY;
-        let mut first_candidates = self.leases.wanted.values().flat_map(|wanted| wanted.nodes.iter().take(READY_MAX));
-        self.leases.is_next_in_line = first_candidates.any(|node| *node == self.me);
-        let Leases { version, rules, grace, .. } = self.leases;
-        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.leases.wanted.clone(), rules, grace })));
+        self.cluster.leases.version += 1;
+        self.cluster.leases.is_changed = false;
+        self.cluster.leases.pause = now + TELL_EVERY;
+        let mut first_candidates =
+            self.cluster.leases.wanted.values().flat_map(|wanted| wanted.nodes.iter().take(READY_MAX));
+        self.cluster.leases.is_next_in_line = first_candidates.any(|node| *node == self.cluster.me);
+        let Leases { version, rules, grace, .. } = self.cluster.leases;
+        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.cluster.leases.wanted.clone(), rules, grace })));
     }
 
     fn tell_candidates(&mut self, out: &mut Out) {
-        let now = self.now.mono;
-        let is_due = self.leases.candidates_due.is_some_and(|due| due <= now);
-        if !std::mem::take(&mut self.leases.members_changed) && !is_due {
+        let now = self.cluster.now.mono;
+        let is_due = self.cluster.leases.candidates_due.is_some_and(|due| due <= now);
+        if !std::mem::take(&mut self.cluster.leases.members_changed) && !is_due {
             return;
         }
         let departing = self.departing();
         let known = |(node, _): (&NodeKey, _)| {
-            let down_since = self.cluster.down_since(node);
+            let down_since = self.cluster.nodes.down_since(node);
             let is_dead = down_since.is_some_and(|since| now.since(since) >= DEAD_FOR);
             let is_leaving = departing.contains(node);
-            Known { node: *node, down_since, is_dead, can_vote: self.can_vote(node), is_leaving }
+            Known { node: *node, down_since, is_dead, can_vote: self.cluster.can_vote(node), is_leaving }
         };
-        let candidates: Vec<Known> = self.cluster.members().iter().map(known).collect();
+        let candidates: Vec<Known> = self.cluster.nodes.members().iter().map(known).collect();
         let waiting = candidates.iter().filter(|one| !one.is_dead).filter_map(|one| one.down_since);
-        self.leases.candidates_due = waiting.map(|since| since + DEAD_FOR).min();
-        if candidates == self.leases.candidates {
+        self.cluster.leases.candidates_due = waiting.map(|since| since + DEAD_FOR).min();
+        if candidates == self.cluster.leases.candidates {
             return;
         }
         let told = candidates.iter().map(|one| Candidate {
@@ -319,7 +292,36 @@ impl Engine {
             is_leaving: one.is_leaving,
         });
         out.act(Effect::Candidates(told.collect()));
-        self.leases.candidates = candidates;
+        self.cluster.leases.candidates = candidates;
+    }
+}
+
+impl ClusterState {
+    /// The lease of a role that narun itself gives to one of these nodes.
+    fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
+        let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));
+        nodes.truncate(NODES_MAX);
+        let wanted = Some(Wanted { nodes, ..Wanted::default() }).filter(|wanted| !wanted.nodes.is_empty());
+        wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
+    }
+
+    /// Orders candidates for a lease. Those that are down come last, after those that are marked as avoided.
+    fn ranked(&self, name: &ServiceName, nodes: impl Iterator<Item = (NodeKey, bool)>) -> Vec<NodeKey> {
+        let seed = first_eight(blake3::hash(name.as_str().as_bytes()).as_bytes());
+        let is_down = |key: &NodeKey| self.nodes.availability(self.now.mono, key) != Availability::Good;
+        let mut ranked: Vec<_> = nodes.map(|(key, avoided)| (is_down(&key), avoided, score(seed, &key), key)).collect();
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(.., key)| key).collect()
+    }
+
+    /// Whether a member has reported a version with the feature.
+    pub(crate) fn supports(&self, node: &NodeKey, feature: Feature) -> bool {
+        self.reports.facts(node).is_some_and(|facts| feature.is_in(&facts.version))
+    }
+
+    /// Whether every member has reported a version with the feature.
+    pub(crate) fn all_support(&self, feature: Feature) -> bool {
+        self.nodes.members().keys().all(|node| self.supports(node, feature))
     }
 
     /// What a member needs in order to read the ledger's log.
@@ -331,7 +333,7 @@ impl Engine {
     /// Whether a member can vote: it runs workloads, so it is expected to stay up, and it can read the ledger's log.
     pub(crate) fn can_vote(&self, node: &NodeKey) -> bool {
         let has_ledger = self.supports(node, self.feature_of_voters());
-        let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
+        let carries_work = self.nodes.members().get(node).is_some_and(|member| member.role.carries_work());
         has_ledger && carries_work
     }
 }

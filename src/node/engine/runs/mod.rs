@@ -38,7 +38,6 @@ use narun_ledger_core::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{Concurrency, CronPolicy, RunMode, ServiceSpec};
 
-use crate::Engine;
 use crate::data::leftovers::JOBS_QUESTION;
 use crate::effect::Effect;
 use crate::input::LedgerEvent;
@@ -46,6 +45,7 @@ use crate::out::Out;
 use crate::services::Service;
 use crate::services::pre_deploy::PreDeploys;
 use crate::view::OwnRun;
+use crate::{ClusterState, Engine};
 use attempts::Attempts;
 use firing::Firing;
 use health::Health;
@@ -293,25 +293,25 @@ impl Engine {
                 self.call_answered(call, answer, out);
             }
             LedgerEvent::Answered { id, answer } if PreDeploys::asks(id) => {
-                self.dirty.services.extend(self.pre_deploys.answered(self.now.mono, id, &answer));
+                self.dirty.services.extend(self.pre_deploys.answered(self.cluster.now.mono, id, &answer));
             }
             LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
             LedgerEvent::Answered { id, answer } => {
-                self.runs.firing.heard(self.now, &answer);
-                let (before, rules) = (self.runs.clock_ahead(), self.runs.runner.rules());
-                self.runs.runner.answered(self.now, id, answer);
-                self.runs.silence.look(self.now.mono);
-                self.dirty.cluster |= self.runs.runner.rules() != rules;
+                self.cluster.runs.firing.heard(self.cluster.now, &answer);
+                let (before, rules) = (self.cluster.runs.clock_ahead(), self.cluster.runs.runner.rules());
+                self.cluster.runs.runner.answered(self.cluster.now, id, answer);
+                self.cluster.runs.silence.look(self.cluster.now.mono);
+                self.dirty.cluster |= self.cluster.runs.runner.rules() != rules;
                 // The clock skew is one of the facts that this node reports.
-                self.dirty.cluster |= self.runs.clock_ahead() != before;
+                self.dirty.cluster |= self.cluster.runs.clock_ahead() != before;
             }
-            LedgerEvent::Update => self.runs.runner.has_updates(),
+            LedgerEvent::Update => self.cluster.runs.runner.has_updates(),
             LedgerEvent::Status(standing) => {
-                self.runs.standing = standing;
+                self.cluster.runs.standing = standing;
                 self.dirty.problems = true;
             }
             LedgerEvent::RolledBack(is_rolled_back) => {
-                self.runs.is_rolled_back = is_rolled_back;
+                self.cluster.runs.is_rolled_back = is_rolled_back;
                 self.dirty.problems = true;
             }
         }
@@ -320,27 +320,27 @@ impl Engine {
     /// A node that cannot run anything must hold no lease, so its session expires if that persists. No new session
     /// starts while something runs under a lease of the previous one.
     pub(crate) fn may_ask_ledger(&self) -> bool {
-        self.instances.is_known() && !self.singletons.waits()
+        self.cluster.instances.is_known() && !self.singletons.waits()
     }
 
     /// Sends the requests and launches and stops the attempts that are due.
     pub(crate) fn settle_runs(&mut self, out: &mut Out) {
-        let runs = &mut self.runs;
-        self.dirty.cluster |= runs.silence.settle(self.now, &runs.runner);
-        if runs.firing.settle(self.now.mono) {
+        let runs = &mut self.cluster.runs;
+        self.dirty.cluster |= runs.silence.settle(self.cluster.now, &runs.runner);
+        if runs.firing.settle(self.cluster.now.mono) {
             self.dirty.problems = true;
         }
         if !self.may_ask_ledger() {
             return self.settle_prepared(out);
         }
-        self.runs.look_at_clock(self.now);
+        self.cluster.runs.look_at_clock(self.cluster.now);
         self.offer_slots();
         // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks.
-        let is_needed = self.leases.is_next_in_line || self.runs.voters().contains(&self.me);
-        self.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
+        let is_needed = self.cluster.leases.is_next_in_line || self.cluster.runs.voters().contains(&self.cluster.me);
+        self.cluster.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
         self.kill_overdue_attempts(out);
         for _ in 0..ROUNDS_MAX {
-            let acts = self.runs.runner.settle(self.now, &self.runs.specs, &mut self.rng);
+            let acts = self.cluster.runs.runner.settle(self.cluster.now, &self.cluster.runs.specs, &mut self.rng);
             for act in acts {
                 self.carry_out(act, out);
             }
@@ -349,7 +349,7 @@ impl Engine {
             }
         }
         self.settle_prepared(out);
-        if self.runs.attempts.take_new_waiting() {
+        if self.cluster.runs.attempts.take_new_waiting() {
             self.dirty.mark_blobs([]);
         }
         self.ask_for_secrets(out);
@@ -359,7 +359,7 @@ impl Engine {
 
     /// Releases a lease.
     pub(crate) fn release(&mut self, lease: &LeaseKey, out: &mut Out) {
-        if let Some(act) = self.runs.runner.release(lease) {
+        if let Some(act) = self.cluster.runs.runner.release(lease) {
             self.carry_out(act, out);
         }
     }
@@ -367,10 +367,11 @@ impl Engine {
     /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent. While a
     /// singleton runs here, the session must expire instead, which the keeper enforces.
     pub(crate) fn close_session(&mut self, out: &mut Out) {
-        let is_in_use = |lease: &LeaseKey| matches!(lease, LeaseKey::Singleton(name) if self.instances.has(name));
-        if self.runs.runner.singletons().keys().any(is_in_use) {
-            self.runs.stop_claiming();
-        } else if let Some(act) = self.runs.runner.close() {
+        let is_in_use =
+            |lease: &LeaseKey| matches!(lease, LeaseKey::Singleton(name) if self.cluster.instances.has(name));
+        if self.cluster.runs.runner.singletons().keys().any(is_in_use) {
+            self.cluster.runs.stop_claiming();
+        } else if let Some(act) = self.cluster.runs.runner.close() {
             self.carry_out(act, out);
         }
     }
@@ -382,13 +383,13 @@ impl Engine {
                 self.start_slot(&cron_job.name, attempt, &run, out);
             }
             Act::Launch { cron_job, attempt, run, timeout_seconds } => {
-                self.runs.own.begun(cron_job.name.clone(), attempt, &run);
-                self.runs.attempts.begin(self.now.mono, cron_job.name, attempt, (run, timeout_seconds));
+                self.cluster.runs.own.begun(cron_job.name.clone(), attempt, &run);
+                self.cluster.runs.attempts.begin(self.cluster.now.mono, cron_job.name, attempt, (run, timeout_seconds));
             }
             Act::LaunchJob { attempt, job } => self.begin_job(attempt, *job),
-            Act::Stop { attempt } => self.runs.attempts.stop(self.now.mono, attempt, out),
+            Act::Stop { attempt } => self.cluster.runs.attempts.stop(self.cluster.now.mono, attempt, out),
             Act::Acknowledge { attempt } => {
-                let work_dir = self.runs.attempts.forget(attempt);
+                let work_dir = self.cluster.runs.attempts.forget(attempt);
                 out.act(Effect::Acknowledge { run: attempt });
                 if let Some(work_dir) = work_dir {
                     self.remove_work_dir(&work_dir, out);
@@ -396,11 +397,13 @@ impl Engine {
             }
         }
     }
+}
 
+impl ClusterState {
     /// A cron spec that does not fire because the clock was set back, with a message and a hint.
     pub(crate) fn what_waits_for_the_clock(&self) -> Option<(ServiceName, String, &'static str)> {
-        let mut members = self.cluster.members().keys().filter(|key| self.is_up(key));
-        let (name, until) = members.find_map(|key| self.known.facts(key)?.decided_ahead.as_ref())?;
+        let mut members = self.nodes.members().keys().filter(|key| self.is_up(key));
+        let (name, until) = members.find_map(|key| self.reports.facts(key)?.decided_ahead.as_ref())?;
         let text = format!(
             "no slot is fired before {until}: the clock was set back, and slots up to that time were already decided and never run twice"
         );
@@ -431,7 +434,7 @@ impl Engine {
             return None;
         };
         let voters = &self.runs.standing.voters;
-        let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.reachable().contains(*node);
+        let is_away = |node: &&NodeKey| **node != self.me && !self.nodes.reachable().contains(*node);
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
         let away: Vec<String> = voters.iter().filter(is_away).map(name).collect();
         let cause = match (voters.is_empty(), away.is_empty()) {

@@ -68,7 +68,7 @@ fn a_prepared_run_is_discarded_if_its_slot_will_not_be_claimed() {
         |solo| drop(solo.node.request(Request::Delete { service: name("tick"), keep_data: false }).unwrap()),
         |solo| solo.node.input(Input::Process(ProcessEvent::KeeperLost)),
         |solo| {
-            solo.node.engine.runs.stop_claiming();
+            solo.node.engine.cluster.runs.stop_claiming();
             solo.wait(STEP);
         },
         |solo| {
@@ -106,7 +106,7 @@ fn a_new_revision_secret_or_setting_replaces_the_prepared_run() {
 #[test]
 fn a_small_host_prepares_fewer_runs_and_launches_all() {
     let mut solo = SoloCluster::with(TICK);
-    solo.node.engine.config.capacity.memory_bytes = 16 << 20;
+    solo.node.engine.cluster.config.capacity.memory_bytes = 16 << 20;
     for other in ["tock", "tack"] {
         solo.node.deploy(&TICK.replace("tick", other)).unwrap();
     }

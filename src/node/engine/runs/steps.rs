@@ -24,13 +24,13 @@ use narun_spec::workflow::recipe::{Archive, Context, LARGE_PLAN_SOURCE, Names, R
 use narun_spec::{EnvVar, Mount, ServiceSpec, Source};
 
 use super::attempts::owner_of_dir;
-use crate::Engine;
 use crate::access::deploy_steps::StepToken;
 use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Data;
 use crate::out::Out;
 use crate::services::Rev;
+use crate::{ClusterState, Engine};
 
 /// The exit code of a step whose archive could not be stored.
 pub(super) const NOT_STORED: i32 = 125;
@@ -141,6 +141,43 @@ fn kept_folders(spec: &ServiceSpec, recipe: &Recipe, context: &str) -> (Option<S
 }
 
 impl Engine {
+    /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
+    pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
+        let Some(work_dir) = self.cluster.runs.attempts.work_dir(&attempt) else { return false };
+        let Some(path) = self.cluster.runs.runner.unstored(&attempt) else { return false };
+        if self.cluster.runs.storing.insert(attempt, *ended).is_none() {
+            out.act(Effect::StoreArchive(attempt, work_dir.to_owned(), path));
+        }
+        true
+    }
+
+    /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
+    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>, out: &mut Out) {
+        if let Ok((hash, size)) = stored {
+            self.apply_blob(BlobEvent::Uploaded(hash, size));
+        }
+        let Some(ended) = self.cluster.runs.storing.remove(&attempt) else { return };
+        let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
+        let author = self.cluster.me;
+        let stored = stored.map(|(hash, size)| Archive { hash, size, author });
+        self.cluster.runs.runner.archive_stored(&attempt, stored);
+        let ended = Ended { code, ..ended };
+        if !self.store_archive(attempt, &ended, out) {
+            self.cluster.runs.runner.ended(attempt, &ended);
+        }
+    }
+
+    /// Removes an attempt's private working directory, once the ledger has recorded its exit.
+    pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
+        match owner_of_dir(work_dir) {
+            Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
+            Some(owner) if workflow_run_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
+            _ => {}
+        }
+    }
+}
+
+impl ClusterState {
     /// Adds the workflow context to a step's revision, and returns its additional inputs.
     pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, String> {
         let Told { workflow_run, context, plan, archives, workspace, secret } = told;
@@ -166,7 +203,7 @@ impl Engine {
         let mut tell = |name: &str, value| spec.env.push(EnvVar { name: name.to_owned(), value, secret: None });
         tell(known, context);
         if recipe.plan.is_some() {
-            let readers = self.cluster.members().keys().filter_map(|node| self.known.facts(node)?.recipient.clone());
+            let readers = self.nodes.members().keys().filter_map(|node| self.reports.facts(node)?.recipient.clone());
             let readers: Vec<String> = readers.collect();
             tell(readers_of_plan, serde_json::to_string(&readers).unwrap_or_default());
         }
@@ -200,41 +237,6 @@ impl Engine {
             None => None,
         };
         Ok(Given { plan, place, repository, cache, secret })
-    }
-
-    /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
-    pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
-        let Some(work_dir) = self.runs.attempts.work_dir(&attempt) else { return false };
-        let Some(path) = self.runs.runner.unstored(&attempt) else { return false };
-        if self.runs.storing.insert(attempt, *ended).is_none() {
-            out.act(Effect::StoreArchive(attempt, work_dir.to_owned(), path));
-        }
-        true
-    }
-
-    /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
-    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>, out: &mut Out) {
-        if let Ok((hash, size)) = stored {
-            self.apply_blob(BlobEvent::Uploaded(hash, size));
-        }
-        let Some(ended) = self.runs.storing.remove(&attempt) else { return };
-        let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
-        let author = self.me;
-        let stored = stored.map(|(hash, size)| Archive { hash, size, author });
-        self.runs.runner.archive_stored(&attempt, stored);
-        let ended = Ended { code, ..ended };
-        if !self.store_archive(attempt, &ended, out) {
-            self.runs.runner.ended(attempt, &ended);
-        }
-    }
-
-    /// Removes an attempt's private working directory, once the ledger has recorded its exit.
-    pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
-        match owner_of_dir(work_dir) {
-            Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
-            Some(owner) if workflow_run_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
-            _ => {}
-        }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::services::programs;
 impl Engine {
     /// Validates a job and returns what the ledger needs to know about it.
     pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
-        if self.handover.is_final(&self.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
+        if self.handover.is_final(&self.cluster.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
             let text = "this node is leaving the cluster and cannot store the job's files";
             return Err(Refusal::new(RefusalCode::Unavailable, text).hint("submit the job to another node"));
         }
@@ -33,7 +33,7 @@ impl Engine {
     /// Validates a job. `is_stored` says that the cluster keeps its programs already, so this node need not have them.
     pub(crate) fn prepare_job(&mut self, submission: Submission, is_stored: bool) -> Result<NewJob, Refusal> {
         let Submission { mut spec, images, files: new } = submission;
-        self.all_know("jobs", Feature::Jobs)?;
+        self.cluster.all_know("jobs", Feature::Jobs)?;
         let RunMode::Job(job) = spec.mode.clone() else {
             let text = format!("`{}` is not a job", spec.name);
             return Err(Refusal::new(RefusalCode::Invalid, text)
@@ -44,9 +44,9 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
         }
         let files = self.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
-        let blobs = blobs(&images, &files, self.me);
+        let blobs = blobs(&images, &files, self.cluster.me);
         let class = class_of(&spec, &images);
-        let revision = self.revision(&spec, Draft::of_job(images, files), None);
+        let revision = self.cluster.revision(&spec, Draft::of_job(images, files), None);
         let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
         let limit =
             |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
@@ -73,7 +73,7 @@ impl Engine {
                 LossPolicy::Rerun => OnNodeLoss::Rerun,
             },
             blobs,
-            at: self.now.wall,
+            at: self.cluster.now.wall,
             like: None,
             owner: String::new(),
             metadata: Default::default(),

@@ -165,7 +165,7 @@ fn a_ledger_that_is_silent_is_told_once_there_is_something_to_fire() {
 fn leases_go_to_those_who_can_run_a_spec() {
     let (a, b) = two_nodes();
     let mut solo = SoloCluster::new(a);
-    let other = b.engine.me;
+    let other = b.engine.cluster.me;
     solo.node.deploy(EACH_SECOND).unwrap();
     solo.node
         .deploy(&EACH_SECOND.replace("tick", "mine").replace("replicas: 1", "nodes: [{name: n1, replicas: 1}]"))
@@ -174,7 +174,7 @@ fn leases_go_to_those_who_can_run_a_spec() {
         .deploy(&EACH_SECOND.replace("tick", "each").replace("replicas: 1", "cronScope: node, replicas: 1"))
         .unwrap();
     solo.wait(Duration::from_secs(1));
-    let me = solo.node.engine.me;
+    let me = solo.node.engine.cluster.me;
     let key = |text: &str, node| LeaseKey::Cron(CronKey { is_workflow: false, name: name(text), node });
     let wanted = |solo: &SoloCluster, key| {
         solo.wants.leases.get(&key).map(|wanted| wanted.nodes.iter().copied().collect::<BTreeSet<_>>())
@@ -199,7 +199,7 @@ fn leases_go_to_those_who_can_run_a_spec() {
 fn a_voter_hands_the_ledger_on_before_it_leaves() {
     let (a, mut b) = two_nodes();
     let mut solo = SoloCluster::new(a);
-    let (me, other) = (solo.node.engine.me, b.engine.me);
+    let (me, other) = (solo.node.engine.cluster.me, b.engine.cluster.me);
     solo.wait(Duration::from_secs(1));
     let leaves = |solo: &SoloCluster| solo.members.iter().find(|one| one.node == me).unwrap().is_leaving;
     solo.node.input(Input::Request { id: 100, request: Request::Leave(crate::input::Departing::forced(false)) });
@@ -247,7 +247,7 @@ fn a_departure_outlasts_an_election_at_any_time() {
 fn a_member_is_removed_once_the_ledger_can_do_without_it() {
     let (a, b) = two_nodes();
     let mut solo = SoloCluster::new(a);
-    let (me, other) = (solo.node.engine.me, b.engine.me);
+    let (me, other) = (solo.node.engine.cluster.me, b.engine.cluster.me);
     let name = narun_core::ids::NodeName::new("n2").unwrap();
     let remove = |solo: &mut SoloCluster, id, force| {
         let request = Request::RemoveNode { node: name.clone(), how: crate::input::Departing::forced(force) };
@@ -348,7 +348,7 @@ fn what_was_suspended_is_known_by_its_revisions() {
     let before = solo.node.now.wall;
     solo.node.request(Request::Start { service: name("tick") }).unwrap();
     solo.wait(Duration::from_secs(3));
-    let spec = &solo.node.engine.runs.specs.services[&name("tick")];
+    let spec = &solo.node.engine.cluster.runs.specs.services[&name("tick")];
     assert!(!spec.policy.suspend && spec.suspended_until >= Slot::at(before));
     let run = solo.launched[0].run;
     solo.end(run, 0);
@@ -433,7 +433,7 @@ fn a_node_tells_of_its_own_runs_where_the_ledger_is_silent() {
     let runs = own_runs(&mut solo);
     assert_eq!(runs.iter().map(|own| (own.run.is_started, own.is_told)).collect::<Vec<_>>(), [(true, true); 2]);
     assert_eq!(runs[1].run.end.as_ref().map(|end| end.status), Some(RunStatus::Success), "the ledger has it, too");
-    assert_eq!((runs[0].run.end.as_ref(), runs[0].run.node), (None, Some(solo.node.engine.me)));
+    assert_eq!((runs[0].run.end.as_ref(), runs[0].run.node), (None, Some(solo.node.engine.cluster.me)));
     // The attempt fails while the ledger cannot grant another.
     solo.end(second.run, 3);
     solo.wait(Duration::from_secs(5));

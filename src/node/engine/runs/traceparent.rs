@@ -10,11 +10,11 @@ use narun_ledger_core::job::NewJob;
 use narun_ledger_core::run::Run;
 use narun_spec::{EnvVar, ServiceSpec};
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::services::Rev;
 use crate::settings::otlp::{Signal, exports};
 
-impl Engine {
+impl ClusterState {
     pub(super) fn trace_job(&self, rev: &mut Rev, job: &NewJob) {
         if self.gives_traceparent(&rev.spec) {
             let of_step = job.step.map(|of| SpanContext::of_step(of.workflow_run, of.step));

@@ -70,7 +70,7 @@ fn neither_scaling_nor_a_rollback_stores_an_invalid_specification() {
     deploy(&mut node, "tag: v2, replicas: 1", false).unwrap();
     scale(&mut node).unwrap();
     node.request(Request::RollBack { service: web(), revision: Some(1) }).unwrap();
-    assert!(node.engine.services.get(&web()).unwrap().current.spec.singleton);
+    assert!(node.engine.cluster.services.get(&web()).unwrap().current.spec.singleton);
 }
 
 #[test]

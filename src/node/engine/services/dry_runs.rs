@@ -20,12 +20,12 @@ use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 use super::eligibility::Fit;
 use super::placement::Drain;
 use super::{Rev, Service, programs};
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::{Effect, Obstacle, Response};
 use crate::instances::launch::{Program, Start, program_for};
 use crate::out::Out;
 use crate::view::RevisionStatus;
+use crate::{ClusterState, Engine};
 
 /// How long to wait for the nodes. A check takes milliseconds, or longer if it looks up a user in a directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -104,17 +104,17 @@ impl Engine {
             waits_for: BTreeSet::new(),
             obstacles: Vec::new(),
             any_of: None,
-            deadline: self.now.mono + ANSWER_WITHIN,
+            deadline: self.cluster.now.mono + ANSWER_WITHIN,
         };
         if let Some(service) = service_of(&revision) {
             let (nodes, any_will_do) = self.would_run(&service);
             dry_run.any_of = any_will_do.then_some(nodes.len());
             for node in nodes {
-                if node == self.me {
+                if node == self.cluster.me {
                     let run = self.check_here(&service.current, &first_lines, out);
                     dry_run.waits_for.extend(run.map(|_| node));
                     self.dry_runs.here.extend(run.map(|run| (run, Asker::Request(request))));
-                } else if self.can_try(&node) {
+                } else if self.cluster.can_try(&node) {
                     let (revision, first_lines) = (revision.clone(), first_lines.clone());
                     out.send(node, &Message::Try { id: request, revision: Box::new(revision), first_lines });
                     dry_run.waits_for.insert(node);
@@ -124,20 +124,16 @@ impl Engine {
         self.dry_runs.pending.insert(request, dry_run);
     }
 
-    fn can_try(&self, node: &NodeKey) -> bool {
-        let is_new = self.known.facts(node).is_some_and(|facts| Feature::RemoteChecks.is_in(&facts.version));
-        is_new && self.cluster.reachable().contains(node)
-    }
-
     /// The nodes that would run a service if this were its current revision. If that depends on which host programs
     /// they find, returns the possible nodes and true.
     fn would_run(&self, service: &Service) -> (BTreeSet<NodeKey>, bool) {
         let Rev { spec, revision, .. } = &service.current;
         let is_named = matches!(spec.placement, Placement::Named(_));
         if programs::of_host(spec, &revision.images).is_some() && !is_named {
-            let may =
-                |key: &&NodeKey| self.drain_of(key) == Drain::No && !matches!(self.fit(service, key), Fit::Unfit(_));
-            return (self.cluster.members().keys().filter(may).copied().collect(), true);
+            let may = |key: &&NodeKey| {
+                self.cluster.drain_of(key) == Drain::No && !matches!(self.fit(service, key), Fit::Unfit(_))
+            };
+            return (self.cluster.nodes.members().keys().filter(may).copied().collect(), true);
         }
         let nodes = match &service.current.spec.mode {
             RunMode::Cron(cron) if cron.scope == CronScope::Node => self.eligible(service).into_iter().collect(),
@@ -153,10 +149,12 @@ impl Engine {
 
     /// Starts a check. Returns `None` if there is no program to check or the keeper has not reported yet.
     fn check_here(&mut self, rev: &Rev, first_lines: &BTreeMap<BlobHash, String>, out: &mut Out) -> Option<RunId> {
-        let program = program_for(rev, &self.config).filter(|_| self.instances.is_known())?;
+        let program = program_for(rev, &self.cluster.config).filter(|_| self.cluster.instances.is_known())?;
         let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
         let stand_in = match program {
-            Program::Image(image) if !image.executables().all(|(blob, _)| self.copies.is_executable(&blob.hash)) => {
+            Program::Image(image)
+                if !image.executables().all(|(blob, _)| self.cluster.copies.is_executable(&blob.hash)) =>
+            {
                 Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
             }
             // A host program never gets a stand-in.
@@ -165,7 +163,7 @@ impl Engine {
         let id = InstanceId { service: rev.spec.name.clone(), index: 0 };
         let name = RunId(self.rng.random());
         let start = Start { rev, program, id: &id, name, run: None, lease: None, secrets: Vec::new() };
-        out.act(Effect::Check(Box::new(start.check(&self.config, stand_in))));
+        out.act(Effect::Check(Box::new(start.check(&self.cluster.config, stand_in))));
         Some(name)
     }
 
@@ -186,12 +184,8 @@ impl Engine {
 
     /// Handles a member's response to a check.
     pub(crate) fn receive_tried(&mut self, from: NodeKey, id: u64, error: Option<String>) {
-        let obstacle = error.map(|reason| self.obstacle(&from, reason));
+        let obstacle = error.map(|reason| self.cluster.obstacle(&from, reason));
         self.dry_runs.answered(id, &from, obstacle);
-    }
-
-    fn obstacle(&self, node: &NodeKey, reason: String) -> Obstacle {
-        Obstacle { node: self.name_of(node).map(ToString::to_string).unwrap_or_default(), reason }
     }
 
     /// Applies keeper events that concern dry runs, and returns any other event.
@@ -199,8 +193,8 @@ impl Engine {
         match event {
             ProcessEvent::Checked { run, error } => match self.dry_runs.here.remove(&run) {
                 Some(Asker::Request(request)) => {
-                    let me = self.me;
-                    let obstacle = error.map(|reason| self.obstacle(&me, reason));
+                    let me = self.cluster.me;
+                    let obstacle = error.map(|reason| self.cluster.obstacle(&me, reason));
                     self.dry_runs.answered(request, &me, obstacle);
                     None
                 }
@@ -221,7 +215,7 @@ impl Engine {
 
     /// Responds to the dry runs that have all responses or have timed out.
     pub(crate) fn settle_dry_runs(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
         for (request, asked) in self.dry_runs.pending.extract_if(.., is_over) {
             let DryRun { revision, preview: Preview { changed, spec, notes }, mut obstacles, any_of, .. } = asked;
@@ -231,6 +225,17 @@ impl Engine {
             obstacles.sort();
             out.answer(request, Ok(Response::Checked { revision, changed, obstacles, spec, notes }));
         }
+    }
+}
+
+impl ClusterState {
+    fn can_try(&self, node: &NodeKey) -> bool {
+        let is_new = self.reports.facts(node).is_some_and(|facts| Feature::RemoteChecks.is_in(&facts.version));
+        is_new && self.nodes.reachable().contains(node)
+    }
+
+    fn obstacle(&self, node: &NodeKey, reason: String) -> Obstacle {
+        Obstacle { node: self.name_of(node).map(ToString::to_string).unwrap_or_default(), reason }
     }
 }
 

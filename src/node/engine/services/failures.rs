@@ -16,11 +16,11 @@ use narun_crdt::failure::Failure;
 use narun_crdt::roster::Subject;
 
 use super::{Rev, Service};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::instances::Late;
 use crate::instances::supervisor::{Predecessor, Target};
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// How long reading a log may take. An automatic rollback waits for it, so a slow disk costs the lines and not time.
 pub(crate) const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -94,14 +94,16 @@ impl Engine {
     pub(crate) fn note_failure(&mut self, process: Process, index: Option<u32>, error: String, out: &mut Out) {
         let Process { log, run, target } = process;
         let name = log.service.clone();
-        let Some(service) = self.services.get(&name).filter(|service| service.lacks_failure(target)) else { return };
+        let Some(service) = self.cluster.services.get(&name).filter(|service| service.lacks_failure(target)) else {
+            return;
+        };
         let unreported = self.failures.unreported.get(&name).map(|(failure, _)| failure);
         let is_current = |target: Target| target.launch_hash == service.current.launch_hash;
         let stands = |known: &Failure| match target_of(known) == target {
-            true => Duration::from_millis(self.now.wall.0.abs_diff(known.at.0)) < REPLACED_AFTER,
+            true => Duration::from_millis(self.cluster.now.wall.0.abs_diff(known.at.0)) < REPLACED_AFTER,
             false => is_current(target_of(known)) && !is_current(target),
         };
-        if unreported.or(self.known.failure(&name, &self.me)).is_some_and(stands) {
+        if unreported.or(self.cluster.reports.failure(&name, &self.cluster.me)).is_some_and(stands) {
             return;
         }
         // Output that is not redacted must stay in the log on this node.
@@ -109,9 +111,10 @@ impl Engine {
         if is_redacted {
             out.act(Effect::ReadLastLines { log, run });
         }
-        let (Target { launch_hash, revision }, node) = (target, self.config.name.to_string());
-        let failure = Failure { revision, launch_hash, index, node, run, at: self.now.wall, error, lines: Vec::new() };
-        let due = if is_redacted { self.now.mono + READ_WITHIN } else { self.now.mono };
+        let (Target { launch_hash, revision }, node) = (target, self.cluster.config.name.to_string());
+        let failure =
+            Failure { revision, launch_hash, index, node, run, at: self.cluster.now.wall, error, lines: Vec::new() };
+        let due = if is_redacted { self.cluster.now.mono + READ_WITHIN } else { self.cluster.now.mono };
         self.failures.unreported.insert(name.clone(), (failure, due));
         self.dirty.services.insert(name);
     }
@@ -120,20 +123,20 @@ impl Engine {
     pub(crate) fn found_last_lines(&mut self, name: ServiceName, run: RunId, lines: Vec<String>) {
         if let Some((failure, due)) = self.failures.unreported.get_mut(&name).filter(|(failure, _)| failure.run == run)
         {
-            (failure.lines, *due) = (lines, self.now.mono);
+            (failure.lines, *due) = (lines, self.cluster.now.mono);
             self.dirty.services.insert(name);
         }
     }
 
     /// Reports a failure whose lines have been read, and withdraws a report that is no longer needed.
     pub(crate) fn settle_failure(&mut self, name: &ServiceName, out: &mut Out) {
-        let is_due = self.failures.unreported.get(name).is_some_and(|(_, due)| *due <= self.now.mono);
+        let is_due = self.failures.unreported.get(name).is_some_and(|(_, due)| *due <= self.cluster.now.mono);
         let new = is_due.then(|| self.failures.unreported.remove(name)).flatten().map(|(new, _)| new.bounded());
         let is_needed =
-            |failure: &Failure| self.services.get(name).is_some_and(|it| it.lacks_failure(target_of(failure)));
+            |failure: &Failure| self.cluster.services.get(name).is_some_and(|it| it.lacks_failure(target_of(failure)));
         let new = new.filter(is_needed);
-        if new.is_some() || self.known.failure(name, &self.me).is_some_and(|own| !is_needed(own)) {
-            self.say(Subject::failure(name), new.as_ref(), out);
+        if new.is_some() || self.cluster.reports.failure(name, &self.cluster.me).is_some_and(|own| !is_needed(own)) {
+            self.publish(Subject::failure(name), new.as_ref(), out);
         }
     }
 
@@ -141,25 +144,28 @@ impl Engine {
     /// starts to record it. An instance that never becomes healthy may still be running at this point.
     pub(crate) fn is_failure_reported(&mut self, name: &ServiceName, late: &Late, out: &mut Out) -> bool {
         let Some(run) = late.run else { return true };
-        let is_reported = self.known.failure(name, &self.me).is_some_and(|own| target_of(own) == late.target);
+        let is_reported =
+            self.cluster.reports.failure(name, &self.cluster.me).is_some_and(|own| target_of(own) == late.target);
         if !is_reported {
             let log = InstanceId { service: name.clone(), index: late.index };
             self.note_failure(Process { log, run, target: late.target }, Some(late.index), late.why.clone(), out);
         }
         is_reported || !self.failures.unreported.contains_key(name)
     }
+}
 
+impl ClusterState {
     /// The failure to store in the revision that replaces the current one. This node's own is preferred, because it is
     /// the cause of an automatic rollback.
     pub(crate) fn new_failure(&self, service: &Service) -> Option<Failure> {
-        let new = self.known.failures(&service.name).filter(|(_, failure)| service.lacks_failure(target_of(failure)));
+        let new = self.reports.failures(&service.name).filter(|(_, failure)| service.lacks_failure(target_of(failure)));
         let best = new.max_by_key(|(node, failure)| (failure.revision, **node == self.me, failure.at));
         best.map(|(_, failure)| failure.clone())
     }
 
     /// The failure of each revision that has one: the stored one, or else the latest report.
     pub(crate) fn failures_of<'a>(&'a self, service: &'a Service) -> BTreeMap<RevisionId, &'a Failure> {
-        let mut reported: Vec<&Failure> = self.known.failures(&service.name).map(|(_, failure)| failure).collect();
+        let mut reported: Vec<&Failure> = self.reports.failures(&service.name).map(|(_, failure)| failure).collect();
         reported.sort_by_key(|failure| failure.at);
         let all = reported.into_iter().chain(service.stored_failures());
         all.filter_map(|failure| Some((service.started_from(target_of(failure))?.id, failure))).collect()
@@ -210,9 +216,9 @@ mod tests {
         assert_eq!(lines(&a), [None, output(run)]);
         a.wait(Duration::from_secs(60));
         exchange(&mut a, &mut b);
-        let (web, first) = (ServiceName::new("web").unwrap(), a.engine.me);
+        let (web, first) = (ServiceName::new("web").unwrap(), a.engine.cluster.me);
         assert_eq!(b.engine.view().services[0].current.cause, ROLLBACK);
-        assert_eq!(b.engine.known.failure(&web, &first), None, "the report is withdrawn");
+        assert_eq!(b.engine.cluster.reports.failure(&web, &first), None, "the report is withdrawn");
         assert_eq!(lines(&b), [None, output(run), None]);
         let failure = b.engine.view().services[0].history[1].failure.clone().unwrap();
         assert_eq!((failure.index, &*failure.node, &*failure.error), (Some(0), "n1", "exited with code 3"));
@@ -267,6 +273,6 @@ mod tests {
         assert_eq!(lines(&node), [output(runs[2])]);
         let web = ServiceName::new("web").unwrap();
         node.request(Request::Delete { service: web.clone(), keep_data: false }).unwrap();
-        assert_eq!(node.engine.known.failures(&web).count(), 0);
+        assert_eq!(node.engine.cluster.reports.failures(&web).count(), 0);
     }
 }

@@ -13,7 +13,7 @@ use narun_spec::RunMode;
 
 use super::placement::Assignment;
 use super::{Rev, Service, pre_deploy};
-use crate::Engine;
+use crate::ClusterState;
 use crate::instances::supervisor::Predecessor;
 use crate::view::{RevisionHealth, RevisionStatus};
 
@@ -106,11 +106,11 @@ impl Service {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// The recorded outcomes of a service's revisions, and those that nodes report now.
     pub(crate) fn outcomes<'a>(&self, service: &'a Service) -> Outcomes<'a> {
         let mut outcomes = Outcomes::recorded(service);
-        let reported = || self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let reported = || self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         let worked = reported().flat_map(|one| [Predecessor::of(one), Predecessor::before(one)]).flatten();
         let worked: BTreeSet<Predecessor> = worked.collect();
         for rev in worked.into_iter().filter_map(|start| service.revision_of(start)) {
@@ -127,7 +127,7 @@ impl Engine {
     /// The revisions that instances run, or that worked before those. A series of failed deploys must not push them out
     /// of the history, because their files would be removed under the running programs.
     pub(crate) fn revisions_in_use(&self, service: &Service) -> BTreeSet<RevisionId> {
-        let reported = || self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let reported = || self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         let hashes: BTreeSet<_> = reported().map(|one| one.launch_hash).collect();
         let running = hashes.into_iter().filter_map(|hash| service.history.iter().find(|rev| rev.launch_hash == hash));
         let before: BTreeSet<Predecessor> = reported().filter_map(Predecessor::before).collect();
@@ -145,7 +145,7 @@ impl Engine {
 
     /// Whether all desired instances are ready at the current revision.
     pub(crate) fn is_complete(&self, service: &Service) -> bool {
-        let reported = self.known.reports(&service.name).flat_map(|(node, report)| {
+        let reported = self.reports.reports(&service.name).flat_map(|(node, report)| {
             let is_ready = |one: &&InstanceReport| one.ready && one.launch_hash == service.current.launch_hash;
             report.instances.iter().filter(is_ready).map(move |one| (Some(*node), one.index))
         });

@@ -19,9 +19,9 @@ use super::outcomes::is_given_up;
 use super::placement::{Assignment, Candidate, Drain, Layout, Preferences, layout};
 use super::reservations::{Counts, Mebibytes, Reservations, Room, memory_of};
 use super::{Service, programs};
-use crate::Engine;
 use crate::cluster::Availability;
 use crate::compat::Feature;
+use crate::{ClusterState, Engine};
 
 /// How long placement waits for members to report whether they have a host program. That takes one system call and one
 /// message, unless the path is on a file system that hangs.
@@ -68,61 +68,40 @@ impl Service {
 }
 
 impl Engine {
-    /// Whether no member is known to place instances by the rules of 0.12.1.
-    pub(crate) fn follows_plans(&self) -> bool {
-        let mut facts = self.cluster.members().keys().filter_map(|node| self.known.facts(node));
-        !facts.any(|facts| Feature::PlannedPlacement.is_missing_from(&facts.version))
-    }
-
-    /// Whether this node sees fewer than half of the members, and all of those place instances accordingly.
-    fn is_minority(&self) -> bool {
-        let is_seen = |node: &&NodeKey| self.cluster.availability(self.now.mono, node) == Availability::Good;
-        let seen = || self.cluster.members().keys().filter(is_seen);
-        let mut facts = seen().filter_map(|node| self.known.facts(node));
-        2 * seen().count() < self.cluster.members().len()
-            && !facts.any(|facts| Feature::MinorityPlacement.is_missing_from(&facts.version))
-    }
-
-    /// Whether instances of a service have no node because this node is in a minority that lacks the memory for them.
-    pub(crate) fn is_left_to_majority(&self, name: &ServiceName) -> bool {
-        let is_unplaced = |all: &Vec<Assignment>| all.iter().any(|one| one.node.is_none());
-        self.placer.floating.contains_key(name) && self.assignments.get(name).is_some_and(is_unplaced)
-    }
-
     /// Recomputes the assignments of a service, except for floating indices that need memory.
     pub(crate) fn settle_assignments(&mut self, name: &ServiceName) {
-        self.placer.is_stale |= self.placer.floating.remove(name).is_some();
-        let waited = self.placer.waits.remove(name);
+        self.cluster.placer.is_stale |= self.cluster.placer.floating.remove(name).is_some();
+        let waited = self.cluster.placer.waits.remove(name);
         self.watch_singleton(name);
-        let Some(service) = self.services.get(name).filter(|service| service.wants_instances()) else {
+        let Some(service) = self.cluster.services.get(name).filter(|service| service.wants_instances()) else {
             self.reserve(name, 0, Counts::new());
-            if self.assignments.remove(name).is_some() {
+            if self.cluster.assignments.remove(name).is_some() {
                 self.assignments_changed(name);
             }
             return;
         };
         let memory = memory_of(&service.current.spec);
         if service.current.spec.singleton {
-            let assignments = self.singleton_assignments(service);
+            let assignments = self.cluster.singleton_assignments(service);
             self.reserve(name, memory, assignments.iter().filter_map(|one| Some((one.node?, 1))).collect());
             self.assign(name, assignments);
             return;
         }
-        let (candidates, mut preferences) = (self.candidates(service), self.preferences(service));
-        preferences.awaited = self.unreported(service, &candidates);
+        let (candidates, mut preferences) = (self.candidates(service), self.cluster.preferences(service));
+        preferences.awaited = self.cluster.unreported(service, &candidates);
         // The revision's author may have heard of a new member before this node.
-        let is_new = |node: &&NodeKey| self.known.facts(node).is_none() && !self.is_gone(node);
+        let is_new = |node: &&NodeKey| self.cluster.reports.facts(node).is_none() && !self.cluster.is_gone(node);
         preferences.awaited.extend(preferences.planned.values().filter(is_new));
         if !preferences.awaited.is_empty() {
-            let until = waited.unwrap_or(Some(self.now.mono + PROGRAM_REPORTED_WITHIN));
-            self.placer.waits.insert(name.clone(), until);
+            let until = waited.unwrap_or(Some(self.cluster.now.mono + PROGRAM_REPORTED_WITHIN));
+            self.cluster.placer.waits.insert(name.clone(), until);
             preferences.awaited.retain(|_| until.is_some());
         }
         let layout = self.layout(service, &candidates, preferences);
-        if memory > 0 && layout.is_floating() && self.follows_plans() {
+        if memory > 0 && layout.is_floating() && self.cluster.follows_plans() {
             self.reserve(name, memory, layout.counts.clone());
-            self.placer.floating.insert(name.clone(), (memory, layout));
-            self.placer.is_stale = true;
+            self.cluster.placer.floating.insert(name.clone(), (memory, layout));
+            self.cluster.placer.is_stale = true;
             return;
         }
         let Layout { assignments, counts, .. } = layout.complete(name, &mut Room::default(), 0, Room::first_fit);
@@ -132,29 +111,29 @@ impl Engine {
 
     /// Places the floating indices that need memory. Returns the services whose assignments have changed.
     pub(crate) fn settle_floating(&mut self) -> Vec<ServiceName> {
-        if !std::mem::take(&mut self.placer.is_stale) || self.placer.floating.is_empty() {
+        if !std::mem::take(&mut self.cluster.placer.is_stale) || self.cluster.placer.floating.is_empty() {
             return Vec::new();
         }
-        let floating = std::mem::take(&mut self.placer.floating);
+        let floating = std::mem::take(&mut self.cluster.placer.floating);
         for (name, (memory, layout)) in &floating {
-            self.placer.reservations.set(name, *memory, layout.counts.clone());
+            self.cluster.placer.reservations.set(name, *memory, layout.counts.clone());
         }
-        let (mut room, mut changed) = (self.room(), Vec::new());
+        let (mut room, mut changed) = (self.cluster.room(), Vec::new());
         for (name, (memory, layout)) in &floating {
             let Layout { assignments, counts, .. } = layout.clone().complete(name, &mut room, *memory, Room::first_fit);
-            self.placer.reservations.set(name, *memory, counts);
+            self.cluster.placer.reservations.set(name, *memory, counts);
             if self.assign(name, assignments) {
                 changed.push(name.clone());
             }
         }
-        self.placer.floating = floating;
+        self.cluster.placer.floating = floating;
         self.dirty.problems = true;
         changed
     }
 
     fn reserve(&mut self, name: &ServiceName, memory: Mebibytes, counts: Counts) {
-        if self.placer.reservations.set(name, memory, counts) {
-            self.placer.is_stale = true;
+        if self.cluster.placer.reservations.set(name, memory, counts) {
+            self.cluster.placer.is_stale = true;
             self.dirty.problems = true;
         }
     }
@@ -162,9 +141,9 @@ impl Engine {
     /// Stores the assignments of a service. Returns true if they have changed.
     fn assign(&mut self, name: &ServiceName, mut assignments: Vec<Assignment>) -> bool {
         self.hold_for_volumes(name, &mut assignments);
-        let is_changed = self.assignments.get(name) != Some(&assignments);
+        let is_changed = self.cluster.assignments.get(name) != Some(&assignments);
         if is_changed {
-            self.assignments.insert(name.clone(), assignments);
+            self.cluster.assignments.insert(name.clone(), assignments);
             self.assignments_changed(name);
         }
         is_changed
@@ -178,11 +157,53 @@ impl Engine {
 
     /// The assignments that a service would get if this were its current revision.
     pub(crate) fn assignments_of(&self, service: &Service) -> Vec<Assignment> {
-        let layout = self.layout(service, &self.candidates(service), self.preferences(service));
-        let memory = if self.follows_plans() { memory_of(&service.current.spec) } else { 0 };
-        let mut room = self.room_without(&service.name);
+        let layout = self.layout(service, &self.candidates(service), self.cluster.preferences(service));
+        let memory = if self.cluster.follows_plans() { memory_of(&service.current.spec) } else { 0 };
+        let mut room = self.cluster.room_without(&service.name);
         room.place_all(&layout.counts, memory, 1);
         layout.complete(&service.name, &mut room, memory, Room::first_fit).assignments
+    }
+
+    pub(super) fn candidates(&self, service: &Service) -> Vec<Candidate> {
+        let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
+            key: *key,
+            name: member.name.clone(),
+            availability: self.cluster.nodes.availability(self.cluster.now.mono, key),
+            fit: self.fit(service, key),
+            drain: self.cluster.drain_of(key),
+        };
+        self.cluster.nodes.members().iter().map(candidate).collect()
+    }
+
+    pub(super) fn layout(&self, service: &Service, candidates: &[Candidate], preferences: Preferences) -> Layout {
+        let boot_of =
+            |key: &NodeKey| if *key == self.cluster.me { self.cluster.boot } else { self.cluster.nodes.boot(key) };
+        let incumbents = self.cluster.reports.incumbents(&service.name, service.current.launch_hash, boot_of);
+        let homes = self.homes(service, &incumbents);
+        layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
+    }
+}
+
+impl ClusterState {
+    /// Whether no member is known to place instances by the rules of 0.12.1.
+    pub(crate) fn follows_plans(&self) -> bool {
+        let mut facts = self.nodes.members().keys().filter_map(|node| self.reports.facts(node));
+        !facts.any(|facts| Feature::PlannedPlacement.is_missing_from(&facts.version))
+    }
+
+    /// Whether this node sees fewer than half of the members, and all of those place instances accordingly.
+    fn is_minority(&self) -> bool {
+        let is_seen = |node: &&NodeKey| self.nodes.availability(self.now.mono, node) == Availability::Good;
+        let seen = || self.nodes.members().keys().filter(is_seen);
+        let mut facts = seen().filter_map(|node| self.reports.facts(node));
+        2 * seen().count() < self.nodes.members().len()
+            && !facts.any(|facts| Feature::MinorityPlacement.is_missing_from(&facts.version))
+    }
+
+    /// Whether instances of a service have no node because this node is in a minority that lacks the memory for them.
+    pub(crate) fn is_left_to_majority(&self, name: &ServiceName) -> bool {
+        let is_unplaced = |all: &Vec<Assignment>| all.iter().any(|one| one.node.is_none());
+        self.placer.floating.contains_key(name) && self.assignments.get(name).is_some_and(is_unplaced)
     }
 
     /// What the instances of all other services leave of each member.
@@ -190,24 +211,6 @@ impl Engine {
         let mut room = self.room();
         self.placer.reservations.release(name, &mut room);
         room
-    }
-
-    pub(super) fn candidates(&self, service: &Service) -> Vec<Candidate> {
-        let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
-            key: *key,
-            name: member.name.clone(),
-            availability: self.cluster.availability(self.now.mono, key),
-            fit: self.fit(service, key),
-            drain: self.drain_of(key),
-        };
-        self.cluster.members().iter().map(candidate).collect()
-    }
-
-    pub(super) fn layout(&self, service: &Service, candidates: &[Candidate], preferences: Preferences) -> Layout {
-        let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.cluster.boot(key) };
-        let incumbents = self.known.incumbents(&service.name, service.current.launch_hash, boot_of);
-        let homes = self.homes(service, &incumbents);
-        layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
     }
 
     /// The members that could take an instance, but have not reported whether they have the service's host program.
@@ -228,10 +231,11 @@ impl Engine {
         if !service.is_spread() || !self.follows_plans() {
             return Preferences::default();
         }
-        let group =
-            |node: &NodeKey| Some((*node, self.known.facts(node)?.labels.get(service.current.spec.spread.as_ref()?)?));
-        let groups = self.cluster.members().keys().filter_map(group);
-        let ready = self.known.reports(&service.name).flat_map(|(node, report)| {
+        let group = |node: &NodeKey| {
+            Some((*node, self.reports.facts(node)?.labels.get(service.current.spec.spread.as_ref()?)?))
+        };
+        let groups = self.nodes.members().keys().filter_map(group);
+        let ready = self.reports.reports(&service.name).flat_map(|(node, report)| {
             let is_ready = |one: &&InstanceReport| one.ready && one.state() == State::Running;
             report.instances.iter().filter(is_ready).map(|one| (one.index, *node))
         });
@@ -256,7 +260,7 @@ impl Engine {
             return BTreeMap::new();
         };
         let reported = |node: &NodeKey, index: u32| {
-            self.known.report(&service.name, node)?.instances.iter().find(|one| one.index == index)
+            self.reports.report(&service.name, node)?.instances.iter().find(|one| one.index == index)
         };
         let destinations: BTreeMap<u32, NodeKey> = places.destinations().collect();
         let is_leaving = |(index, from): &(u32, NodeKey)| {

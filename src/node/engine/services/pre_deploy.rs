@@ -226,7 +226,7 @@ impl Engine {
     /// Whether `preDeploy` of the current revision has failed. Only nodes with an instance poll the ledger, each at its
     /// own time, so their reports count as well.
     pub(crate) fn has_pre_deploy_failed(&self, service: &Service) -> bool {
-        let mut reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let mut reported = self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         self.pre_deploys.has_failed(&service.name) || reported.any(|one| shows_failure(one, &service.current))
     }
 
@@ -234,7 +234,7 @@ impl Engine {
     pub(crate) fn is_pre_deployed(&self, service: &Service) -> bool {
         let rev = &service.current;
         let known = self.pre_deploys.known.get(&service.name);
-        let mut reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let mut reported = self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         known.is_some_and(|known| known.request == request(rev) && known.state == State::Done)
             || service.observed().any(|observed| observed.pre_deployed.contains(&rev.content_hash))
             || reported.any(|one| one.launch_hash == rev.launch_hash && one.run.is_some())
@@ -244,7 +244,8 @@ impl Engine {
     /// command has succeeded, and that of the healthy revision that a rollback returns to.
     pub(crate) fn newly_pre_deployed(&self, service: &Service, rollback_to: Option<u32>) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
-            Some(rev.id.number) == rollback_to && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
+            Some(rev.id.number) == rollback_to
+                && self.cluster.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
         };
         let current = Some(&service.current).filter(|_| self.is_pre_deployed(service));
         let done = current.into_iter().chain(service.history.iter().filter(is_target));
@@ -254,13 +255,13 @@ impl Engine {
     /// Checks whether the current revision of a service may start.
     pub(crate) fn settle_pre_deploy(&mut self, name: &ServiceName, out: &mut Out) {
         let has_command = |service: &&Service| service.wants_instances() && !service.current.spec.pre_deploy.is_empty();
-        let Some(service) = self.services.get(name).filter(has_command) else {
+        let Some(service) = self.cluster.services.get(name).filter(has_command) else {
             self.pre_deploys.known.remove(name);
             return;
         };
         let request = request(&service.current);
         let is_done = self.is_pre_deployed(service);
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let new = || Known {
             request,
             state: State::Waits(Reason::PreDeployPending),
@@ -278,10 +279,11 @@ impl Engine {
             return;
         }
         let is_mine = self
+            .cluster
             .assignments
             .get(name)
-            .is_some_and(|assignments| assignments.iter().any(|assignment| assignment.is_of(&self.me)));
-        if !is_mine || self.apps.hold(name).is_some() {
+            .is_some_and(|assignments| assignments.iter().any(|assignment| assignment.is_of(&self.cluster.me)));
+        if !is_mine || self.cluster.apps.hold(name).is_some() {
             known.due = None;
             return;
         }
@@ -290,7 +292,7 @@ impl Engine {
         }
         let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
         let question = match known.missing.take() {
-            Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: self.now.wall }),
+            Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: self.cluster.now.wall }),
             None => Question::History { cron_job },
         };
         let id = PreDeploys::ask(&mut self.pre_deploys.asked, question, out);

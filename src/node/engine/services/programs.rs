@@ -111,18 +111,18 @@ impl Programs {
 impl Engine {
     /// Checks this host for the programs that services name, when due.
     pub(crate) fn settle_programs(&mut self, out: &mut Out) {
-        if let Some(programs) = self.programs.look(self.now.mono) {
+        if let Some(programs) = self.cluster.programs.look(self.cluster.now.mono) {
             out.act(Effect::LookFor(programs));
         }
     }
 
     pub(crate) fn found_programs(&mut self, found: BTreeMap<String, bool>) {
         let runs = |service: &ServiceName| {
-            let report = self.known.report(service, &self.me);
+            let report = self.cluster.reports.report(service, &self.cluster.me);
             report.is_some_and(|report| report.instances.iter().any(|one| one.pid.is_some()))
         };
         // Republish this node's facts, which determine what it can run.
-        self.dirty.cluster |= self.programs.apply(self.now.mono, found, runs);
+        self.dirty.cluster |= self.cluster.programs.apply(self.cluster.now.mono, found, runs);
     }
 }
 
@@ -204,7 +204,9 @@ mod tests {
         let told: Vec<&str> = own.map(|problem| problem.message.as_str()).collect();
         assert_eq!(told, [format!("does not run on `n2`, which does not have `{POSTGRES}`")]);
         assert_eq!(
-            a.engine.known.report(&ServiceName::new("db").unwrap(), &a.engine.me).unwrap().instances[0].state(),
+            a.engine.cluster.reports.report(&ServiceName::new("db").unwrap(), &a.engine.cluster.me).unwrap().instances
+                [0]
+            .state(),
             State::Running
         );
     }

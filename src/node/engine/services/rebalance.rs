@@ -39,11 +39,11 @@ pub struct Move {
 
 impl Engine {
     pub(crate) fn rebalance(&mut self, names: &BTreeSet<ServiceName>, dry_run: bool, out: &mut Out) -> Answer {
-        self.all_know("`rebalance`", Feature::PlannedPlacement)?;
-        let (mut room, mut results) = (self.room(), Vec::new());
+        self.cluster.all_know("`rebalance`", Feature::PlannedPlacement)?;
+        let (mut room, mut results) = (self.cluster.room(), Vec::new());
         let mut plans: Vec<(usize, Plan)> = Vec::new();
         for name in names {
-            let service = self.existing(name)?;
+            let service = self.cluster.existing(name)?;
             let bound = why_bound(service);
             if bound.is_none() {
                 plans.push((results.len(), self.plan(service, &mut room)));
@@ -62,11 +62,12 @@ impl Engine {
         }
         for (at, plan) in plans {
             let result = &mut results[at];
-            let named = |(index, from, to)| Move { index, from: self.shown(&from), to: self.shown(&to) };
+            let named =
+                |(index, from, to)| Move { index, from: self.cluster.shown(&from), to: self.cluster.shown(&to) };
             result.moves = plan.moves().map(named).collect();
             result.moves.sort();
             if !dry_run && !result.moves.is_empty() {
-                let service = self.existing(&result.service)?;
+                let service = self.cluster.existing(&result.service)?;
                 let (spec, draft) = (service.current.spec.clone(), Draft::like(service, "rebalance"));
                 if let (Response::Revised { revision, .. }, _) = self.revise_at(&spec, draft, plan.places(), false, out)
                 {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_spec::ServiceSpec;
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::cluster::Availability;
 use crate::view::{Problem, ProblemCode};
 
@@ -102,10 +102,10 @@ impl Reservations {
 const HINT: &str = "it runs regardless, but its memory is not guaranteed; lower `memoryMB`, or add a node with enough \
     memory and run `narun rebalance`";
 
-impl Engine {
+impl ClusterState {
     /// The memory of a node's host, if the node has reported it.
     fn memory_on(&self, node: &NodeKey) -> Option<Mebibytes> {
-        Some(Mebibytes::from(self.known.facts(node)?.capacity.as_ref()?.memory_bytes >> 20))
+        Some(Mebibytes::from(self.reports.facts(node)?.capacity.as_ref()?.memory_bytes >> 20))
     }
 
     /// What the placed instances leave of each member.
@@ -115,17 +115,17 @@ impl Engine {
             let (unreserved, instances) = total.get(node).copied().unwrap_or_default();
             (*node, (unreserved + self.memory_on(node).unwrap_or(0), instances))
         };
-        Room(self.cluster.members().keys().map(of).collect())
+        Room(self.nodes.members().keys().map(of).collect())
     }
 
     /// Whether a node is up and has reported its memory.
     fn is_measured(&self, node: &NodeKey) -> bool {
-        self.memory_on(node).is_some() && self.cluster.availability(self.now.mono, node) == Availability::Good
+        self.memory_on(node).is_some() && self.nodes.availability(self.now.mono, node) == Availability::Good
     }
 
     /// The most unreserved memory on any node that runs workloads.
     fn most_unreserved(&self, room: &Room) -> Mebibytes {
-        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
+        let members = self.nodes.members().values().filter(|member| member.role.carries_work());
         members.filter(|member| self.is_measured(&member.key)).map(|it| room.unreserved(&it.key)).max().unwrap_or(0)
     }
 

@@ -11,13 +11,13 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_spec::{RunMode, ServiceSpec};
 
 use super::{Rev, Service};
-use crate::Engine;
 use crate::blobs::references::released;
 use crate::compat::Feature;
 use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
 use crate::requests::{Answer, Draft, PAUSE, RESUME, reloads, unchanged};
 use crate::view::{RevisionHealth, RevisionStatus};
+use crate::{ClusterState, Engine};
 
 /// The cause recorded in the revision of a rollback.
 pub const ROLLBACK: &str = "rollback";
@@ -28,20 +28,67 @@ pub(crate) const REASON_LEN_MAX: usize = 512;
 impl Engine {
     /// Rolls a service back to an earlier revision, by default the newest healthy one before the last deploy.
     pub(crate) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
-        self.check_standalone(name)?;
-        let earlier = self.rollback_target(service, number)?;
+        let service = self.cluster.existing(name)?;
+        self.cluster.check_standalone(name)?;
+        let earlier = self.cluster.rollback_target(service, number)?;
         if earlier.spec == service.current.spec && runs_the_same(earlier, &service.current) {
             return Ok(unchanged(service));
         }
         let earlier = earlier.clone();
-        self.check_secrets(&earlier.spec)?;
-        self.check_named_nodes(&earlier.spec)?;
-        self.check_fields_known(&earlier.spec)?;
-        self.check_claims(&[&*earlier.spec], &[])?;
+        self.cluster.check_secrets(&earlier.spec)?;
+        self.cluster.check_named_nodes(&earlier.spec)?;
+        self.cluster.check_fields_known(&earlier.spec)?;
+        self.cluster.check_claims(&[&*earlier.spec], &[])?;
         Ok(self.revise_like(&earlier, None, out))
     }
 
+    /// Rolls back the current revision if one of its instances on this node did not become ready in time.
+    pub(crate) fn undo_failed_update(&mut self, name: &ServiceName, out: &mut Out) {
+        let service = self.cluster.services.get(name).filter(|service| service.wants_instances());
+        // If the target of a rollback fails too, the revision is not at fault.
+        let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
+        let Some(service) = service else { return };
+        let Some(late) = self.cluster.instances.late(service) else { return };
+        let Some(earlier) = self.cluster.fallback(service, late.ran_before).cloned() else { return };
+        if self.cluster.check_secrets(&earlier.spec).is_err() || !self.is_failure_reported(name, &late, out) {
+            return;
+        }
+        let mut why = format!("`{name}-{}` on node `{}`: {}", late.index, self.cluster.config.name, late.why);
+        why.truncate(why.floor_char_boundary(REASON_LEN_MAX));
+        self.revise_like(&earlier, Some(why), out);
+    }
+
+    fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
+        // A revision that differs only by a pause can only have been named in order to undo the pause.
+        let service = self.cluster.services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
+        let spec = service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier));
+        for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
+            self.restore_file(&file, out);
+        }
+        let revision = &earlier.revision;
+        let there = self.cluster.services.get(&earlier.spec.name);
+        let stopped = there.is_some_and(|service| service.current.revision.stopped);
+        let draft = Draft {
+            images: revision.images.clone(),
+            stopped,
+            // The same generation lets instances of that revision keep running.
+            generation: revision.generation,
+            reloads: there.map_or(0, reloads),
+            cause: ROLLBACK,
+            keep_data: false,
+            files: revision.files.clone(),
+            origin: None,
+            reason,
+            like: Some(revision.number),
+        };
+        let response = self.revise(&spec, draft, false, out).0;
+        self.put_files_back(&earlier.spec.name, &revision.files, out);
+        self.forget_unused_files(&earlier.spec.name, out);
+        response
+    }
+}
+
+impl ClusterState {
     /// Refuses a specification with a field that some member cannot read.
     pub(crate) fn check_fields_known(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         spec.gated_fields()
@@ -95,57 +142,12 @@ impl Engine {
         others().find(has_worked).or_else(|| others().find(is_unknown))
     }
 
-    /// Rolls back the current revision if one of its instances on this node did not become ready in time.
-    pub(crate) fn undo_failed_update(&mut self, name: &ServiceName, out: &mut Out) {
-        let service = self.services.get(name).filter(|service| service.wants_instances());
-        // If the target of a rollback fails too, the revision is not at fault.
-        let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
-        let Some(service) = service else { return };
-        let Some(late) = self.instances.late(service) else { return };
-        let Some(earlier) = self.fallback(service, late.ran_before).cloned() else { return };
-        if self.check_secrets(&earlier.spec).is_err() || !self.is_failure_reported(name, &late, out) {
-            return;
-        }
-        let mut why = format!("`{name}-{}` on node `{}`: {}", late.index, self.config.name, late.why);
-        why.truncate(why.floor_char_boundary(REASON_LEN_MAX));
-        self.revise_like(&earlier, Some(why), out);
-    }
-
-    fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
-        // A revision that differs only by a pause can only have been named in order to undo the pause.
-        let service = self.services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
-        let spec = service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier));
-        for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
-            self.restore_file(&file, out);
-        }
-        let revision = &earlier.revision;
-        let there = self.services.get(&earlier.spec.name);
-        let stopped = there.is_some_and(|service| service.current.revision.stopped);
-        let draft = Draft {
-            images: revision.images.clone(),
-            stopped,
-            // The same generation lets instances of that revision keep running.
-            generation: revision.generation,
-            reloads: there.map_or(0, reloads),
-            cause: ROLLBACK,
-            keep_data: false,
-            files: revision.files.clone(),
-            origin: None,
-            reason,
-            like: Some(revision.number),
-        };
-        let response = self.revise(&spec, draft, false, out).0;
-        self.put_files_back(&earlier.spec.name, &revision.files, out);
-        self.forget_unused_files(&earlier.spec.name, out);
-        response
-    }
-
     /// The revision to which a failed update returns: the newest healthy one that the update is replacing, or else the
     /// newest healthy one before it. `None` if the update replaces nothing. Once an update is complete, a single
     /// failing instance is not blamed on the revision.
     fn fallback<'a>(&self, service: &'a Service, ran_before: Option<Predecessor>) -> Option<&'a Rev> {
         let current = &service.current;
-        let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let reported = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         let ready = reported.filter(|one| one.ready).filter_map(Predecessor::of);
         let starts: BTreeSet<Predecessor> =
             ready.chain(ran_before).filter(|start| start.launch_hash != current.launch_hash).collect();

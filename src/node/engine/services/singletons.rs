@@ -19,9 +19,9 @@ use narun_ledger_core::run::Fence;
 
 use super::Service;
 use super::placement::{Assignment, Withheld};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// The state of singletons at the last settle.
 #[derive(Debug, Default)]
@@ -59,6 +59,55 @@ impl Singletons {
 }
 
 impl Engine {
+    /// Marks the services whose lease was gained or lost.
+    pub(crate) fn look_at_singletons(&mut self) {
+        let held: BTreeMap<ServiceName, bool> = {
+            let names = self.cluster.runs.runner().singletons().keys().filter_map(|lease| match lease {
+                LeaseKey::Singleton(name) => Some(name),
+                LeaseKey::Cron(_) => None,
+            });
+            let held = names.filter(|name| self.cluster.held_lease(name).is_some());
+            held.map(|name| (name.clone(), self.cluster.lease_of(name).is_some())).collect()
+        };
+        let before = std::mem::replace(&mut self.singletons.held, held);
+        let held = &self.singletons.held;
+        let changed = before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name));
+        self.dirty.services.extend(changed.cloned());
+    }
+
+    /// Sends lease extensions to the keeper, and releases leases that should move to another node.
+    pub(crate) fn settle_singletons(&mut self, out: &mut Out) {
+        let sure = self.cluster.runs.runner().sure_until();
+        if self.singletons.told != sure {
+            self.singletons.told = sure;
+            let runs = self.singletons.held.keys().flat_map(|name| self.cluster.instances.runs_of(name));
+            for run in runs {
+                out.act_all(sure.map(|until| Effect::Extend { run, until }));
+            }
+        }
+        let leases: Vec<LeaseKey> = self.cluster.runs.runner().singletons().keys().cloned().collect();
+        for lease in leases {
+            let LeaseKey::Singleton(name) = &lease else { continue };
+            // A release without a response may still be applied, so it is completed even if the lease is wanted again.
+            let is_unwanted = !self.cluster.leases.is_wanted(&lease, &self.cluster.me)
+                || self.cluster.runs.runner().is_releasing(&lease);
+            if is_unwanted && !self.cluster.instances.has(name) {
+                self.release(&lease, out);
+            }
+        }
+    }
+
+    /// When the held leases stop being certain.
+    pub(crate) fn singletons_deadline(&self) -> Option<Mono> {
+        self.cluster
+            .runs
+            .runner()
+            .sure_until()
+            .filter(|until| !self.singletons.held.is_empty() && *until > self.cluster.now.mono)
+    }
+}
+
+impl ClusterState {
     /// Until when no other node can hold a singleton's lease, and the lease's fence.
     pub(crate) fn held_lease(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
         let (lease, runner) = (LeaseKey::Singleton(name.clone()), self.runs.runner());
@@ -89,60 +138,19 @@ impl Engine {
             let revisions = || service.history.iter().filter(|rev| rev.spec.singleton == is_singleton);
             running.any(|one| revisions().any(|rev| rev.launch_hash == one.launch_hash))
         };
-        let mut others = self.known.reports(&service.name).filter(|(node, _)| **node != self.me && !self.is_lost(node));
+        let mut others =
+            self.reports.reports(&service.name).filter(|(node, _)| **node != self.me && !self.is_lost(node));
         others.any(|(_, report)| runs(report, false))
-            && !self.known.report(&service.name, &self.me).is_some_and(|report| runs(report, true))
+            && !self.reports.report(&service.name, &self.me).is_some_and(|report| runs(report, true))
     }
 
     /// The other node that reports running a singleton, or failing to. The last report of a lost node yields to its
     /// successor's.
     fn running_elsewhere(&self, name: &ServiceName) -> Option<NodeKey> {
-        let reports = self.known.reports(name).filter(|(node, _)| **node != self.me);
+        let reports = self.reports.reports(name).filter(|(node, _)| **node != self.me);
         let instances = reports.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
         let tried = instances.filter(|(_, one)| one.index == 0 && (one.pid.is_some() || one.error.is_some()));
-        let rank = |node, is_running| Reverse((self.cluster.availability(self.now.mono, node), is_running));
+        let rank = |node, is_running| Reverse((self.nodes.availability(self.now.mono, node), is_running));
         tried.min_by_key(|(node, one)| rank(node, one.pid.is_some())).map(|(node, _)| *node)
-    }
-
-    /// Marks the services whose lease was gained or lost.
-    pub(crate) fn look_at_singletons(&mut self) {
-        let held: BTreeMap<ServiceName, bool> = {
-            let names = self.runs.runner().singletons().keys().filter_map(|lease| match lease {
-                LeaseKey::Singleton(name) => Some(name),
-                LeaseKey::Cron(_) => None,
-            });
-            let held = names.filter(|name| self.held_lease(name).is_some());
-            held.map(|name| (name.clone(), self.lease_of(name).is_some())).collect()
-        };
-        let before = std::mem::replace(&mut self.singletons.held, held);
-        let held = &self.singletons.held;
-        let changed = before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name));
-        self.dirty.services.extend(changed.cloned());
-    }
-
-    /// Sends lease extensions to the keeper, and releases leases that should move to another node.
-    pub(crate) fn settle_singletons(&mut self, out: &mut Out) {
-        let sure = self.runs.runner().sure_until();
-        if self.singletons.told != sure {
-            self.singletons.told = sure;
-            let runs = self.singletons.held.keys().flat_map(|name| self.instances.runs_of(name));
-            for run in runs {
-                out.act_all(sure.map(|until| Effect::Extend { run, until }));
-            }
-        }
-        let leases: Vec<LeaseKey> = self.runs.runner().singletons().keys().cloned().collect();
-        for lease in leases {
-            let LeaseKey::Singleton(name) = &lease else { continue };
-            // A release without a response may still be applied, so it is completed even if the lease is wanted again.
-            let is_unwanted = !self.leases.is_wanted(&lease, &self.me) || self.runs.runner().is_releasing(&lease);
-            if is_unwanted && !self.instances.has(name) {
-                self.release(&lease, out);
-            }
-        }
-    }
-
-    /// When the held leases stop being certain.
-    pub(crate) fn singletons_deadline(&self) -> Option<Mono> {
-        self.runs.runner().sure_until().filter(|until| !self.singletons.held.is_empty() && *until > self.now.mono)
     }
 }

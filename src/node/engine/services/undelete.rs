@@ -12,18 +12,79 @@ use narun_crdt::shared_file::SharedFile;
 use narun_spec::ServiceSpec;
 
 use super::Rev;
-use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::blobs::references::released;
 use crate::compat::Feature;
 use crate::data::leftovers::KEPT_FOR;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
+use crate::{ClusterState, Engine};
 
 /// The cause recorded in a revision that only precedes a deletion.
 pub(crate) const DELETE: &str = "delete";
 
 impl Engine {
+    /// Marks deleted services dirty, because their retention may have expired.
+    pub(crate) fn look_at_deleted(&mut self) {
+        let deleted = self.cluster.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
+        self.dirty.services.extend(deleted.filter_map(|(key, _)| key.as_service()));
+    }
+
+    pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
+        if self.cluster.services.get(name).is_some() || self.cluster.services.unreadable().contains(name) {
+            return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
+                .hint("only deleted services can be restored"));
+        }
+        let Some(content) = self.cluster.deleted(name) else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("no deleted service `{name}`"))
+                .hint("services can be restored for a day after `narun service delete`"));
+        };
+        let Some((id, spec, revision)) = last_alive(content, number) else {
+            let text = match number {
+                Some(number) => format!("revision {number} of `{name}` is no longer retained"),
+                None => format!("no revision of `{name}` is retained"),
+            };
+            return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
+        };
+        if content.released.contains(&id) {
+            return Err(released(name, id.number));
+        }
+        self.cluster.check_secrets(&spec)?;
+        self.cluster.check_fields_known(&spec)?;
+        self.cluster.check_claims(&[&spec], &[])?;
+        for file in spec.files().cloned().collect::<Vec<_>>() {
+            self.restore_file(&file, out);
+        }
+        let Revision { images, stopped, generation, reloads, files, origin, .. } = revision;
+        let draft = Draft {
+            images,
+            stopped,
+            generation,
+            reloads,
+            cause: "restore",
+            keep_data: false,
+            files,
+            origin: Some(origin),
+            reason: None,
+            like: None,
+        };
+        Ok(self.revise(&spec, draft, false, out).0)
+    }
+
+    /// Restores a shared file that was deleted with its service.
+    pub(crate) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
+        let key = DocKey::file(name);
+        let Some(entry) = self.cluster.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else {
+            return;
+        };
+        let content = entry.content();
+        let last = content.current.and_then(|current| content.revisions.get(&current));
+        let Some(file) = last.and_then(|body| minicbor::decode::<SharedFile>(body).ok()) else { return };
+        self.write_file(name, file, out);
+    }
+}
+
+impl ClusterState {
     /// The document of a service that was deleted.
     fn deleted(&self, name: &ServiceName) -> Option<&Content> {
         let content = self.catalog.get(&DocKey::service(name))?.content();
@@ -82,63 +143,6 @@ impl Engine {
         }
         uses
     }
-
-    /// Marks deleted services dirty, because their retention may have expired.
-    pub(crate) fn look_at_deleted(&mut self) {
-        let deleted = self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
-        self.dirty.services.extend(deleted.filter_map(|(key, _)| key.as_service()));
-    }
-
-    pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
-        if self.services.get(name).is_some() || self.services.unreadable().contains(name) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
-                .hint("only deleted services can be restored"));
-        }
-        let Some(content) = self.deleted(name) else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no deleted service `{name}`"))
-                .hint("services can be restored for a day after `narun service delete`"));
-        };
-        let Some((id, spec, revision)) = last_alive(content, number) else {
-            let text = match number {
-                Some(number) => format!("revision {number} of `{name}` is no longer retained"),
-                None => format!("no revision of `{name}` is retained"),
-            };
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
-        };
-        if content.released.contains(&id) {
-            return Err(released(name, id.number));
-        }
-        self.check_secrets(&spec)?;
-        self.check_fields_known(&spec)?;
-        self.check_claims(&[&spec], &[])?;
-        for file in spec.files().cloned().collect::<Vec<_>>() {
-            self.restore_file(&file, out);
-        }
-        let Revision { images, stopped, generation, reloads, files, origin, .. } = revision;
-        let draft = Draft {
-            images,
-            stopped,
-            generation,
-            reloads,
-            cause: "restore",
-            keep_data: false,
-            files,
-            origin: Some(origin),
-            reason: None,
-            like: None,
-        };
-        Ok(self.revise(&spec, draft, false, out).0)
-    }
-
-    /// Restores a shared file that was deleted with its service.
-    pub(crate) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
-        let key = DocKey::file(name);
-        let Some(entry) = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else { return };
-        let content = entry.content();
-        let last = content.current.and_then(|current| content.revisions.get(&current));
-        let Some(file) = last.and_then(|body| minicbor::decode::<SharedFile>(body).ok()) else { return };
-        self.write_file(name, file, out);
-    }
 }
 
 /// The last revision that ran, or the one with this number.
@@ -180,7 +184,10 @@ mod tests {
     #[test]
     fn a_deleted_service_comes_back_with_its_data() {
         let mut node = Node::founder();
-        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine
+            .cluster
+            .demand
+            .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
         node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
         assert_eq!(started(&mut node), ["web-0"]);
@@ -232,7 +239,10 @@ mod tests {
     #[test]
     fn after_a_day_the_binary_may_go() {
         let mut node = Node::founder();
-        node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+        node.engine
+            .cluster
+            .demand
+            .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
         node.deploy("{name: web, tag: v1}").unwrap();
         node.obey();
         delete(&mut node, false);

@@ -29,7 +29,7 @@ use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::{Engine, EngineConfig};
+use crate::{ClusterState, Engine, EngineConfig};
 
 pub(crate) use table::SECRET_AREA;
 pub use table::{Fallback, Kind, Row, Scope, Setting, Value, Values};
@@ -131,11 +131,6 @@ fn invalid(text: String) -> Refusal {
 }
 
 impl Engine {
-    /// The values in force on this node.
-    pub(crate) fn values(&self) -> &Values {
-        &self.run_settings.view.own
-    }
-
     pub(crate) fn settings_request(&mut self, request: Request, out: &mut Out) -> Answer {
         match request {
             Request::Change { setting, node, value } => {
@@ -143,7 +138,7 @@ impl Engine {
                 Ok(Response::NodeSet { changed })
             }
             Request::PutSecret(sealed) => {
-                self.all_know("settings", Feature::Settings)?;
+                self.cluster.all_know("settings", Feature::Settings)?;
                 self.put_secret(sealed, out)
             }
         }
@@ -161,29 +156,29 @@ impl Engine {
         if node.is_some() && scope == Scope::Cluster {
             return Err(invalid(format!("`{name}` applies to the whole cluster")).hint("omit the node"));
         }
-        let node = node.map(|name| self.member(name).map(|member| member.key)).transpose()?;
+        let node = node.map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
         let secret = setting.secret();
         let key = secret.as_ref().map_or_else(|| key_of(setting, node), DocKey::secret);
         let delta = match text {
-            None => self.catalog.delete(&key, self.actor(), self.now.wall),
+            None => self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall),
             Some(_) if secret.is_some() => return Err(invalid(format!("the value of `{name}` must be encrypted"))),
             Some(text) => {
                 let value = setting.parse(text).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
-                self.all_know("settings", Feature::Settings)?;
+                self.cluster.all_know("settings", Feature::Settings)?;
                 if setting == Setting::CompatRelease {
-                    self.all_know("`compat.release`", Feature::CompatRelease)?;
+                    self.cluster.all_know("`compat.release`", Feature::CompatRelease)?;
                 }
                 if setting == Setting::LostAfter {
-                    self.all_know(&format!("`{name}`"), Feature::Adoption)?;
+                    self.cluster.all_know(&format!("`{name}`"), Feature::Adoption)?;
                 }
-                self.check_program_setting(setting, &value)?;
-                let before = self.run_settings.view.assigned.get(&(setting, node));
+                self.cluster.check_program_setting(setting, &value)?;
+                let before = self.cluster.settings.view.assigned.get(&(setting, node));
                 if before.is_some_and(|before| before.value.as_ref() == Some(&value)) {
                     return Ok(false);
                 }
-                let stored = Stored { text: value.text, at: self.now.wall, by: self.requester.clone() };
+                let stored = Stored { text: value.text, at: self.cluster.now.wall, by: self.cluster.requester.clone() };
                 let body = minicbor::to_vec(stored).expect("encoding into memory cannot fail");
-                Some(self.catalog.put_revision(&key, self.actor(), |_| body).1)
+                Some(self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body).1)
             }
         };
         let Some(delta) = delta else { return Ok(false) };
@@ -195,7 +190,7 @@ impl Engine {
     /// Reads a document if it holds a setting. A value that this version cannot parse counts as unset.
     pub(crate) fn setting_changed(&mut self, key: &DocKey) {
         let Some((setting, node)) = setting_of(key) else { return };
-        let stored = self.catalog.get(key).and_then(|entry| current::<Stored>(entry.content()));
+        let stored = self.cluster.catalog.get(key).and_then(|entry| current::<Stored>(entry.content()));
         let assigned = stored
             .and_then(|Stored { text, at, by }| Some(Assigned { value: Some(setting.parse(&text).ok()?), at, by }));
         self.assign_setting(setting, node, assigned);
@@ -205,30 +200,31 @@ impl Engine {
     pub(crate) fn secret_setting_changed(&mut self, name: &SecretName) {
         let Some(SECRET_AREA) = name.area() else { return };
         let Some(&setting) = Setting::ALL.iter().find(|it| it.secret().as_ref() == Some(name)) else { return };
-        let readability = self.readability(name);
-        let sealed = &mut Arc::make_mut(&mut self.run_settings.view).sealed;
+        let readability = self.cluster.readability(name);
+        let sealed = &mut Arc::make_mut(&mut self.cluster.settings.view).sealed;
         match readability {
             Readability::Readable(value) => sealed.insert(setting, value),
             Readability::Coming | Readability::Missing => sealed.remove(&setting),
         };
-        let assigned = self.secrets.all().get(name).map(|it| Assigned { value: None, at: it.updated, by: None });
+        let assigned =
+            self.cluster.secrets.all().get(name).map(|it| Assigned { value: None, at: it.updated, by: None });
         self.assign_setting(setting, None, assigned);
     }
 
     fn assign_setting(&mut self, setting: Setting, node: Option<NodeKey>, assigned: Option<Assigned>) {
-        let view = Arc::make_mut(&mut self.run_settings.view);
+        let view = Arc::make_mut(&mut self.cluster.settings.view);
         match assigned {
             Some(assigned) => view.assigned.insert((setting, node), assigned),
             None => view.assigned.remove(&(setting, node)),
         };
-        view.own = view.of(&self.me);
+        view.own = view.of(&self.cluster.me);
         self.apply_settings();
         self.dirty.cluster = true;
     }
 
     /// Reads the documents after a restart.
     pub(crate) fn restore_settings(&mut self) {
-        let keys = self.catalog.iter().map(|(key, _)| key).filter(|key| setting_of(key).is_some());
+        let keys = self.cluster.catalog.iter().map(|(key, _)| key).filter(|key| setting_of(key).is_some());
         for key in keys.cloned().collect::<Vec<_>>() {
             self.setting_changed(&key);
         }
@@ -236,17 +232,24 @@ impl Engine {
 
     /// Lays the settings over the configuration and the members.
     pub(crate) fn apply_settings(&mut self) {
-        let RunSettings { view, started_slots, started_store_max } = &self.run_settings;
+        let RunSettings { view, started_slots, started_store_max } = &self.cluster.settings;
         let slots = view.own.count(Setting::Slots).and_then(|slots| u32::try_from(slots).ok());
-        self.config.slots = slots.unwrap_or(*started_slots);
+        self.cluster.config.slots = slots.unwrap_or(*started_slots);
         let started = Limits { store: started_store_max.map(Limit::At), ..Limits::default() };
-        self.config.store_max = view.limits(started).store_max();
-        if self.config.store_max.is_none() {
+        self.cluster.config.store_max = view.limits(started).store_max();
+        if self.cluster.config.store_max.is_none() {
             self.overfull = None;
         }
-        self.config.refuses_root = !view.own.flag(Setting::AllowRoot);
-        self.config.omits_watchdog_pid = view.own.follows_0_12();
+        self.cluster.config.refuses_root = !view.own.flag(Setting::AllowRoot);
+        self.cluster.config.omits_watchdog_pid = view.own.follows_0_12();
         let delay = |node: &NodeKey| view.value(Setting::ReplaceAfter, node)?.duration();
-        self.cluster.set_replace_after(self.now.mono, |node| delay(node).unwrap_or(REPLACE_AFTER));
+        self.cluster.nodes.set_replace_after(self.cluster.now.mono, |node| delay(node).unwrap_or(REPLACE_AFTER));
+    }
+}
+
+impl ClusterState {
+    /// The values in force on this node.
+    pub(crate) fn values(&self) -> &Values {
+        &self.settings.view.own
     }
 }

@@ -11,7 +11,7 @@ use narun_core::user::is_root;
 use narun_spec::ServiceSpec;
 
 use super::{Setting, Value};
-use crate::Engine;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::input::Request;
 
@@ -41,7 +41,7 @@ fn runs_as_root(spec: &ServiceSpec, images: &[Image]) -> bool {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// Applies the defaults to a request before it is authorized, so that a token needs the right to the default user
     /// and not to root.
     pub(crate) fn apply_defaults_to(&self, request: &mut Request) {

@@ -55,11 +55,11 @@ fn a_nodes_value_overrides_the_clusters_which_overrides_the_start_option() {
     change(&mut a, "jobs.slots", Some("n2"), Some("1")).unwrap();
     assert_eq!(change(&mut a, "jobs.slots", None, Some("9")), Ok(Response::NodeSet { changed: false }));
     exchange(&mut a, &mut b);
-    assert_eq!((a.engine.config.slots, b.engine.config.slots), (9, 1));
-    assert_eq!(Node::start(1, None, a.stored.clone(), 5_000).engine.config.slots, 9);
+    assert_eq!((a.engine.cluster.config.slots, b.engine.cluster.config.slots), (9, 1));
+    assert_eq!(Node::start(1, None, a.stored.clone(), 5_000).engine.cluster.config.slots, 9);
     change(&mut b, "jobs.slots", None, None).unwrap();
     exchange(&mut a, &mut b);
-    assert_eq!((a.engine.config.slots, b.engine.view().settings.own.count(Setting::Slots)), (4, Some(1)));
+    assert_eq!((a.engine.cluster.config.slots, b.engine.view().settings.own.count(Setting::Slots)), (4, Some(1)));
     assert!(change(&mut a, "programs.user", Some("n2"), Some("app")).unwrap_err().message.contains("whole cluster"));
 }
 

@@ -29,10 +29,10 @@ use narun_spec::backup::{Backup, Consistency, Targets};
 use super::holding::Copied;
 use super::task::{Event, FailedUpload, Part, Step, Task};
 use super::{Snapshots, Source};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// The time limit of `before` and `after`. A dump of a large database takes this long.
 const COMMAND_WITHIN: Duration = Duration::from_secs(3_600);
@@ -186,7 +186,15 @@ impl Engine {
     /// Starts a snapshot of volumes of one instance on this node, unless it was started before.
     pub(crate) fn take_snapshot(&mut self, id: SnapshotId, volumes: Vec<VolumeId>, cause: Cause, how: Consistency) {
         let consistency = Some(how.word().to_owned());
-        self.accept(Order { id, volumes, to: Vec::new(), consistency, at: self.now.wall, cause, is_full: false });
+        self.accept(Order {
+            id,
+            volumes,
+            to: Vec::new(),
+            consistency,
+            at: self.cluster.now.wall,
+            cause,
+            is_full: false,
+        });
     }
 
     /// Queues an attempt. The volumes' settings are merged, because one pause serves them all.
@@ -196,7 +204,7 @@ impl Engine {
         let Some(first) = volumes.first().filter(|_| !is_known && self.snapshots.with_id(id).next().is_none()) else {
             return;
         };
-        let declared = |volume| self.backup_of(volume).filter(|_| !matches!(cause, Cause::Move(_)));
+        let declared = |volume| self.cluster.backup_of(volume).filter(|_| !matches!(cause, Cause::Move(_)));
         let backups: Vec<Backup> = volumes.iter().map(|volume| declared(volume).cloned().unwrap_or_default()).collect();
         let commands = |of: fn(&Backup) -> &Vec<String>| {
             let mut seen = BTreeSet::new();
@@ -210,7 +218,7 @@ impl Engine {
                 instance: first.instance.clone(),
                 volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
                 cause,
-                started: self.now.wall,
+                started: self.cluster.now.wall,
                 state: State::Waiting,
                 read: 0,
             },
@@ -225,7 +233,7 @@ impl Engine {
             deadline: None,
             parents: Vec::new(),
             made: Vec::new(),
-            at: self.now.wall,
+            at: self.cluster.now.wall,
             paused_at: None,
             paused: Duration::ZERO,
             error: None,
@@ -236,10 +244,10 @@ impl Engine {
 
     /// Whether a snapshot needs a service's instances left alone: neither probed, nor started, nor replaced.
     pub(crate) fn is_paused_for_snapshot(&self, name: &ServiceName) -> bool {
-        let pauses = |run: &Run| run.is_frozen() || !self.instances.is_active(name, run.instance().index);
+        let pauses = |run: &Run| run.is_frozen() || !self.cluster.instances.is_active(name, run.instance().index);
         let mut runs = self.snapshots.attempts.open.iter();
         runs.any(|run| run.paused_at.is_some() && run.instance().service == *name && pauses(run))
-            && self.services.get(name).is_some_and(|service| service.wants_instances())
+            && self.cluster.services.get(name).is_some_and(|service| service.wants_instances())
     }
 
     /// Applies the keeper's response to an attempt. Returns any other event.
@@ -247,7 +255,7 @@ impl Engine {
         if matches!(event, ProcessEvent::KeeperLost) {
             // The next keeper may report before the attempts are settled.
             let waiting = self.snapshots.attempts.open.iter_mut().filter(|run| run.asked.is_some());
-            waiting.for_each(|run| run.deadline = Some(self.now.mono));
+            waiting.for_each(|run| run.deadline = Some(self.cluster.now.mono));
         }
         let ProcessEvent::Checked { run: name, error } = &event else { return Some(event) };
         let Some((at, mut run)) = self.snapshots.take(|run| run.asked == Some(*name)) else { return Some(event) };
@@ -275,7 +283,7 @@ impl Engine {
         };
         let Some((at, mut run)) = self.snapshots.take(|run| run.id() == id) else {
             if let Event::Stored(_, blob) = event {
-                self.discard_blobs([blob], out);
+                self.cluster.discard_blobs([blob], out);
             }
             return;
         };
@@ -322,24 +330,25 @@ impl Engine {
     /// Stops reporting old attempts.
     pub(super) fn expire_attempts(&mut self) {
         let is_scheduled = |it: &Attempt| {
-            let is_its = |id: &VolumeId| id.instance == it.instance && self.backup_of(id).is_some();
-            matches!(it.cause, Cause::Slot(_)) && self.known.volumes_on(&self.me).iter().any(|held| is_its(&held.id))
+            let is_its = |id: &VolumeId| id.instance == it.instance && self.cluster.backup_of(id).is_some();
+            matches!(it.cause, Cause::Slot(_))
+                && self.cluster.reports.volumes_on(&self.cluster.me).iter().any(|held| is_its(&held.id))
         };
         let scheduled = self.snapshots.attempts.finished.iter().filter(|it| is_scheduled(it)).map(|it| it.id);
         let scheduled: BTreeSet<SnapshotId> = scheduled.collect();
-        if self.snapshots.attempts.expire(self.now.wall, |it| scheduled.contains(&it.id)) {
-            self.snapshots.wake_at(self.now.mono + REPORTED_FOR);
+        if self.snapshots.attempts.expire(self.cluster.now.wall, |it| scheduled.contains(&it.id)) {
+            self.snapshots.wake_at(self.cluster.now.mono + REPORTED_FOR);
         }
     }
 
     fn advance(&mut self, run: &mut Run, out: &mut Out) {
-        let (now, instance) = (self.now.mono, run.instance().clone());
+        let (now, instance) = (self.cluster.now.mono, run.instance().clone());
         let is_late = run.deadline.is_some_and(|deadline| deadline <= now);
         if let Some(why) = self.why_aborted(run) {
             return self.fail(run, why, out);
         }
         match &mut run.stage {
-            _ if run.asked.is_some() && (is_late || !self.instances.is_known()) => {
+            _ if run.asked.is_some() && (is_late || !self.cluster.instances.is_known()) => {
                 self.fail(run, "the keeper has not responded", out);
             }
             _ if run.asked.is_some() => {}
@@ -347,7 +356,7 @@ impl Engine {
                 let is_ahead = |other: &Run| {
                     other.is_reading() || (*other.instance() == instance && !matches!(other.stage, Stage::Waiting))
                 };
-                if self.may_change_snapshots() && !self.snapshots.attempts.open.iter().any(is_ahead) {
+                if self.cluster.may_change_snapshots() && !self.snapshots.attempts.open.iter().any(is_ahead) {
                     run.enter(Stage::Before);
                 }
             }
@@ -357,14 +366,14 @@ impl Engine {
                     self.begin_first_pass(run, out);
                 }
             }
-            Stage::Stopping if !self.instances.is_active(&instance.service, instance.index) => {
+            Stage::Stopping if !self.cluster.instances.is_active(&instance.service, instance.index) => {
                 self.begin_last_pass(run, out);
             }
             Stage::LastPass if is_late => {
                 let why = format!("the freeze took longer than `freezeMaxSeconds` ({} s)", run.freeze_limit.as_secs());
                 self.fail(run, &why, out);
             }
-            Stage::After if run.deadline.is_some() && !is_late && !self.is_ready_here(&instance) => {}
+            Stage::After if run.deadline.is_some() && !is_late && !self.cluster.is_ready_here(&instance) => {}
             Stage::After => {
                 let command = run.after.pop_front();
                 if self.run_command(run, command, out) {
@@ -389,7 +398,8 @@ impl Engine {
 
     /// Why an attempt cannot continue.
     fn why_aborted(&self, run: &Run) -> Option<&'static str> {
-        let is_here = |id: &VolumeId| self.known.volumes_on(&self.me).iter().any(|held| held.id == *id);
+        let is_here =
+            |id: &VolumeId| self.cluster.reports.volumes_on(&self.cluster.me).iter().any(|held| held.id == *id);
         if let (Stage::Copying(..), Cause::Move(to)) = (&run.stage, run.report.cause) {
             // Its only holder may be the reason for which the move was given up.
             self.has_move_ended(run.instance(), &to).then_some("the move has ended")
@@ -398,7 +408,7 @@ impl Engine {
             Stage::Waiting | Stage::Before | Stage::FirstPass | Stage::Stopping | Stage::LastPass
         ) {
             None
-        } else if self.is_ending {
+        } else if self.cluster.is_ending {
             Some("the node is shutting down")
         } else if !run.volumes.iter().all(|(volume, _)| is_here(volume)) {
             Some("the volume is no longer on this node")
@@ -408,13 +418,8 @@ impl Engine {
         }
     }
 
-    fn is_ready_here(&self, instance: &InstanceId) -> bool {
-        let report = self.known.report(&instance.service, &self.me);
-        report.is_some_and(|report| report.instances.iter().any(|one| one.index == instance.index && one.ready))
-    }
-
     fn expect_check(&mut self, run: &mut Run, within: Duration) -> RunId {
-        run.deadline = Some(self.now.mono + within + LOST_AFTER);
+        run.deadline = Some(self.cluster.now.mono + within + LOST_AFTER);
         *run.asked.insert(RunId(self.rng.random()))
     }
 
@@ -422,9 +427,13 @@ impl Engine {
     fn run_command(&mut self, run: &mut Run, command: Option<Vec<String>>, out: &mut Out) -> bool {
         let Some(command) = command else { return false };
         let (id, name) = (run.instance().clone(), self.expect_check(run, COMMAND_WITHIN));
-        let running = self.services.get(&id.service).and_then(|service| self.instances.running(service, id.index));
+        let running = self
+            .cluster
+            .services
+            .get(&id.service)
+            .and_then(|service| self.cluster.instances.running(service, id.index));
         let plan = running.and_then(|(beside, rev, ports)| {
-            let (program, secrets) = (program_for(rev, &self.config)?, self.secrets.given(&rev.spec));
+            let (program, secrets) = (program_for(rev, &self.cluster.config)?, self.cluster.secrets.given(&rev.spec));
             let probe = Probe {
                 run: beside,
                 command,
@@ -435,7 +444,7 @@ impl Engine {
                 is_handed: false,
             };
             Some(Start { rev, program, id: &id, name, run: None, lease: None, secrets }.probe(
-                &self.config,
+                &self.cluster.config,
                 probe,
                 ports,
             ))
@@ -444,7 +453,7 @@ impl Engine {
     }
 
     fn begin_first_pass(&mut self, run: &mut Run, out: &mut Out) {
-        let layout = Layout::new(&self.config.data_dir);
+        let layout = Layout::new(&self.cluster.config.data_dir);
         let part = |(volume, to): &(VolumeId, Targets)| {
             let bucket = to.buckets.first().filter(|_| !to.nodes).cloned();
             let parent = if run.is_full { None } else { self.parent(volume, bucket.as_ref()) };
@@ -458,8 +467,9 @@ impl Engine {
 
     /// The newest snapshot of a volume that is stored in `bucket`, or without one on a node that is up.
     fn parent(&self, volume: &VolumeId, bucket: Option<&ServiceName>) -> Option<Source> {
-        let is_per_node = self.is_per_node(&volume.instance.service);
-        let own = self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.me));
+        let is_per_node = self.cluster.is_per_node(&volume.instance.service);
+        let own =
+            self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.cluster.me));
         let stored = |snapshot: &Arc<Snapshot>| {
             let mut source = self.snapshot_source(snapshot);
             source.buckets.retain(|name| Some(name) == bucket);
@@ -471,29 +481,29 @@ impl Engine {
 
     fn pause(&mut self, run: &mut Run, out: &mut Out) {
         let instance = run.instance().clone();
-        run.at = self.now.wall;
+        run.at = self.cluster.now.wall;
         match run.consistency {
             Consistency::None => return run.enter(Stage::After),
             Consistency::Freeze => {
                 run.enter(Stage::Freezing);
-                self.instances.forget_probes(&instance);
+                self.cluster.instances.forget_probes(&instance);
                 let limit = run.freeze_limit;
                 let name = self.expect_check(run, limit);
                 out.act(Effect::Snapshots(Task::Freeze { name, instance, limit }));
             }
             Consistency::Stop => {
                 run.enter(Stage::Stopping);
-                if self.instances.is_active(&instance.service, instance.index) {
-                    self.instances.restart(&instance, self.now.mono, out);
+                if self.cluster.instances.is_active(&instance.service, instance.index) {
+                    self.cluster.instances.restart(&instance, self.cluster.now.mono, out);
                     self.dirty.services.insert(instance.service);
                 }
             }
         }
-        run.paused_at = Some(self.now.mono);
+        run.paused_at = Some(self.cluster.now.mono);
     }
 
     fn begin_last_pass(&mut self, run: &mut Run, out: &mut Out) {
-        run.at = self.now.wall;
+        run.at = self.cluster.now.wall;
         run.enter(Stage::LastPass);
         run.ask(Step::LastPass, out);
     }
@@ -502,11 +512,11 @@ impl Engine {
     fn resume(&mut self, run: &mut Run) {
         run.enter(Stage::After);
         let Some(since) = run.paused_at.take() else { return };
-        run.paused = self.now.mono.since(since);
+        run.paused = self.cluster.now.mono.since(since);
         let name = &run.instance().service;
         self.dirty.services.insert(name.clone());
-        let restarts = run.consistency == Consistency::Stop && self.instances.has(name);
-        run.deadline = (restarts && !run.after.is_empty()).then(|| self.now.mono + READY_WITHIN);
+        let restarts = run.consistency == Consistency::Stop && self.cluster.instances.has(name);
+        run.deadline = (restarts && !run.after.is_empty()).then(|| self.cluster.now.mono + READY_WITHIN);
     }
 
     fn fail(&mut self, run: &mut Run, error: &str, out: &mut Out) {
@@ -528,8 +538,8 @@ impl Engine {
         let snapshot = |((volume, to), content): (&(VolumeId, Targets), Content)| Snapshot {
             id: run.id(),
             volume: volume.clone(),
-            node: self.me,
-            node_name: self.config.name.to_string(),
+            node: self.cluster.me,
+            node_name: self.cluster.config.name.to_string(),
             at: run.at,
             cause: run.report.cause,
             on_nodes: to.nodes,
@@ -566,8 +576,8 @@ impl Engine {
                 keys.push(self.write_snapshot(&snapshot, out));
             }
         }
-        run.enter(Stage::Copying(keys, Copied::new(self.now.mono)));
-        run.deadline = Some(self.now.mono + MEASURED_EVERY);
+        run.enter(Stage::Copying(keys, Copied::new(self.cluster.now.mono)));
+        run.deadline = Some(self.cluster.now.mono + MEASURED_EVERY);
     }
 
     /// Returns a changed attempt to the list, or reports its end.
@@ -582,9 +592,16 @@ impl Engine {
         if run.report.state.is_open() {
             return self.snapshots.attempts.open.insert(at, run);
         }
-        self.discard_blobs(run.made, out);
-        self.checkup.hurry(self.now.mono);
+        self.cluster.discard_blobs(run.made, out);
+        self.checkup.hurry(self.cluster.now.mono);
         self.snapshots.attempts.finish(run.report);
+    }
+}
+
+impl ClusterState {
+    fn is_ready_here(&self, instance: &InstanceId) -> bool {
+        let report = self.reports.report(&instance.service, &self.me);
+        report.is_some_and(|report| report.instances.iter().any(|one| one.index == instance.index && one.ready))
     }
 
     /// Removes blobs that the shell has written in vain, unless the store had them before.

@@ -16,11 +16,11 @@ use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::{Cause, Snapshot, series};
 
 use super::{Snapshots, Stage};
-use crate::Engine;
 use crate::blobs::copies::Need;
 use crate::compat::Feature;
 use crate::impact::{Consequence, Fate, Kind};
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// The number of holders. With the volume itself, that makes three copies.
 const HOLDERS: usize = 2;
@@ -87,50 +87,23 @@ impl Engine {
         self.dirty.mark_blobs([]);
     }
 
-    /// The nodes whose loss would also destroy the volume of a snapshot.
-    pub(super) fn volume_nodes(&self, snapshot: &Snapshot) -> BTreeSet<NodeKey> {
-        let service = &snapshot.volume.instance.service;
-        let is_per_node = self.is_per_node(service);
-        let nodes = self.known.volumes_of(service).filter(|(_, held)| held.id == snapshot.volume);
-        nodes.map(|(node, _)| *node).filter(|node| !is_per_node || *node == snapshot.node).collect()
-    }
-
-    /// The nodes that should hold a snapshot. The volume's node is among them only if no other node will stay.
-    fn chosen_holders(&self, snapshot: &Snapshot, all: &Holders) -> Vec<NodeKey> {
-        if let Cause::Move(to) = snapshot.cause {
-            return vec![to];
-        }
-        let homes = self.volume_nodes(snapshot);
-        let mut others = Holders::default();
-        let able = all.open.iter().chain(&all.spared).filter(|node| self.supports(node, Feature::Snapshots));
-        for node in able.filter(|node| !homes.contains(node)) {
-            let is_full = self.known.facts(node).is_some_and(|facts| facts.is_disk_full);
-            if all.open.contains(node) && !is_full { &mut others.open } else { &mut others.spared }.insert(*node);
-        }
-        let mut chosen = replica_nodes(&BlobHash::of(series(&snapshot.volume).as_bytes()), &others);
-        chosen.truncate(HOLDERS);
-        if !chosen.iter().any(|node| all.open.contains(node)) {
-            chosen.extend(homes.into_iter().filter(|node| all.open.contains(node) || all.spared.contains(node)));
-        }
-        chosen
-    }
-
     fn is_held_by(&self, node: &NodeKey, snapshot: &Snapshot) -> bool {
         self.snapshots.reports.get(node).is_some_and(|report| report.held.contains(&snapshot.content.root))
     }
 
     /// Decides which blobs of snapshots this node keeps. Returns those that the store has to look at.
     pub(crate) fn settle_pins(&mut self, is_all: bool) -> Vec<BlobHash> {
-        let (counts, holding) = (self.copies.counts(), &mut self.snapshots.holding);
+        let (counts, holding) = (self.cluster.copies.counts(), &mut self.snapshots.holding);
         let is_dirty = std::mem::take(&mut holding.is_dirty) || is_all || counts != holding.counts;
         let is_idle = self.snapshots.documents.is_empty() && holding.kept.is_empty() && holding.held.is_empty();
-        if !self.copies.is_known() || is_idle {
+        if !self.cluster.copies.is_known() || is_idle {
             return Vec::new();
         }
         let mut changed = if is_dirty { self.choose_pins() } else { Vec::new() };
         changed.extend(self.next_fetches());
-        let missing = self.snapshots.holding.missing.keys().filter(|hash| self.copies.has_failed(hash));
-        let trouble = missing.filter_map(|hash| self.copies.trouble(hash, &"a pack")).map(|it| one_line(&it)).next();
+        let missing = self.snapshots.holding.missing.keys().filter(|hash| self.cluster.copies.has_failed(hash));
+        let trouble =
+            missing.filter_map(|hash| self.cluster.copies.trouble(hash, &"a pack")).map(|it| one_line(&it)).next();
         self.snapshots.is_dirty |= trouble != self.snapshots.holding.trouble;
         self.snapshots.holding.trouble = trouble;
         changed
@@ -141,22 +114,23 @@ impl Engine {
         let mut kept: Vec<(Arc<Snapshot>, Interest)> = Vec::new();
         for document in self.snapshots.documents.values().filter(|it| it.stage != Stage::Released) {
             let snapshot = &document.snapshot;
-            let chosen = if snapshot.on_nodes { self.chosen_holders(snapshot, &all) } else { continue };
-            let has_it = |node: &NodeKey| self.cluster.reachable().contains(node) && self.is_held_by(node, snapshot);
+            let chosen = if snapshot.on_nodes { self.cluster.chosen_holders(snapshot, &all) } else { continue };
+            let has_it =
+                |node: &NodeKey| self.cluster.nodes.reachable().contains(node) && self.is_held_by(node, snapshot);
             let is_safe = (!chosen.is_empty() && chosen.iter().all(has_it)) || bug!(SnapshotsNotHandedOver);
             let interest = match document.stage {
-                Stage::Copying if chosen.contains(&self.me) => Interest::Fetch,
-                _ if chosen.contains(&self.me) => Interest::Repair,
+                Stage::Copying if chosen.contains(&self.cluster.me) => Interest::Fetch,
+                _ if chosen.contains(&self.cluster.me) => Interest::Repair,
                 // This node may have packs of its parent, which can be deleted at any time.
                 Stage::Copying => Interest::Keep,
                 Stage::Complete if is_safe => continue,
-                _ if self.copies.holds(&snapshot.content.root) => Interest::Keep,
+                _ if self.cluster.copies.holds(&snapshot.content.root) => Interest::Keep,
                 _ => continue,
             };
             kept.push((snapshot.clone(), interest));
         }
         let roots = kept.iter().map(|(snapshot, interest)| (snapshot.content.root, *interest)).collect();
-        let (copies, holding) = (&self.copies, &mut self.snapshots.holding);
+        let (copies, holding) = (&self.cluster.copies, &mut self.snapshots.holding);
         let has_lost = std::mem::replace(&mut holding.counts, copies.counts()).1 != copies.counts().1;
         let mut changed = Vec::new();
         let held_before = holding.held.clone();
@@ -185,12 +159,13 @@ impl Engine {
 
     /// The missing blobs that are being fetched or come next, those of new snapshots first.
     fn next_fetches(&self) -> Vec<BlobHash> {
-        let is_offered = |hash: &&BlobHash| self.known.holders(hash).any(|it| self.cluster.reachable().contains(it));
+        let is_offered =
+            |hash: &&BlobHash| self.cluster.reports.holders(hash).any(|it| self.cluster.nodes.reachable().contains(it));
         let of = |interest| {
             let missing = self.snapshots.holding.missing.iter().filter(move |(_, it)| **it == interest);
             missing.map(|(hash, _)| hash).filter(is_offered).take(FETCHES_MAX)
         };
-        let running = self.copies.active().filter(|hash| self.copies.is_fetching(hash));
+        let running = self.cluster.copies.active().filter(|hash| self.cluster.copies.is_fetching(hash));
         let running = running.filter(|hash| self.snapshots.holding.missing.contains_key(hash));
         running.chain(of(Interest::Fetch).chain(of(Interest::Repair)).copied()).collect()
     }
@@ -199,9 +174,11 @@ impl Engine {
     pub(crate) fn add_pins(&self, scope: Option<&BTreeSet<BlobHash>>, needs: &mut BTreeMap<BlobHash, Need>) {
         let Holding { pinned, missing, .. } = &self.snapshots.holding;
         let meant: Vec<&BlobHash> = scope.map_or_else(|| pinned.keys().collect(), |scope| scope.iter().collect());
-        for hash in meant.into_iter().filter(|hash| self.copies.holds(hash)).copied().chain(self.next_fetches()) {
+        for hash in meant.into_iter().filter(|hash| self.cluster.copies.holds(hash)).copied().chain(self.next_fetches())
+        {
             let Some(size) = pinned.get(&hash) else { continue };
-            let holders = self.known.holders(&hash).filter(|node| self.cluster.reachable().contains(node));
+            let holders =
+                self.cluster.reports.holders(&hash).filter(|node| self.cluster.nodes.reachable().contains(node));
             let is_repair = missing.get(&hash) == Some(&Interest::Repair);
             needs.insert(hash, Need { size: *size, holders: holders.copied().collect(), is_repair, ..Need::default() });
         }
@@ -222,27 +199,33 @@ impl Engine {
                 return Some(Err("it was deleted before it was complete".to_owned()));
             };
             let snapshot = &document.snapshot;
-            let chosen = if snapshot.on_nodes { self.chosen_holders(snapshot, &all) } else { continue };
+            let chosen = if snapshot.on_nodes { self.cluster.chosen_holders(snapshot, &all) } else { continue };
             let (with, without): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.is_held_by(it, snapshot));
             is_enough &= !with.is_empty() || !snapshot.buckets.is_empty();
             lacking.extend(without.into_iter().map(|node| (node, snapshot.clone())));
         }
         if measures {
             let lacks = |(node, snapshot): &(NodeKey, Arc<Snapshot>)| {
-                snapshot.content.blobs.iter().filter(|it| self.known.holders(&it.hash).all(|it| it != node)).count()
+                snapshot
+                    .content
+                    .blobs
+                    .iter()
+                    .filter(|it| self.cluster.reports.holders(&it.hash).all(|it| it != node))
+                    .count()
             };
             let missing = lacking.iter().map(lacks).sum();
             if missing < copied.missing {
-                *copied = Copied { missing, since: self.now.mono };
+                *copied = Copied { missing, since: self.cluster.now.mono };
             }
         }
-        let stalled = self.now.mono.since(copied.since);
+        let stalled = self.cluster.now.mono.since(copied.since);
         if (is_enough && (lacking.is_empty() || stalled >= STRAGGLER_AWAITED_FOR)) || bug!(SnapshotCompleteEarly) {
             keys.iter().for_each(|key| self.complete_snapshot(key, out));
             return Some(Ok(()));
         }
         let mut blobs = lacking.iter().flat_map(|(_, snapshot)| &snapshot.content.blobs);
-        let is_gone = |hash: &BlobHash| !self.copies.holds(hash) && self.known.holders(hash).next().is_none();
+        let is_gone =
+            |hash: &BlobHash| !self.cluster.copies.holds(hash) && self.cluster.reports.holders(hash).next().is_none();
         if measures && stalled >= STRAGGLER_AWAITED_FOR && blobs.any(|blob| is_gone(&blob.hash)) {
             return Some(Err("the snapshot that it shares data with was deleted or lost in the meantime".to_owned()));
         }
@@ -252,7 +235,7 @@ impl Engine {
         (stalled >= limit).then(|| match lacking.first() {
             Some((node, _)) => {
                 let why = trouble(node).map_or("it makes no progress", String::as_str);
-                Err(one_line(&format!("node `{}` has not stored it: {why}", self.shown(node))))
+                Err(one_line(&format!("node `{}` has not stored it: {why}", self.cluster.shown(node))))
             }
             None => Err("no node can hold it".to_owned()),
         })
@@ -274,11 +257,41 @@ impl Engine {
         let consequence = |((subject, fate), count): ((String, Fate), usize)| {
             let what = format!("{count} of the snapshots of `{subject}`");
             let message = match fate {
-                Fate::Lost => format!("only `{}` has {what}, which would be lost", self.shown(node)),
+                Fate::Lost => format!("only `{}` has {what}, which would be lost", self.cluster.shown(node)),
                 _ => format!("other nodes copy {what}"),
             };
             Consequence { fate, kind: Kind::Blob, subject, message, needs_force: fate == Fate::Lost }
         };
         counts.into_iter().map(consequence).collect()
+    }
+}
+
+impl ClusterState {
+    /// The nodes whose loss would also destroy the volume of a snapshot.
+    pub(super) fn volume_nodes(&self, snapshot: &Snapshot) -> BTreeSet<NodeKey> {
+        let service = &snapshot.volume.instance.service;
+        let is_per_node = self.is_per_node(service);
+        let nodes = self.reports.volumes_of(service).filter(|(_, held)| held.id == snapshot.volume);
+        nodes.map(|(node, _)| *node).filter(|node| !is_per_node || *node == snapshot.node).collect()
+    }
+
+    /// The nodes that should hold a snapshot. The volume's node is among them only if no other node will stay.
+    fn chosen_holders(&self, snapshot: &Snapshot, all: &Holders) -> Vec<NodeKey> {
+        if let Cause::Move(to) = snapshot.cause {
+            return vec![to];
+        }
+        let homes = self.volume_nodes(snapshot);
+        let mut others = Holders::default();
+        let able = all.open.iter().chain(&all.spared).filter(|node| self.supports(node, Feature::Snapshots));
+        for node in able.filter(|node| !homes.contains(node)) {
+            let is_full = self.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
+            if all.open.contains(node) && !is_full { &mut others.open } else { &mut others.spared }.insert(*node);
+        }
+        let mut chosen = replica_nodes(&BlobHash::of(series(&snapshot.volume).as_bytes()), &others);
+        chosen.truncate(HOLDERS);
+        if !chosen.iter().any(|node| all.open.contains(node)) {
+            chosen.extend(homes.into_iter().filter(|node| all.open.contains(node) || all.spared.contains(node)));
+        }
+        chosen
     }
 }

@@ -32,8 +32,8 @@ use narun_crdt::snapshot::{Cause, Report, Snapshot, SnapshotId, State};
 use narun_spec::backup::Backup;
 use narun_spec::{CronScope, Placement, RunMode};
 
-use crate::Engine;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 pub use requests::{Ordered, Request, Take};
 
@@ -128,7 +128,7 @@ impl Engine {
     /// Reads a document if it is about snapshots.
     pub(crate) fn snapshot_document_changed(&mut self, key: &DocKey) {
         if key.is_snapshot() {
-            let document = self.catalog.get(key).map(|entry| entry.content()).and_then(|content| {
+            let document = self.cluster.catalog.get(key).map(|entry| entry.content()).and_then(|content| {
                 let stage = match content.current? {
                     revision if content.released.contains(&revision) => Stage::Released,
                     revision if content.completed.contains(&revision) => Stage::Complete,
@@ -141,7 +141,7 @@ impl Engine {
                 None => self.snapshots.documents.remove(key),
             };
             self.look_at_holders();
-        } else if *key == DocKey::snapshot_orders(&self.me) {
+        } else if *key == DocKey::snapshot_orders(&self.cluster.me) {
             (self.snapshots.has_orders, self.snapshots.is_dirty) = (true, true);
         }
     }
@@ -162,22 +162,22 @@ impl Engine {
     /// Reads the documents and records after a restart.
     pub(crate) fn restore_snapshots(&mut self) {
         let keys: Vec<DocKey> =
-            self.catalog.iter().map(|(key, _)| key).filter(|it| it.is_snapshot()).cloned().collect();
-        for key in keys.iter().chain([&DocKey::snapshot_orders(&self.me)]) {
+            self.cluster.catalog.iter().map(|(key, _)| key).filter(|it| it.is_snapshot()).cloned().collect();
+        for key in keys.iter().chain([&DocKey::snapshot_orders(&self.cluster.me)]) {
             self.snapshot_document_changed(key);
         }
-        let nodes = self.roster.subjects().filter(|(_, subject)| **subject == Subject::snapshots());
-        let reports = nodes.filter_map(|(node, subject)| Some((*node, self.roster.read(node, subject)?)));
+        let nodes = self.cluster.roster.subjects().filter(|(_, subject)| **subject == Subject::snapshots());
+        let reports = nodes.filter_map(|(node, subject)| Some((*node, self.cluster.roster.read(node, subject)?)));
         self.snapshots.reports = reports.collect();
-        let own = self.snapshots.reports.get(&self.me).cloned().unwrap_or_default();
+        let own = self.snapshots.reports.get(&self.cluster.me).cloned().unwrap_or_default();
         self.snapshots.holding.held = own.held;
         self.snapshots.attempts.remember(own.attempts);
     }
 
     pub(crate) fn settle_snapshots(&mut self, out: &mut Out) {
         let all = &mut self.snapshots;
-        let is_due = all.due.is_some_and(|due| due <= self.now.mono);
-        let is_slot = all.schedule.next_slot.is_some_and(|slot| slot <= self.now.wall);
+        let is_due = all.due.is_some_and(|due| due <= self.cluster.now.mono);
+        let is_slot = all.schedule.next_slot.is_some_and(|slot| slot <= self.cluster.now.wall);
         all.is_dirty |= is_due || is_slot || self.dirty.nodes || self.dirty.files || self.dirty.view;
         if !self.snapshots.is_dirty && !self.dirty.rows.is_empty() {
             self.settle_backup_schedules(out);
@@ -190,7 +190,7 @@ impl Engine {
             if !std::mem::take(&mut self.snapshots.is_dirty) {
                 return;
             }
-            self.snapshots.due = (!self.snapshots.documents.is_empty()).then(|| self.now.mono + LOOK_EVERY);
+            self.snapshots.due = (!self.snapshots.documents.is_empty()).then(|| self.cluster.now.mono + LOOK_EVERY);
             self.accept_orders();
             self.settle_backup_schedules(out);
             self.tidy_snapshots(out);
@@ -200,11 +200,6 @@ impl Engine {
         self.snapshots.is_dirty = true;
     }
 
-    /// Whether this node knows enough to take, complete and delete snapshots.
-    fn may_change_snapshots(&self) -> bool {
-        self.caught_up && !self.is_ending && self.instances.is_known() && self.copies.is_known()
-    }
-
     fn report_snapshots(&mut self, out: &mut Out) {
         let report = Report {
             held: self.snapshots.holding.held.clone(),
@@ -212,21 +207,21 @@ impl Engine {
             trouble: self.snapshots.holding.trouble.clone(),
             unpruned: self.snapshots.unpruned(),
         };
-        if self.cluster.is_member(&self.me) {
-            self.say(Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()), out);
+        if self.cluster.nodes.is_member(&self.cluster.me) {
+            self.publish(Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()), out);
         }
     }
 
     /// The members that have every blob of a snapshot, also those that are down.
     pub(crate) fn snapshot_holders(&self, snapshot: &Snapshot) -> Vec<NodeKey> {
         let holding = self.snapshots.reports.iter().filter(|(_, it)| it.held.contains(&snapshot.content.root));
-        holding.map(|(node, _)| *node).filter(|node| self.cluster.is_member(node)).collect()
+        holding.map(|(node, _)| *node).filter(|node| self.cluster.nodes.is_member(node)).collect()
     }
 
     pub(crate) fn snapshot_source(&self, snapshot: &Arc<Snapshot>) -> Source {
         Source {
             snapshot: snapshot.clone(),
-            holders: self.snapshot_holders(snapshot).into_iter().filter(|node| self.is_up(node)).collect(),
+            holders: self.snapshot_holders(snapshot).into_iter().filter(|node| self.cluster.is_up(node)).collect(),
             buckets: snapshot.buckets.iter().filter(|name| self.has_target(name.as_str())).cloned().collect(),
         }
     }
@@ -236,6 +231,54 @@ impl Engine {
         let attempt = self.snapshots.reports.get(node)?.attempts.iter().find(|attempt| attempt.id == id)?;
         let is_early = attempt.state == State::Complete && self.snapshots.with_id(id).count() < attempt.volumes.len();
         Some(if is_early { &State::Copying } else { &attempt.state })
+    }
+
+    /// The complete snapshots of the volume on a node, oldest first.
+    fn series(&self, node: &NodeKey, volume: &VolumeId) -> Vec<&Arc<Snapshot>> {
+        let is_per_node = self.cluster.is_per_node(&volume.instance.service);
+        self.snapshots.of(volume).filter(|it| !is_per_node || it.node == *node).collect()
+    }
+
+    /// Whether a node has the copy of a volume that its service uses, or would use.
+    fn is_home(&self, node: &NodeKey, volume: &VolumeId) -> bool {
+        let Some(service) = self.cluster.services.get(&volume.instance.service) else { return false };
+        let nodes: Vec<_> = self.volumes_of(service).filter(|(_, held)| held.id == *volume).map(|it| it.0).collect();
+        let is_chosen = || {
+            let claims = self
+                .cluster
+                .reports
+                .incumbents(&service.name, service.current.launch_hash, |it| self.cluster.nodes.boot(it));
+            self.homes(service, &claims).get(&volume.instance.index) == Some(node)
+        };
+        nodes.contains(&node) && (nodes.len() == 1 || self.cluster.is_per_node(&service.name) || is_chosen())
+    }
+
+    /// Writes a snapshot's document, or a new revision of it.
+    fn write_snapshot(&mut self, snapshot: &Snapshot, out: &mut Out) -> DocKey {
+        let is_same = |it: &Document| it.snapshot.id == snapshot.id && it.snapshot.volume == snapshot.volume;
+        let known = self.snapshots.documents.iter().find(|(_, it)| is_same(it)).map(|(key, _)| key.clone());
+        let mut keys = (0..).map(|number| DocKey::snapshot(&self.cluster.me, number));
+        let key =
+            known.or_else(|| keys.find(|key| self.cluster.catalog.get(key).is_none())).expect("the range has no end");
+        let body = minicbor::to_vec(snapshot).expect("encoding into memory cannot fail");
+        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+        key
+    }
+
+    fn complete_snapshot(&mut self, key: &DocKey, out: &mut Out) {
+        let Some(revision) = self.cluster.catalog.get(key).and_then(|entry| entry.content().current) else { return };
+        let delta = self.cluster.catalog.complete(key, self.cluster.actor(), revision);
+        self.document_changed(key, out);
+        self.spread_document(delta, out);
+    }
+}
+
+impl ClusterState {
+    /// Whether this node knows enough to take, complete and delete snapshots.
+    fn may_change_snapshots(&self) -> bool {
+        self.caught_up && !self.is_ending && self.instances.is_known() && self.copies.is_known()
     }
 
     /// Whether the indices of a service count per node, so that equal IDs on two nodes are different volumes.
@@ -250,46 +293,9 @@ impl Engine {
         })
     }
 
-    /// The complete snapshots of the volume on a node, oldest first.
-    fn series(&self, node: &NodeKey, volume: &VolumeId) -> Vec<&Arc<Snapshot>> {
-        let is_per_node = self.is_per_node(&volume.instance.service);
-        self.snapshots.of(volume).filter(|it| !is_per_node || it.node == *node).collect()
-    }
-
     pub(crate) fn backup_of(&self, volume: &VolumeId) -> Option<&Backup> {
         let current = &self.services.get(&volume.instance.service)?.current;
         let declared = current.spec.volumes.iter().find(|it| it.name == volume.name);
         declared.filter(|_| current.revision.origin == volume.origin)?.backup.as_ref()
-    }
-
-    /// Whether a node has the copy of a volume that its service uses, or would use.
-    fn is_home(&self, node: &NodeKey, volume: &VolumeId) -> bool {
-        let Some(service) = self.services.get(&volume.instance.service) else { return false };
-        let nodes: Vec<_> = self.volumes_of(service).filter(|(_, held)| held.id == *volume).map(|it| it.0).collect();
-        let is_chosen = || {
-            let claims = self.known.incumbents(&service.name, service.current.launch_hash, |it| self.cluster.boot(it));
-            self.homes(service, &claims).get(&volume.instance.index) == Some(node)
-        };
-        nodes.contains(&node) && (nodes.len() == 1 || self.is_per_node(&service.name) || is_chosen())
-    }
-
-    /// Writes a snapshot's document, or a new revision of it.
-    fn write_snapshot(&mut self, snapshot: &Snapshot, out: &mut Out) -> DocKey {
-        let is_same = |it: &Document| it.snapshot.id == snapshot.id && it.snapshot.volume == snapshot.volume;
-        let known = self.snapshots.documents.iter().find(|(_, it)| is_same(it)).map(|(key, _)| key.clone());
-        let mut keys = (0..).map(|number| DocKey::snapshot(&self.me, number));
-        let key = known.or_else(|| keys.find(|key| self.catalog.get(key).is_none())).expect("the range has no end");
-        let body = minicbor::to_vec(snapshot).expect("encoding into memory cannot fail");
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| body);
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        key
-    }
-
-    fn complete_snapshot(&mut self, key: &DocKey, out: &mut Out) {
-        let Some(revision) = self.catalog.get(key).and_then(|entry| entry.content().current) else { return };
-        let delta = self.catalog.complete(key, self.actor(), revision);
-        self.document_changed(key, out);
-        self.spread_document(delta, out);
     }
 }

@@ -79,11 +79,11 @@ impl Engine {
     }
 
     fn order_snapshots(&mut self, take: &Take, out: &mut Out) -> Answer {
-        self.all_know("snapshots", Feature::Snapshots)?;
+        self.cluster.all_know("snapshots", Feature::Snapshots)?;
         self.check_targets(&Targets::named(take.to.clone()))?;
         let (mut orders, mut ordered) = (BTreeMap::<NodeKey, Vec<Order>>::new(), Vec::new());
         for ((node, instance), volumes) in self.volumes_to_snapshot(take)? {
-            let Some(name) = self.name_of(&node).cloned() else { continue };
+            let Some(name) = self.cluster.name_of(&node).cloned() else { continue };
             let id = SnapshotId(self.rng.random());
             ordered.push(Ordered {
                 id,
@@ -96,7 +96,7 @@ impl Engine {
                 volumes,
                 to: take.to.clone(),
                 consistency: take.consistency.map(|it| it.word().to_owned()),
-                at: self.now.wall,
+                at: self.cluster.now.wall,
                 cause: take.cause,
                 is_full: take.is_full,
             });
@@ -104,7 +104,7 @@ impl Engine {
         for (node, orders) in orders {
             let key = DocKey::snapshot_orders(&node);
             let body = minicbor::to_vec(orders).expect("encoding into memory cannot fail");
-            let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| body);
+            let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
@@ -113,8 +113,8 @@ impl Engine {
 
     fn volumes_to_snapshot(&self, take: &Take) -> Result<BTreeMap<(NodeKey, InstanceId), Vec<VolumeId>>, Refusal> {
         let WhichVolumes { service: name, index, name: volume, node, unused: _ } = &take.which;
-        let node = node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
-        let service = self.services.get(name);
+        let node = node.as_ref().map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
+        let service = self.cluster.services.get(name);
         if take.consistency == Some(Consistency::Stop)
             && service.is_some_and(|service| service.current.spec.mode != RunMode::Service)
         {
@@ -140,8 +140,8 @@ impl Engine {
 
     fn check_volume_for_snapshot(&self, node: &NodeKey, volume: &VolumeId, cause: Cause) -> Result<(), Refusal> {
         let requested = self.series(node, volume).into_iter().filter(|it| it.cause == Cause::Request);
-        if !self.is_up(node) {
-            let text = format!("`{volume}` is on `{}`, which is down", self.shown(node));
+        if !self.cluster.is_up(node) {
+            let text = format!("`{volume}` is on `{}`, which is down", self.cluster.shown(node));
             Err(Refusal::new(RefusalCode::Unavailable, text))
         } else if self.is_transferring(&volume.instance) {
             Err(Refusal::new(RefusalCode::Conflict, format!("`{volume}` is being restored or moved")))
@@ -159,10 +159,10 @@ impl Engine {
         if !std::mem::take(&mut self.snapshots.has_orders) {
             return;
         }
-        let document = self.catalog.get(&DocKey::snapshot_orders(&self.me));
+        let document = self.cluster.catalog.get(&DocKey::snapshot_orders(&self.cluster.me));
         let bodies = document.into_iter().flat_map(|entry| entry.content().revisions.values());
         let orders = bodies.flat_map(|body| minicbor::decode::<Vec<Order>>(body).unwrap_or_default());
-        let now = self.now.wall;
+        let now = self.cluster.now.wall;
         let valid: Vec<Order> = orders.filter(|it| now.since(it.at).max(it.at.since(now)) < ORDER_VALID_FOR).collect();
         valid.into_iter().for_each(|order| self.accept(order));
     }

@@ -53,9 +53,9 @@ enum Next {
 
 impl Engine {
     pub(super) fn settle_backup_schedules(&mut self, out: &mut Out) {
-        let (now, me) = (self.now, self.me);
-        let scheduled = self.known.volumes_on(&me).iter().filter_map(|held| {
-            let schedule = self.backup_of(&held.id)?.slots(&held.id.instance.service)?;
+        let (now, me) = (self.cluster.now, self.cluster.me);
+        let scheduled = self.cluster.reports.volumes_on(&me).iter().filter_map(|held| {
+            let schedule = self.cluster.backup_of(&held.id)?.slots(&held.id.instance.service)?;
             let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
             Some((held.id.clone(), slot, schedule.next_after(now.wall)))
         });
@@ -80,7 +80,7 @@ impl Engine {
             self.snapshots.schedule.slots.insert(volume, progress);
         }
         for ((instance, slot), volumes) in due {
-            if self.is_per_node(&instance.service) {
+            if self.cluster.is_per_node(&instance.service) {
                 // No other node can have these volumes, and the stored document of a snapshot names its slot.
                 self.begin_slot(volumes, slot);
                 continue;
@@ -93,11 +93,11 @@ impl Engine {
     pub(super) fn is_free_for_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
         // The snapshot of an attempt that was interrupted may still be completed.
         let copying = self.snapshots.documents.values().filter(|it| it.stage == Stage::Copying);
-        let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == self.me && it.volume == *volume);
+        let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == self.cluster.me && it.volume == *volume);
         !own.any(|it| it.cause == Cause::Slot(slot))
-            && self.may_change_snapshots()
-            && (self.is_per_node(&volume.instance.service) || self.runs.runner().is_upgraded())
-            && self.is_home(&self.me, volume)
+            && self.cluster.may_change_snapshots()
+            && (self.cluster.is_per_node(&volume.instance.service) || self.cluster.runs.runner().is_upgraded())
+            && self.is_home(&self.cluster.me, volume)
             && !self.is_transferring(&volume.instance)
             && !self.snapshots.attempts.has(&volume.instance)
     }
@@ -109,19 +109,19 @@ impl Engine {
                 self.advance_slot(&volumes, slot, |progress| progress.next = Next::Nothing);
             }
             _ => {
-                let next = Next::Claim(self.now.mono + CLAIM_AGAIN_AFTER);
+                let next = Next::Claim(self.cluster.now.mono + CLAIM_AGAIN_AFTER);
                 self.advance_slot(&volumes, slot, |progress| progress.next = next);
             }
         }
     }
 
     fn begin_slot(&mut self, volumes: Vec<VolumeId>, slot: Wall) {
-        let retry = Next::Claim(self.now.mono + RETRY_AFTER);
+        let retry = Next::Claim(self.cluster.now.mono + RETRY_AFTER);
         self.advance_slot(&volumes, slot, |progress| {
             progress.attempts += 1;
             progress.next = if progress.attempts < ATTEMPTS_MAX { retry } else { Next::Nothing };
         });
-        let (id, at, cause) = (SnapshotId(self.rng.random()), self.now.wall, Cause::Slot(slot));
+        let (id, at, cause) = (SnapshotId(self.rng.random()), self.cluster.now.wall, Cause::Slot(slot));
         self.accept(Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });
     }
 

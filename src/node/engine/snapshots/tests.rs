@@ -216,7 +216,7 @@ fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
     let snapshot = Snapshot {
         id: SnapshotId([1; 6]),
         volume: volume(),
-        node: node.engine.me,
+        node: node.engine.cluster.me,
         node_name: "n1".to_owned(),
         at: node.now.wall,
         cause,

@@ -14,9 +14,9 @@ use narun_crdt::snapshot::{Cause, Snapshot, SnapshotId};
 
 use super::task::Task;
 use super::{Document, Snapshots, Stage};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// How long the snapshot of a move is kept without a move that uses it. Their documents may arrive in any order.
 const MOVE_KEPT_FOR: Duration = Duration::from_secs(120);
@@ -55,15 +55,16 @@ impl Engine {
     pub(super) fn tidy_snapshots(&mut self, out: &mut Out) {
         self.expire_attempts();
         // The last changes of a leaving node may reach no member, which would then list what the bucket has removed.
-        let is_leaving = self.handover.announced().contains(&self.me) || !self.cluster.is_member(&self.me);
-        if !self.may_change_snapshots() || is_leaving || self.snapshots.documents.is_empty() {
+        let is_leaving =
+            self.handover.announced().contains(&self.cluster.me) || !self.cluster.nodes.is_member(&self.cluster.me);
+        if !self.cluster.may_change_snapshots() || is_leaving || self.snapshots.documents.is_empty() {
             return;
         }
         let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
         let (pinned, expired) = (self.pinned_snapshots(), self.expired());
-        let is_all_connected = || self.cluster.reachable().len() + 1 >= self.cluster.members().len();
+        let is_all_connected = || self.cluster.nodes.reachable().len() + 1 >= self.cluster.nodes.members().len();
         for (key, Document { snapshot, stage }) in &self.snapshots.documents {
-            let age = self.now.wall.since(snapshot.at);
+            let age = self.cluster.now.wall.since(snapshot.at);
             let is_unneeded = match (stage, snapshot.cause) {
                 _ if self.snapshots.attempts.uses(snapshot.id) || self.transfers.uses(&snapshot.id) => false,
                 // The node may have reported success just before it was lost.
@@ -73,15 +74,15 @@ impl Engine {
                 }
                 (Stage::Copying, _) => {
                     let is_abandoned = is_all_connected() || age > INCOMPLETE_KEPT_FOR;
-                    is_abandoned && self.looks_after(snapshot) && !self.is_held_elsewhere(snapshot)
+                    is_abandoned && self.cluster.looks_after(snapshot) && !self.is_held_elsewhere(snapshot)
                 }
                 (Stage::Released, _) => false,
                 (Stage::Complete, _) if pinned.contains(&snapshot.id.to_string()) => false,
                 (Stage::Complete, Cause::Request) => false,
                 (Stage::Complete, Cause::Slot(_)) => expired.contains(&(&snapshot.volume, snapshot.id)),
-                (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.looks_after(snapshot),
+                (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.cluster.looks_after(snapshot),
                 (Stage::Complete, Cause::Backup) => {
-                    self.backup_age(snapshot) > BACKUP_KEPT_FOR && self.looks_after(snapshot)
+                    self.backup_age(snapshot) > BACKUP_KEPT_FOR && self.cluster.looks_after(snapshot)
                 }
             };
             unneeded.extend(is_unneeded.then(|| key.clone()));
@@ -101,14 +102,7 @@ impl Engine {
             let newest = target.history.backups.iter().map(|backup| backup.at).max().unwrap_or(snapshot.at);
             target.open_run().map_or(newest, |run| run.started.min(newest))
         });
-        listed.min().unwrap_or(self.now.wall).since(snapshot.at)
-    }
-
-    /// Whether this node does what a snapshot needs: it has taken the snapshot, or stands in for a former member.
-    fn looks_after(&self, snapshot: &Snapshot) -> bool {
-        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
-        let deputy = || members.map(|member| member.key).find(|node| self.is_up(node));
-        snapshot.node == self.me || (!self.cluster.is_member(&snapshot.node) && deputy() == Some(self.me))
+        listed.min().unwrap_or(self.cluster.now.wall).since(snapshot.at)
     }
 
     fn is_held_elsewhere(&self, snapshot: &Snapshot) -> bool {
@@ -117,16 +111,18 @@ impl Engine {
 
     /// Whether this node completes a snapshot whose attempt has ended before its holders had it.
     fn adopts(&self, snapshot: &Snapshot) -> bool {
-        match snapshot.node == self.me {
+        match snapshot.node == self.cluster.me {
             true => self.is_held_elsewhere(snapshot) || !snapshot.buckets.is_empty(),
-            false => !self.is_up(&snapshot.node) && self.snapshots.holding.held.contains(&snapshot.content.root),
+            false => {
+                !self.cluster.is_up(&snapshot.node) && self.snapshots.holding.held.contains(&snapshot.content.root)
+            }
         }
     }
 
     /// Whether a snapshot is of a volume that its node has lost or deleted, and that no transfer has restored.
     fn is_of_lost_volume(&self, snapshot: &Snapshot) -> bool {
         let Snapshot { volume, node, .. } = snapshot;
-        self.services.get(&volume.instance.service).is_some_and(|service| {
+        self.cluster.services.get(&volume.instance.service).is_some_and(|service| {
             self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume)
                 && self.transferred(service).all(|(index, _)| index != volume.instance.index)
         })
@@ -135,9 +131,11 @@ impl Engine {
     /// The scheduled snapshots of this node's volumes that retention does not keep.
     fn expired(&self) -> BTreeSet<(&VolumeId, SnapshotId)> {
         let mut expired = BTreeSet::new();
-        for volume in self.known.volumes_on(&self.me).iter().map(|held| &held.id) {
-            let Some(backup) = self.backup_of(volume).filter(|_| self.is_home(&self.me, volume)) else { continue };
-            let mut series = self.series(&self.me, volume);
+        for volume in self.cluster.reports.volumes_on(&self.cluster.me).iter().map(|held| &held.id) {
+            let Some(backup) = self.cluster.backup_of(volume).filter(|_| self.is_home(&self.cluster.me, volume)) else {
+                continue;
+            };
+            let mut series = self.series(&self.cluster.me, volume);
             series.retain(|it| matches!(it.cause, Cause::Slot(_)) && !self.is_of_lost_data(it));
             let times: Vec<Wall> = series.iter().map(|it| it.at).collect();
             let kept = backup.keep.selects(&times, backup.timezone);
@@ -157,9 +155,9 @@ impl Engine {
     /// Deletes a snapshot. The document stays until the buckets have removed theirs.
     pub(super) fn release_snapshot(&mut self, key: &DocKey, out: &mut Out) {
         let has_buckets = self.snapshots.documents.get(key).is_some_and(|it| !it.snapshot.buckets.is_empty());
-        match self.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
+        match self.cluster.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
             Some(revision) => {
-                let delta = self.catalog.release(key, self.actor(), &[revision]);
+                let delta = self.cluster.catalog.release(key, self.cluster.actor(), &[revision]);
                 self.document_changed(key, out);
                 self.spread_document(delta, out);
             }
@@ -168,20 +166,20 @@ impl Engine {
     }
 
     fn delete_snapshot_document(&mut self, key: &DocKey, out: &mut Out) {
-        if let Some(delta) = self.catalog.delete(key, self.actor(), self.now.wall) {
+        if let Some(delta) = self.cluster.catalog.delete(key, self.cluster.actor(), self.cluster.now.wall) {
             self.document_changed(key, out);
             self.spread_document(delta, out);
         }
     }
 
     fn forget_in_buckets(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let Snapshots { documents, forgetting, .. } = &mut self.snapshots;
         forgetting.failed.retain(|key, _| documents.get(key).is_some_and(|it| it.stage == Stage::Released));
         let Forgetting { running: None, failed } = &self.snapshots.forgetting else { return };
         let is_due = |key: &DocKey| failed.get(key).is_none_or(|(at, _)| *at <= now);
         let mut released = self.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
-        let next = released.find(|(key, it)| is_due(key) && self.looks_after(&it.snapshot));
+        let next = released.find(|(key, it)| is_due(key) && self.cluster.looks_after(&it.snapshot));
         let Some((key, Document { snapshot, .. })) = next else { return };
         let buckets = self.snapshot_source(snapshot).buckets;
         out.act_when_durable(Effect::Snapshots(Task::Forget {
@@ -196,11 +194,20 @@ impl Engine {
         let Some(key) = self.snapshots.forgetting.running.take() else { return };
         self.snapshots.is_dirty = true;
         self.snapshots.forgetting.failed.remove(&key);
-        self.checkup.hurry(self.now.mono);
+        self.checkup.hurry(self.cluster.now.mono);
         if let Some(error) = error {
-            self.snapshots.forgetting.failed.insert(key, (self.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
+            self.snapshots.forgetting.failed.insert(key, (self.cluster.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
         } else if self.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
             self.delete_snapshot_document(&key, out);
         }
+    }
+}
+
+impl ClusterState {
+    /// Whether this node does what a snapshot needs: it has taken the snapshot, or stands in for a former member.
+    fn looks_after(&self, snapshot: &Snapshot) -> bool {
+        let members = self.nodes.members().values().filter(|member| member.role.carries_work());
+        let deputy = || members.map(|member| member.key).find(|node| self.is_up(node));
+        snapshot.node == self.me || (!self.nodes.is_member(&snapshot.node) && deputy() == Some(self.me))
     }
 }

@@ -11,10 +11,10 @@ use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::state::{Record, Standing, Version};
 use narun_ledger_core::states::StateRow;
 
-use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
+use crate::{ClusterState, Engine};
 
 /// What a state's document says. All lists are newest first.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +95,7 @@ impl Engine {
     /// Handles a change of a state's document.
     pub(crate) fn state_changed(&mut self, name: &ServiceName) {
         let key = DocKey::state(name);
-        let history = self.catalog.get(&key).map(|entry| History::of(entry.content()));
+        let history = self.cluster.catalog.get(&key).map(|entry| History::of(entry.content()));
         let uses = history.iter().flat_map(History::all).map(|Version { content, author, .. }| Use {
             hash: content.blob,
             size: content.blob_size,
@@ -113,18 +113,14 @@ impl Engine {
 
     /// Reads the documents after a restart.
     pub(crate) fn restore_states(&mut self) {
-        for name in self.catalog.iter().filter_map(|(key, _)| key.as_state()).collect::<Vec<_>>() {
+        for name in self.cluster.catalog.iter().filter_map(|(key, _)| key.as_state()).collect::<Vec<_>>() {
             self.state_changed(&name);
         }
     }
 
     /// Whether this node keeps a blob of a state, whichever nodes hold its replicas.
     pub(crate) fn keeps_state_blob(&self, hash: &BlobHash) -> bool {
-        self.states.everywhere.contains(hash) && self.carries_states()
-    }
-
-    pub(super) fn carries_states(&self) -> bool {
-        self.cluster.members().get(&self.me).is_some_and(|member| member.role.carries_work())
+        self.states.everywhere.contains(hash) && self.cluster.carries_states()
     }
 
     /// The blobs of all states, each with its size.
@@ -146,11 +142,11 @@ impl Engine {
             None if history.is_none_or(|history| history.versions.is_empty()) => {}
             None => {
                 // A deleted document keeps its revisions, which the next write would otherwise bring back.
-                let deleted = self.revisions_of_state(&key, |record| record.version.number <= row.number);
-                let delta = self.catalog.release(&key, self.actor(), &Vec::from_iter(deleted));
+                let deleted = self.cluster.revisions_of_state(&key, |record| record.version.number <= row.number);
+                let delta = self.cluster.catalog.release(&key, self.cluster.actor(), &Vec::from_iter(deleted));
                 self.document_changed(&key, out);
                 self.spread_document(delta, out);
-                if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+                if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
                     self.document_changed(&key, out);
                     self.spread_document(delta, out);
                 }
@@ -164,11 +160,12 @@ impl Engine {
         let needed =
             history.into_iter().flat_map(|history| history.versions.first().into_iter().chain(&history.unsaved));
         let needed: BTreeSet<BlobHash> = needed.map(|version| version.content.blob).collect();
-        let in_use = self.revisions_of_state(&key, |record| {
+        let in_use = self.cluster.revisions_of_state(&key, |record| {
             record.standing != Standing::Staged && needed.contains(&record.version.content.blob)
         });
         let record = Record { version, standing };
-        let (_, delta) = self.catalog.put_revision_beside(&key, self.actor(), &in_use, |_| record.encode());
+        let (_, delta) =
+            self.cluster.catalog.put_revision_beside(&key, self.cluster.actor(), &in_use, |_| record.encode());
         self.document_changed(&key, out);
         self.spread_document(delta, out);
     }
@@ -190,26 +187,21 @@ impl Engine {
     /// Removes the blob of a write that has left no version. The store would keep it for hours, as it keeps an upload
     /// whose deploy may follow. No other write can have this blob, because encryption is randomized.
     pub(super) fn remove_unused_upload(&mut self, upload: Option<(ServiceName, BlobHash)>, out: &mut Out) {
-        let Some((name, blob)) = upload.filter(|(_, blob)| self.copies.holds(blob)) else { return };
+        let Some((name, blob)) = upload.filter(|(_, blob)| self.cluster.copies.holds(blob)) else { return };
         if !self.states.of.get(&name).into_iter().flat_map(History::all).any(|one| one.content.blob == blob) {
-            out.act(self.copies.sweep(blob, Sweep::Blob));
+            out.act(self.cluster.copies.sweep(blob, Sweep::Blob));
             self.dirty.mark_blobs([blob]);
         }
     }
 
     fn release_versions(&mut self, name: &ServiceName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
         let key = DocKey::state(name);
-        let revisions = self.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
+        let revisions = self.cluster.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
         if !revisions.is_empty() {
-            let delta = self.catalog.release(&key, self.actor(), &Vec::from_iter(revisions));
+            let delta = self.cluster.catalog.release(&key, self.cluster.actor(), &Vec::from_iter(revisions));
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
-    }
-
-    fn revisions_of_state(&self, key: &DocKey, is_wanted: impl Fn(&Record) -> bool) -> BTreeSet<RevisionId> {
-        let all = self.catalog.get(key).into_iter().flat_map(|entry| records(entry.content()));
-        all.filter(|(_, record)| is_wanted(record)).map(|(id, _)| id).collect()
     }
 
     /// Refuses to let a tool work with a state that lacks the changes of a step. It would create them again.
@@ -223,6 +215,17 @@ impl Engine {
             let (message, hint) = (unsaved_message(history.unsaved.first()?), unsaved_hint(name));
             Some(Problem { subject: name.to_string(), code: ProblemCode::StateUnsaved, message, hint })
         })
+    }
+}
+
+impl ClusterState {
+    pub(super) fn carries_states(&self) -> bool {
+        self.nodes.members().get(&self.me).is_some_and(|member| member.role.carries_work())
+    }
+
+    fn revisions_of_state(&self, key: &DocKey, is_wanted: impl Fn(&Record) -> bool) -> BTreeSet<RevisionId> {
+        let all = self.catalog.get(key).into_iter().flat_map(|entry| records(entry.content()));
+        all.filter(|(_, record)| is_wanted(record)).map(|(id, _)| id).collect()
     }
 }
 

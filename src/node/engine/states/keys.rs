@@ -14,27 +14,16 @@ use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::KEY_AREA;
 
 use super::StateResponse;
-use crate::Engine;
 use crate::data::secrets::Readability;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 impl Engine {
-    pub(super) fn state_key(&self, name: &SecretName) -> Result<Sealed, Refusal> {
-        self.check_carries_states()?;
-        match self.readability(name) {
-            Readability::Readable(sealed) => Ok(sealed),
-            Readability::Coming | Readability::Missing => {
-                Err(Refusal::new(RefusalCode::Unavailable, "this node cannot decrypt the states yet")
-                    .hint("it gets the key from a member that was in the cluster before it; try again"))
-            }
-        }
-    }
-
     pub(super) fn key_for_writing(&mut self) -> Result<StateResponse, Refusal> {
-        self.check_carries_states()?;
-        let names: BTreeSet<&SecretName> = self.secrets.internal(KEY_AREA).map(|(name, _)| name).collect();
-        if let Some(sealed) = names.into_iter().find_map(|name| self.state_key(name).ok()) {
+        self.cluster.check_carries_states()?;
+        let names: BTreeSet<&SecretName> = self.cluster.secrets.internal(KEY_AREA).map(|(name, _)| name).collect();
+        if let Some(sealed) = names.into_iter().find_map(|name| self.cluster.state_key(name).ok()) {
             return Ok(StateResponse::Key(sealed));
         }
         let name = SecretName::internal(KEY_AREA, &format!("{:016x}", self.rng.random::<u64>()));
@@ -48,6 +37,19 @@ impl Engine {
         self.put_secret(sealed, out)?;
         self.respond_when_stored(id, key, StateResponse::Done, out);
         Ok(())
+    }
+}
+
+impl ClusterState {
+    pub(super) fn state_key(&self, name: &SecretName) -> Result<Sealed, Refusal> {
+        self.check_carries_states()?;
+        match self.readability(name) {
+            Readability::Readable(sealed) => Ok(sealed),
+            Readability::Coming | Readability::Missing => {
+                Err(Refusal::new(RefusalCode::Unavailable, "this node cannot decrypt the states yet")
+                    .hint("it gets the key from a member that was in the cluster before it; try again"))
+            }
+        }
     }
 
     fn check_carries_states(&self) -> Result<(), Refusal> {

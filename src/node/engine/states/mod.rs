@@ -27,12 +27,12 @@ use narun_ledger_core::machine::STATES_MAX;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
 
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::ledger_calls::Call;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 use history::History;
 use writes::Copying;
 
@@ -214,7 +214,7 @@ fn no_such_state(name: &ServiceName) -> Refusal {
 impl Engine {
     /// `token` is the ID of the caller's token, unless the caller has all rights.
     pub(crate) fn state_request(&mut self, id: u64, request: StateRequest, token: Option<&str>, out: &mut Out) {
-        let step = token.and_then(|token| self.state_step(token)).map(|(attempt, _)| attempt);
+        let step = token.and_then(|token| self.cluster.state_step(token)).map(|(attempt, _)| attempt);
         let upload = if let StateRequest::Write(name, write) = &request { write.upload(name) } else { None };
         if let Some(answer) = self.begin_state_request(id, request, step, out).transpose() {
             self.remove_unused_upload(upload, out);
@@ -230,8 +230,8 @@ impl Engine {
         step: Option<StepAttempt>,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {
-        step.map_or(Ok(()), |step| self.check_step_request(step.attempt, &request))?;
-        match (self.all_know("Terraform states", Feature::States), &request) {
+        step.map_or(Ok(()), |step| self.cluster.check_step_request(step.attempt, &request))?;
+        match (self.cluster.all_know("Terraform states", Feature::States), &request) {
             (Err(_), StateRequest::List(name)) => return self.list_states(name.as_ref(), None).map(Some),
             (known, _) => known?,
         }
@@ -248,7 +248,7 @@ impl Engine {
             StateRequest::Write(name, write) => Asking::Write(name, write, step),
             StateRequest::Lock { name, id, operation, by } => {
                 self.check_saved(&name)?;
-                let lock = StateLock { id, operation, by, at: self.now.wall, step };
+                let lock = StateLock { id, operation, by, at: self.cluster.now.wall, step };
                 Asking::change(name, StateChange::Lock(lock), BTreeSet::new())
             }
             StateRequest::Unlock(name, id) => {
@@ -264,7 +264,7 @@ impl Engine {
     }
 
     pub(crate) fn settle_states(&mut self, out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let due: Vec<_> = self.states.postponed.extract_if(.., |_, (until, _)| *until <= now).collect();
         for (id, (_, asking)) in due {
             self.ask_about_state(id, asking, out);
@@ -308,7 +308,7 @@ impl Engine {
                 if answer == Answer::NotAllowed && tries < TRIES_BEFORE_UPGRADE_MAX =>
             {
                 let again = Asking::Change { name, change, tries: tries + 1, discards };
-                self.states.postponed.insert(id, (self.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
+                self.states.postponed.insert(id, (self.cluster.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
                 return;
             }
             Asking::Change { name, change, discards, tries } => {
@@ -370,7 +370,7 @@ impl Engine {
             let History { versions, unsaved, .. } = self.states.of.get(name).cloned().unwrap_or_default();
             let lock = rows.and_then(|rows| rows.get(name)?.lock.clone());
             let interrupted = rows.and_then(|rows| rows.get(name)?.interrupted.clone());
-            let copies = versions.first().map_or(0, |version| self.holders_of_version(version).len());
+            let copies = versions.first().map_or(0, |version| self.cluster.holders_of_version(version).len());
             let exists = !versions.is_empty() || !unsaved.is_empty() || lock.is_some() || interrupted.is_some();
             exists.then(|| StateView { name: name.clone(), versions, unsaved, lock, interrupted, copies })
         };
@@ -396,18 +396,20 @@ impl Engine {
             }
             Which::Unsaved => history.unsaved.first().ok_or_else(|| missing("unsaved version"))?,
         };
-        let mut holders = self.holders_of_version(version);
+        let mut holders = self.cluster.holders_of_version(version);
         holders.insert(version.author);
-        holders.retain(|node| *node != self.me && self.is_up(node));
-        let key = self.state_key(&version.content.key)?;
+        holders.retain(|node| *node != self.cluster.me && self.cluster.is_up(node));
+        let key = self.cluster.state_key(&version.content.key)?;
         Ok(StateResponse::Found { version: Box::new(version.clone()), key, holders: holders.into_iter().collect() })
     }
+}
 
+impl ClusterState {
     /// The members that have a version's blob.
     fn holders_of_version(&self, version: &Version) -> BTreeSet<NodeKey> {
         let blob = &version.content.blob;
-        let holders = self.known.holders(blob).copied().chain(self.copies.holds(blob).then_some(self.me));
-        holders.filter(|node| self.cluster.is_member(node)).collect()
+        let holders = self.reports.holders(blob).copied().chain(self.copies.holds(blob).then_some(self.me));
+        holders.filter(|node| self.nodes.is_member(node)).collect()
     }
 }
 

@@ -37,7 +37,7 @@ fn a_write_that_leaves_no_version_leaves_no_blob() {
     let repeated = StateContent { blob: BlobHash([9; 32]), ..current.clone() };
     assert!(write(&mut solo, current.clone(), None));
     assert!(!write(&mut solo, outdated.clone(), None) && write(&mut solo, repeated.clone(), None));
-    let is_held = |content: &StateContent| solo.node.engine.copies.holds(&content.blob);
+    let is_held = |content: &StateContent| solo.node.engine.cluster.copies.holds(&content.blob);
     assert_eq!([&current, &outdated, &repeated].map(is_held), [true, false, false]);
 
     // Only the ledger refuses this write, after it was staged.

@@ -18,9 +18,9 @@ use narun_crdt::state::{Standing, StateContent, Version};
 use narun_ledger_core::states::{StateChange, StateRow, StepAttempt};
 
 use super::{Asking, StateResponse, Write, in_conflict, no_such_state, unavailable};
-use crate::Engine;
 use crate::effect::Response;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// How many nodes have a version before its write is acknowledged. Two of them may fail at once.
 const COPIES: usize = 3;
@@ -99,13 +99,13 @@ impl Engine {
                 saved.and(follows).err().map(Err)
             }
         };
-        let (number, author, at, job) = (last + 1, self.me, self.now.wall, step.map(|step| step.job));
+        let (number, author, at, job) = (last + 1, self.cluster.me, self.cluster.now.wall, step.map(|step| step.job));
         match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
             (Some(version), Some(objection)) => return self.fail_write(&name, version, step, objection, out).map(Some),
             (None, Some(objection)) => return objection.map(Some),
             (Some(version), None) => {
                 self.record_version(&name, version.clone(), Standing::Staged, out);
-                let until = self.now.mono + COPIED_WITHIN;
+                let until = self.cluster.now.mono + COPIED_WITHIN;
                 self.states.copying.insert(id, Copying { name, version, lock, step, discards, until });
             }
             (None, None) => {
@@ -119,10 +119,15 @@ impl Engine {
     /// Commits the versions that have their copies, and fails those that have waited too long.
     pub(super) fn commit_copied_states(&mut self, out: &mut Out) {
         for id in self.states.copying.keys().copied().collect::<Vec<_>>() {
-            let (copying, wanted) = (&self.states.copying[&id], self.copies_wanted());
-            let have = self.holders_of_version(&copying.version).iter().filter(|node| self.is_up(node)).count();
+            let (copying, wanted) = (&self.states.copying[&id], self.cluster.copies_wanted());
+            let have = self
+                .cluster
+                .holders_of_version(&copying.version)
+                .iter()
+                .filter(|node| self.cluster.is_up(node))
+                .count();
             let is_copied = have >= wanted || bug!(StateNotCopied);
-            if !is_copied && self.now.mono < copying.until {
+            if !is_copied && self.cluster.now.mono < copying.until {
                 continue;
             }
             let Some(Copying { name, version, lock, step, discards, .. }) = self.states.copying.remove(&id) else {
@@ -141,13 +146,6 @@ impl Engine {
                 out.reply(id, failed.map(|response| Response::States(Box::new(response))));
             }
         }
-    }
-
-    /// [`COPIES`], or fewer if fewer members can store a copy now.
-    fn copies_wanted(&self) -> usize {
-        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
-        let has_space = |node| self.known.facts(node).is_some_and(|facts| !facts.is_disk_full);
-        members.filter(|member| self.is_up(&member.key) && has_space(&member.key)).count().clamp(1, COPIES)
     }
 
     /// Responds to a write whose content is current. Discards the unsaved versions that it settles.
@@ -189,13 +187,29 @@ impl Engine {
 
     /// Responds once enough nodes have stored a document as it is now.
     pub(super) fn respond_when_stored(&mut self, id: u64, key: DocKey, response: StateResponse, out: &mut Out) {
-        let (wanted, response) = (self.copies_wanted(), Response::States(Box::new(response)));
-        let epoch = self.catalog.get(&key).map(|entry| entry.epoch()).filter(|_| wanted > 1);
-        let Some((epoch, whole)) = epoch.zip(self.catalog.since(&DocState::nothing(key.clone()))) else {
+        let (wanted, response) = (self.cluster.copies_wanted(), Response::States(Box::new(response)));
+        let epoch = self.cluster.catalog.get(&key).map(|entry| entry.epoch()).filter(|_| wanted > 1);
+        let Some((epoch, whole)) = epoch.zip(self.cluster.catalog.since(&DocState::nothing(key.clone()))) else {
             return out.reply(id, Ok(response));
         };
         let news = self.spread_document_and(whole, true, out);
-        self.acks.wait(self.now.mono, id, news, wanted as u32, self.now.mono + ACKNOWLEDGED_WITHIN, response);
+        self.acks.wait(
+            self.cluster.now.mono,
+            id,
+            news,
+            wanted as u32,
+            self.cluster.now.mono + ACKNOWLEDGED_WITHIN,
+            response,
+        );
         self.acks.watch(id, key, epoch);
+    }
+}
+
+impl ClusterState {
+    /// [`COPIES`], or fewer if fewer members can store a copy now.
+    fn copies_wanted(&self) -> usize {
+        let members = self.nodes.members().values().filter(|member| member.role.carries_work());
+        let has_space = |node| self.reports.facts(node).is_some_and(|facts| !facts.is_disk_full);
+        members.filter(|member| self.is_up(&member.key) && has_space(&member.key)).count().clamp(1, COPIES)
     }
 }

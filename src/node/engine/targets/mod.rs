@@ -65,18 +65,18 @@ impl Engine {
 
     /// Reads all targets with their documents.
     pub(crate) fn read_backup_targets(&mut self) {
-        let targets = self.secrets.internal(AREA).filter_map(|(secret, stored)| {
+        let targets = self.cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
             let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
-            let document = self.catalog.get(&DocKey::backups(&name));
+            let document = self.cluster.catalog.get(&DocKey::backups(&name));
             let history = document.and_then(|entry| current(entry.content())).unwrap_or_default();
             Some((name, TargetView { target: Target::of_description(&stored.description)?, history }))
         });
         let all: BTreeMap<_, _> = targets.collect();
         if all != *self.targets.all {
-            self.targets = Targets { due: (!all.is_empty()).then_some(self.now.wall), all: Arc::new(all) };
+            self.targets = Targets { due: (!all.is_empty()).then_some(self.cluster.now.wall), all: Arc::new(all) };
             self.dirty.problems = true;
             self.snapshots.look();
-            self.checkup.hurry(self.now.mono);
+            self.checkup.hurry(self.cluster.now.mono);
         }
     }
 }

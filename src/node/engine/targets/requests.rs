@@ -14,11 +14,11 @@ use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::data::secrets::Readability;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// The maximum number of targets. Every node stores their keys.
 const TARGETS_MAX: usize = 16;
@@ -91,7 +91,7 @@ impl Engine {
             }
             Request::Schedule { name, expression, timezone, keep } => {
                 let old = self.backup_target(&name)?.target.clone();
-                let schedule = self.timing(&name, old.schedule.clone(), expression, timezone)?;
+                let schedule = self.cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
                 let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
                 let keep = keep.ok_or_else(|| invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
                 let description = Some(Target { schedule, keep, ..old }.to_description());
@@ -101,15 +101,18 @@ impl Engine {
                 )?;
             }
             Request::Delete { name, force } => return self.delete_backup_target(&name, force, out),
-            Request::Open(name) => return self.backup_target(&name).map(|_| self.sealed_keys([&secret_of(&name)])),
+            Request::Open(name) => {
+                return self.backup_target(&name).map(|_| self.cluster.sealed_keys([&secret_of(&name)]));
+            }
             Request::Keys => {
-                let mut keys: Vec<_> = self.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
+                let mut keys: Vec<_> =
+                    self.cluster.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
                 // The caller creates the first key. An old member that joins later must not block existing backups.
                 if keys.is_empty() {
-                    self.all_know("snapshots", Feature::Snapshots)?;
+                    self.cluster.all_know("snapshots", Feature::Snapshots)?;
                 }
                 keys.sort();
-                return Ok(self.sealed_keys(keys.into_iter().map(|(_, name)| name)));
+                return Ok(self.cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
             }
             Request::BackUp(name) => return self.back_up_now(&name, out).map(Response::Started),
             Request::Report { name, run, backups } => self.record_backup(&name, run, backups, out)?,
@@ -124,20 +127,8 @@ impl Engine {
         })
     }
 
-    fn sealed_keys<'a>(&self, names: impl IntoIterator<Item = &'a SecretName>) -> Response {
-        let (mut readable, mut is_more_coming) = (Vec::new(), false);
-        for name in names {
-            match self.readability(name) {
-                Readability::Readable(sealed) => readable.push(sealed),
-                Readability::Coming => is_more_coming = true,
-                Readability::Missing => {}
-            }
-        }
-        Response::Sealed { readable, is_more_coming }
-    }
-
     fn check_backup_target(&self, name: &ServiceName, may_replace: bool) -> Result<(), Refusal> {
-        self.all_know("backup targets", Feature::Snapshots)?;
+        self.cluster.all_know("backup targets", Feature::Snapshots)?;
         match self.targets.all.contains_key(name) {
             _ if name.as_str() == NODES => {
                 Err(invalid(format!("the name `{NODES}` is reserved for the cluster's nodes")))
@@ -179,30 +170,12 @@ impl Engine {
         self.put_secret(sealed, out).map(drop)
     }
 
-    fn timing(
-        &self,
-        name: &ServiceName,
-        old: Option<Timing>,
-        expression: Option<String>,
-        timezone: Option<String>,
-    ) -> Result<Option<Timing>, Refusal> {
-        let expression = expression.or(old.as_ref().map(|old| old.expression.clone())).unwrap_or_default();
-        let timezone = timezone.or(old.as_ref().map(|old| old.timezone.clone())).unwrap_or("UTC".to_owned());
-        let (expression, zone) = (expression.trim(), Zone::parse(timezone.trim()).map_err(invalid)?);
-        if expression.is_empty() {
-            return Ok(None);
-        }
-        Schedule::parse(expression, zone, name.as_str()).map_err(invalid)?;
-        let new = Timing { expression: expression.to_owned(), timezone: zone.name().to_owned(), since: self.now.wall };
-        Ok(old.filter(|old| (&old.expression, &old.timezone) == (&new.expression, &new.timezone)).or(Some(new)))
-    }
-
     /// Deletes a target and the records of the snapshots that only it has. The bucket keeps its content.
     fn delete_backup_target(&mut self, name: &ServiceName, force: bool, out: &mut Out) -> Result<Response, Refusal> {
         if !self.targets.all.contains_key(name) {
             return Ok(Response::Deleted { existed: false });
         }
-        let users = self.services.iter().filter(|service| {
+        let users = self.cluster.services.iter().filter(|service| {
             let mut backups = service.current.spec.volumes.iter().filter_map(|volume| volume.backup.as_ref());
             backups.any(|backup| backup.to.buckets.contains(name))
         });
@@ -221,21 +194,53 @@ impl Engine {
         }
         self.delete_secret(&secret_of(name), true, &Survey::default(), out)?;
         let key = DocKey::backups(name);
-        if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
             self.document_changed(&key, out);
             self.spread_document(delta, out);
         }
         // A released document would make its node delete the snapshot from a target that is added again. A snapshot
         // that a restore is reading stays, and is reported as lost.
         let is_dropped = |it: Snapshot| !self.transfers.uses(&it.id) && only_here.contains(&(it.id, it.volume.name));
-        let documents = self.catalog.iter().filter(|(key, _)| key.is_snapshot());
+        let documents = self.cluster.catalog.iter().filter(|(key, _)| key.is_snapshot());
         let dropped = documents.filter(|(_, entry)| current(entry.content()).is_some_and(is_dropped));
         for key in dropped.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            if let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) {
+            if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
                 self.document_changed(&key, out);
                 self.spread_document(delta, out);
             }
         }
         Ok(Response::Deleted { existed: true })
+    }
+}
+
+impl ClusterState {
+    fn sealed_keys<'a>(&self, names: impl IntoIterator<Item = &'a SecretName>) -> Response {
+        let (mut readable, mut is_more_coming) = (Vec::new(), false);
+        for name in names {
+            match self.readability(name) {
+                Readability::Readable(sealed) => readable.push(sealed),
+                Readability::Coming => is_more_coming = true,
+                Readability::Missing => {}
+            }
+        }
+        Response::Sealed { readable, is_more_coming }
+    }
+
+    fn timing(
+        &self,
+        name: &ServiceName,
+        old: Option<Timing>,
+        expression: Option<String>,
+        timezone: Option<String>,
+    ) -> Result<Option<Timing>, Refusal> {
+        let expression = expression.or(old.as_ref().map(|old| old.expression.clone())).unwrap_or_default();
+        let timezone = timezone.or(old.as_ref().map(|old| old.timezone.clone())).unwrap_or("UTC".to_owned());
+        let (expression, zone) = (expression.trim(), Zone::parse(timezone.trim()).map_err(invalid)?);
+        if expression.is_empty() {
+            return Ok(None);
+        }
+        Schedule::parse(expression, zone, name.as_str()).map_err(invalid)?;
+        let new = Timing { expression: expression.to_owned(), timezone: zone.name().to_owned(), since: self.now.wall };
+        Ok(old.filter(|old| (&old.expression, &old.timezone) == (&new.expression, &new.timezone)).or(Some(new)))
     }
 }

@@ -17,9 +17,9 @@ use narun_crdt::target::{Backup, History, Run, RunState};
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
-use crate::Engine;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
+use crate::{ClusterState, Engine};
 
 /// How often a node looks whether the node of an open or due run has failed.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
@@ -51,22 +51,25 @@ impl TargetView {
 
 impl Engine {
     pub(crate) fn settle_cluster_backups(&mut self, out: &mut Out) {
-        let now = self.now.wall;
+        let now = self.cluster.now.wall;
         if self.targets.due.is_none_or(|due| due > now) {
             return;
         }
-        let is_mine = self.caught_up && !self.is_ending && self.backup_node() == Some(self.me);
+        let is_mine =
+            self.cluster.caught_up && !self.cluster.is_ending && self.cluster.backup_node() == Some(self.cluster.me);
         for (name, known) in self.targets.view().iter().filter(|_| is_mine) {
             match (known.open_run(), known.next_attempt(name)) {
-                (Some(run), _) if !self.is_up(&run.node) => {
-                    let state = RunState::Failed(format!("node `{}` is down", self.shown(&run.node)));
+                (Some(run), _) if !self.cluster.is_up(&run.node) => {
+                    let state = RunState::Failed(format!("node `{}` is down", self.cluster.shown(&run.node)));
                     self.write_backups(
                         name,
                         History { last: Some(Run { state, ..run.clone() }), ..known.history.clone() },
                         out,
                     );
                 }
-                (None, Some((at, attempt))) if at <= now => drop(self.start_backup(name, self.me, attempt, out)),
+                (None, Some((at, attempt))) if at <= now => {
+                    drop(self.start_backup(name, self.cluster.me, attempt, out))
+                }
                 _ => {}
             }
         }
@@ -77,20 +80,24 @@ impl Engine {
         self.targets.due = next.min();
     }
 
-    fn backup_node(&self) -> Option<NodeKey> {
-        let able = self.cluster.members().values().filter(|member| member.role.carries_work());
-        able.map(|member| member.key).filter(|node| self.is_up(node)).min()
-    }
-
     pub(super) fn back_up_now(&mut self, name: &ServiceName, out: &mut Out) -> Result<SnapshotId, Refusal> {
-        if let Some(run) = self.backup_target(name)?.open_run().filter(|run| self.is_up(&run.node)) {
-            let text =
-                format!("a backup to `{name}` has been running on `{}` since {}", self.shown(&run.node), run.started);
+        if let Some(run) = self.backup_target(name)?.open_run().filter(|run| self.cluster.is_up(&run.node)) {
+            let text = format!(
+                "a backup to `{name}` has been running on `{}` since {}",
+                self.cluster.shown(&run.node),
+                run.started
+            );
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun backup-target list` shows its state"));
         }
         // Which secrets a backup has depends on its node, so a user's own node is preferred.
-        let own = self.cluster.members().get(&self.me).filter(|member| member.role.carries_work()).map(|it| it.key);
-        let node = own.or_else(|| self.backup_node());
+        let own = self
+            .cluster
+            .nodes
+            .members()
+            .get(&self.cluster.me)
+            .filter(|member| member.role.carries_work())
+            .map(|it| it.key);
+        let node = own.or_else(|| self.cluster.backup_node());
         let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "no node that runs services is up"))?;
         // The user sees a failure, so it is not retried.
         Ok(self.start_backup(name, node, ATTEMPTS_MAX, out))
@@ -98,8 +105,8 @@ impl Engine {
 
     fn start_backup(&mut self, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
         let id = SnapshotId(self.rng.random());
-        let boot = (node == self.me).then(|| self.view().me.boot);
-        let run = Run { id, node, started: self.now.wall, attempt, state: RunState::Volumes, boot };
+        let boot = (node == self.cluster.me).then(|| self.view().me.boot);
+        let run = Run { id, node, started: self.cluster.now.wall, attempt, state: RunState::Volumes, boot };
         let backups = self.targets.all[name].history.backups.clone();
         self.write_backups(name, History { backups, last: Some(run) }, out);
         id
@@ -127,7 +134,7 @@ impl Engine {
 
     fn write_backups(&mut self, name: &ServiceName, history: History, out: &mut Out) {
         let (key, body) = (DocKey::backups(name), minicbor::to_vec(history).expect("encoding into memory cannot fail"));
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| body);
+        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
         self.document_changed(&key, out);
         self.spread_document(delta, out);
     }
@@ -136,7 +143,7 @@ impl Engine {
     pub(crate) fn cluster_backup_problems(&self) -> impl Iterator<Item = Problem> {
         let scheduled = self.targets.all.iter().filter(|(_, known)| known.target.schedule.is_some());
         scheduled.filter_map(|(name, known)| {
-            let overdue = known.next_attempt(name).filter(|(at, _)| self.now.wall.since(*at) > OVERDUE_AFTER);
+            let overdue = known.next_attempt(name).filter(|(at, _)| self.cluster.now.wall.since(*at) > OVERDUE_AFTER);
             let (code, what) = match (known.history.last.as_ref().map(|run| &run.state), overdue) {
                 (Some(RunState::Failed(error)), _) => (ProblemCode::ClusterBackupFailed, format!("failed: {error}")),
                 (_, Some((at, _))) => (ProblemCode::ClusterBackupOverdue, format!("was due at {at}")),
@@ -149,5 +156,12 @@ impl Engine {
                 (format!("the backup of the cluster {what}; {age}"), format!("run `narun backup --target {name}`"));
             Some(Problem { subject: name.to_string(), code, message, hint })
         })
+    }
+}
+
+impl ClusterState {
+    fn backup_node(&self) -> Option<NodeKey> {
+        let able = self.nodes.members().values().filter(|member| member.role.carries_work());
+        able.map(|member| member.key).filter(|node| self.is_up(node)).min()
     }
 }

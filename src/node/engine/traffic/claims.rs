@@ -16,7 +16,7 @@ use narun_spec::ServiceSpec;
 use narun_spec::traffic::{Route, Tls};
 
 use super::Traffic;
-use crate::Engine;
+use crate::ClusterState;
 use crate::services::Rev;
 
 impl Traffic {
@@ -113,7 +113,7 @@ pub(super) fn location(host: &str, path: &str) -> String {
     format!("{host}{}", path.trim_end_matches('/'))
 }
 
-impl Engine {
+impl ClusterState {
     /// Refuses a user's request that stores `specs` and deletes `removed`, if a claim would then be held twice.
     pub(crate) fn check_claims(&self, specs: &[&ServiceSpec], removed: &[ServiceName]) -> Result<(), Refusal> {
         let conflict = |text: String, hint: &str| Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));

@@ -16,7 +16,7 @@ use narun_spec::{RunMode, ServiceSpec};
 
 use super::Traffic;
 use crate::services::{Rev, Service};
-use crate::{Engine, EngineConfig};
+use crate::{ClusterState, EngineConfig};
 
 /// The loopback address of a target. It is outside 127.0.0.0/16, where resolvers and host names are.
 pub(super) fn address(entry: &Connect) -> Ipv4Addr {
@@ -86,11 +86,11 @@ impl Traffic {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// The entries of `connect` of a service's current revision, and of earlier revisions that still have runs.
     fn connects_of(&self, name: &ServiceName) -> impl Iterator<Item = &Connect> + use<'_> {
         let has_runs = move |rev: &&Rev| {
-            let mut reported = self.known.reports(&rev.spec.name).flat_map(|(_, report)| &report.instances);
+            let mut reported = self.reports.reports(&rev.spec.name).flat_map(|(_, report)| &report.instances);
             reported.any(|one| {
                 let is_replacing = !one.ready || one.retiring.is_some();
                 one.launch_hash == rev.launch_hash || (is_replacing && one.ran_before == Some(rev.launch_hash))

@@ -65,9 +65,9 @@ impl Traffic {
 impl Engine {
     /// Updates the index after a change of a service's document.
     pub(crate) fn index_traffic(&mut self, name: &ServiceName) {
-        let service = self.services.get(name);
-        self.traffic.set_routes(name, service.map(|service| &service.current));
-        self.traffic.set_targets(name, service);
+        let service = self.cluster.services.get(name);
+        self.cluster.traffic.set_routes(name, service.map(|service| &service.current));
+        self.cluster.traffic.set_targets(name, service);
         self.names.service_changed(name, service);
     }
 }

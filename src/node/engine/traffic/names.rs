@@ -47,7 +47,7 @@ impl Engine {
         if !std::mem::take(&mut self.names.is_stale) {
             return;
         }
-        let directory = directory(&self.services, &self.names.callers, self.config.proxy.names_port);
+        let directory = directory(&self.cluster.services, &self.names.callers, self.cluster.config.proxy.names_port);
         if directory != *self.names.directory {
             self.names.directory = Arc::new(directory);
             self.dirty.traffic = true;
@@ -62,7 +62,7 @@ impl Engine {
 
     /// The services by virtual address, if this node can give instances their own networks.
     pub(crate) fn named_services(&self) -> BTreeMap<Ipv4Addr, ServiceName> {
-        let addresses = self.names.directory.addresses.iter().filter(|_| self.config.capacity.is_root);
+        let addresses = self.names.directory.addresses.iter().filter(|_| self.cluster.config.capacity.is_root);
         addresses.map(|(service, address)| (*address, service.clone())).collect()
     }
 }

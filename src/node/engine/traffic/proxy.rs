@@ -172,7 +172,7 @@ impl Engine {
             ProcessEvent::Holding(mut kept) => {
                 let mut found: Vec<Kept> = kept.extract_if(.., |kept| kept.plan.is_proxy()).collect();
                 found.sort_by_key(|kept| kept.started_at);
-                found.iter().for_each(|kept| self.proxies.adopt(kept, self.now.mono, out));
+                found.iter().for_each(|kept| self.proxies.adopt(kept, self.cluster.now.mono, out));
                 self.dirty.traffic = true;
                 return Some(ProcessEvent::Holding(kept));
             }
@@ -188,7 +188,7 @@ impl Engine {
                 let sockets = self.proxies.runs[&run].sockets.clone();
                 if self.proxy_ended(run, out).is_some() {
                     let delay = self.proxies.backoff.next_delay(&mut self.rng);
-                    self.proxies.refused_until = Some(self.now.mono + delay.min(RETRIED_WITHIN));
+                    self.proxies.refused_until = Some(self.cluster.now.mono + delay.min(RETRIED_WITHIN));
                     if self.proxies.wanted.as_ref() == Some(&sockets) {
                         self.set_proxy_failure(Some(Failure::NotStarted(error)));
                     }
@@ -199,7 +199,7 @@ impl Engine {
                 out.act(Effect::Acknowledge { run });
                 if let Some(uptime) = self.proxy_ended(run, out) {
                     let delay = self.proxies.backoff.failed(uptime, &mut self.rng);
-                    self.proxies.retry_at = Some(self.now.mono + delay.min(RESTARTED_WITHIN));
+                    self.proxies.retry_at = Some(self.cluster.now.mono + delay.min(RESTARTED_WITHIN));
                     if self.proxies.backoff.is_loop() && uptime < RESPONDS_WITHIN {
                         self.set_proxy_failure(Some(Failure::KeepsExiting(Reason::of_exit(&ended).to_string())));
                     }
@@ -216,7 +216,7 @@ impl Engine {
         out.act(Effect::Proxy(ProxyControl::Disconnect(id)));
         self.proxy_changed();
         self.proxies.responds_by.take_if(|_| !run.is_retiring);
-        (!run.is_retiring).then(|| self.now.mono.since(run.since))
+        (!run.is_retiring).then(|| self.cluster.now.mono.since(run.since))
     }
 
     pub(crate) fn apply_proxy_status(&mut self, id: RunId, status: Status) {
@@ -249,7 +249,7 @@ impl Engine {
         self.dirty.cluster |= self.proxies.failure.is_some();
         self.dirty.traffic = true;
         self.certificates.proxy_answers(self.proxies.challenges());
-        self.dirty.services.extend(self.instances.draining().map(|(instance, ..)| instance.service));
+        self.dirty.services.extend(self.cluster.instances.draining().map(|(instance, ..)| instance.service));
     }
 
     fn set_proxy_failure(&mut self, failure: Option<Failure>) {
@@ -260,7 +260,7 @@ impl Engine {
 
     /// Handles the deadlines that have passed.
     pub(crate) fn look_at_proxy(&mut self) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         self.dirty.traffic |= self.proxies.retry_at.take_if(|at| *at <= now).is_some();
         if self.proxies.refused_until.take_if(|at| *at <= now).is_some() {
             self.proxies.refused.clear();
@@ -278,35 +278,36 @@ impl Engine {
 
     /// Starts, replaces or stops the proxy, and sends its keys and its table if they have changed.
     pub(crate) fn settle_proxy(&mut self, out: &mut Out) {
-        let is_dirty = std::mem::take(&mut self.dirty.traffic) || (self.proxies.is_held_back && self.caught_up);
-        if is_dirty && self.instances.is_known() && self.node_drain != NodeDrain::Ended {
+        let is_dirty = std::mem::take(&mut self.dirty.traffic) || (self.proxies.is_held_back && self.cluster.caught_up);
+        if is_dirty && self.cluster.instances.is_known() && self.node_drain != NodeDrain::Ended {
             // What a restarted node knows of other nodes is older than the table that its proxy still has.
-            self.proxies.is_held_back = !self.caught_up && self.proxies.runs.values().any(|run| run.is_adopted);
+            self.proxies.is_held_back = !self.cluster.caught_up && self.proxies.runs.values().any(|run| run.is_adopted);
             if !self.proxies.is_held_back {
                 self.settle_proxy_runs(out);
             }
-            self.instances.listens(&proxy_instance().service, self.proxies.wanted.is_some());
+            self.cluster.instances.listens(&proxy_instance().service, self.proxies.wanted.is_some());
         }
         let keys = self.certificates.for_proxy();
         let is_ready = self.proxies.is_running() && self.proxies.table.is_some() && self.certificates.is_loaded();
         if is_ready && self.proxies.keys.as_ref() != Some(keys) {
             out.act_first(Effect::Proxy(ProxyControl::Keys(self.proxies.keys.insert(keys.clone()).clone())));
         }
-        self.instances.tell_listening(out);
+        self.cluster.instances.tell_listening(out);
     }
 
     fn settle_proxy_runs(&mut self, out: &mut Out) {
-        let is_needed = self.needs_proxy() || (self.proxies.is_running() && self.instances.draining().next().is_some());
+        let is_needed =
+            self.needs_proxy() || (self.proxies.is_running() && self.cluster.instances.draining().next().is_some());
         if !is_needed && self.proxies.wanted.is_none() && !self.proxies.is_running() {
             (self.proxies.keys, self.proxies.table) = (None, None);
             return;
         }
         let table = self.table_with_drains();
         if is_needed {
-            self.proxies.wanted = Some(proxy_plan::sockets(&self.config));
+            self.proxies.wanted = Some(proxy_plan::sockets(&self.cluster.config));
             self.proxies.unneeded_at = None;
         } else if self.proxies.wanted.is_some() {
-            self.proxies.unneeded_at.get_or_insert(self.now.mono + UNNEEDED_FOR);
+            self.proxies.unneeded_at.get_or_insert(self.cluster.now.mono + UNNEEDED_FOR);
         }
         match self.proxies.wanted.clone() {
             Some(wanted) if is_needed => {
@@ -325,7 +326,8 @@ impl Engine {
 
     /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.
     fn run_proxy(&mut self, sockets: Vec<GivenSocket>, out: &mut Out) {
-        let (now, launch_hash) = (self.now.mono, proxy_plan::launch_hash(&self.config, &self.version, &sockets));
+        let (now, launch_hash) =
+            (self.cluster.now.mono, proxy_plan::launch_hash(&self.cluster.config, &self.cluster.version, &sockets));
         let proxies = &mut self.proxies;
         let current = proxies.runs.iter().filter(|(_, run)| !run.is_retiring && run.launch_hash == launch_hash);
         match current.map(|(id, run)| (run.status.is_some(), *id)).max() {
@@ -338,7 +340,7 @@ impl Engine {
                 };
                 proxies.retire(|_, run| run.sockets.iter().any(is_in_the_way), out);
                 let id = RunId(self.rng.random());
-                let plan = proxy_plan::plan(&self.config, id, launch_hash, sockets.clone());
+                let plan = proxy_plan::plan(&self.cluster.config, id, launch_hash, sockets.clone());
                 let run = Run { launch_hash, sockets, since: now, is_adopted: false, is_retiring: false, status: None };
                 proxies.runs.insert(id, run);
                 proxies.responds_by = Some(now + RESPONDS_WITHIN);
@@ -351,8 +353,8 @@ impl Engine {
 
     /// The proxy's table. It lists every draining run, also one whose service or route is gone.
     fn table_with_drains(&self) -> Table {
-        let mut table = Table { ingress: self.config.proxy.ingress.clone(), ..self.proxy_table() };
-        for (instance, run, _) in self.instances.draining() {
+        let mut table = Table { ingress: self.cluster.config.proxy.ingress.clone(), ..self.proxy_table() };
+        for (instance, run, _) in self.cluster.instances.draining() {
             let backends = &mut table.services.entry(instance.service.clone()).or_default().backends;
             if !backends.iter().any(|backend| backend.run == run) {
                 backends.push(Backend { instance, run, place: Place::Local(LocalPorts::default()), is_draining: true });

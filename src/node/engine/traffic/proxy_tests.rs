@@ -25,7 +25,7 @@ fn sockets_kept(node: &mut Node) -> Vec<bool> {
 }
 
 fn set_ingress(node: &mut Node, address: &str) {
-    node.engine.config.proxy.facts.http = Some(address.parse().unwrap());
+    node.engine.cluster.config.proxy.facts.http = Some(address.parse().unwrap());
     node.engine.dirty.traffic = true;
     node.input(Input::Host(HostState::default()));
 }
@@ -88,7 +88,7 @@ fn a_restarted_node_sends_no_table_before_it_has_heard_its_peers() {
 #[test]
 fn an_upgraded_node_retires_the_old_proxy_only_once_the_new_one_serves() {
     let (mut node, old, _) = serving("");
-    node.engine.version = "99.0.0".to_owned();
+    node.engine.cluster.version = "99.0.0".to_owned();
     node.input(Input::Host(HostState::default()));
     let [failed] = launches(&mut node).try_into().unwrap();
     node.input(ProcessEvent::LaunchFailed { run: failed.run, error: "no memory".to_owned() }.into());
@@ -125,7 +125,7 @@ fn a_busy_ingress_port_is_a_problem_and_closes_no_other_socket() {
     let stories: [&[&[&str]]; 3] = [&[&["http"], &[]], &[&["https"], &[]], &[&["http", "https"], &["http"], &[]]];
     for story in stories {
         let (mut node, mut serving) = (Node::founder(), None);
-        node.engine.config.proxy.facts.https = Some("0.0.0.0:443".parse().unwrap());
+        node.engine.cluster.config.proxy.facts.https = Some("0.0.0.0:443".parse().unwrap());
         set_ingress(&mut node, "0.0.0.0:80");
         for busy in story {
             run_with_busy(&mut node, busy, &mut serving);

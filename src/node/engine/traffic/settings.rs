@@ -7,11 +7,11 @@ use narun_crdt::traffic::{ApiRoute, Maintenance, PAGE_LEN_MAX, current};
 use narun_spec::traffic::{Tls, address};
 
 use super::Traffic;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::{ClusterState, Engine};
 
 impl Traffic {
     /// Where the certificate of the API's route comes from, if there is such a route.
@@ -23,7 +23,7 @@ impl Traffic {
 impl Engine {
     /// Turns a service's maintenance mode on with this page, or off.
     pub(crate) fn set_maintenance(&mut self, name: &ServiceName, page: Option<String>, out: &mut Out) -> Answer {
-        let service = self.existing(name)?;
+        let service = self.cluster.existing(name)?;
         if let Some(page) = &page {
             if service.current.spec.traffic.routes.is_empty() {
                 return Err(Refusal::new(RefusalCode::Invalid, format!("`{name}` has no routes"))
@@ -44,10 +44,49 @@ impl Engine {
 
     /// Sets or removes the route of the API.
     pub(crate) fn set_api_route(&mut self, route: Option<ApiRoute>, out: &mut Out) -> Answer {
-        let route = route.map(|route| self.checked_api_route(route)).transpose()?;
+        let route = route.map(|route| self.cluster.checked_api_route(route)).transpose()?;
         Ok(self.store_setting(&DocKey::api_route(), route, out))
     }
 
+    /// Stores a document's new value, or deletes the document.
+    fn store_setting<T>(&mut self, key: &DocKey, value: Option<T>, out: &mut Out) -> Response
+    where
+        T: PartialEq + minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>,
+    {
+        let delta = match &value {
+            _ if self.cluster.setting::<T>(key) == value => None,
+            Some(value) => {
+                let body = |_| minicbor::to_vec(value).expect("encoding into memory cannot fail");
+                Some(self.cluster.catalog.put_revision(key, self.cluster.actor(), body).1)
+            }
+            None => self.cluster.catalog.delete(key, self.cluster.actor(), self.cluster.now.wall),
+        };
+        let changed = delta.is_some();
+        if let Some(delta) = delta {
+            self.document_changed(key, out);
+            self.spread_document(delta, out);
+        }
+        Response::TrafficSet { changed }
+    }
+
+    /// Applies a change of a document for which [`DocKey::is_traffic_setting`] holds.
+    pub(crate) fn traffic_setting_changed(&mut self, key: &DocKey) {
+        match (key.as_maintenance(), self.cluster.setting(key)) {
+            (Some(name), Some(Maintenance { page })) => drop(self.cluster.traffic.pages.insert(name, page)),
+            (Some(name), None) => drop(self.cluster.traffic.pages.remove(&name)),
+            (None, _) => {
+                self.cluster.traffic.api = self.cluster.setting(key).map(|ApiRoute { host, is_plain, secret }| {
+                    (host, if is_plain { Tls::Off } else { secret.map_or(Tls::Auto, Tls::Secret) })
+                });
+                self.cluster.traffic.generation += 1;
+            }
+        }
+        self.dirty.traffic = true;
+        self.dirty.nodes = true;
+    }
+}
+
+impl ClusterState {
     fn checked_api_route(&self, route: ApiRoute) -> Result<ApiRoute, Refusal> {
         self.all_know("a route for the API", Feature::Traffic)?;
         let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
@@ -68,44 +107,7 @@ impl Engine {
         }
     }
 
-    /// Stores a document's new value, or deletes the document.
-    fn store_setting<T>(&mut self, key: &DocKey, value: Option<T>, out: &mut Out) -> Response
-    where
-        T: PartialEq + minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>,
-    {
-        let delta = match &value {
-            _ if self.setting::<T>(key) == value => None,
-            Some(value) => {
-                let body = |_| minicbor::to_vec(value).expect("encoding into memory cannot fail");
-                Some(self.catalog.put_revision(key, self.actor(), body).1)
-            }
-            None => self.catalog.delete(key, self.actor(), self.now.wall),
-        };
-        let changed = delta.is_some();
-        if let Some(delta) = delta {
-            self.document_changed(key, out);
-            self.spread_document(delta, out);
-        }
-        Response::TrafficSet { changed }
-    }
-
     fn setting<T: for<'b> minicbor::Decode<'b, ()>>(&self, key: &DocKey) -> Option<T> {
         current(self.catalog.get(key)?.content())
-    }
-
-    /// Applies a change of a document for which [`DocKey::is_traffic_setting`] holds.
-    pub(crate) fn traffic_setting_changed(&mut self, key: &DocKey) {
-        match (key.as_maintenance(), self.setting(key)) {
-            (Some(name), Some(Maintenance { page })) => drop(self.traffic.pages.insert(name, page)),
-            (Some(name), None) => drop(self.traffic.pages.remove(&name)),
-            (None, _) => {
-                self.traffic.api = self.setting(key).map(|ApiRoute { host, is_plain, secret }| {
-                    (host, if is_plain { Tls::Off } else { secret.map_or(Tls::Auto, Tls::Secret) })
-                });
-                self.traffic.generation += 1;
-            }
-        }
-        self.dirty.traffic = true;
-        self.dirty.nodes = true;
     }
 }

@@ -22,8 +22,8 @@ const HTTP: &str = "ports: [{name: http, port: 8080}]";
 
 fn ingress() -> Node {
     let mut node = Node::founder();
-    node.engine.config.proxy.facts.http = Some(([127, 0, 0, 1], 80).into());
-    node.engine.config.proxy.connect_port = 7000;
+    node.engine.cluster.config.proxy.facts.http = Some(([127, 0, 0, 1], 80).into());
+    node.engine.cluster.config.proxy.connect_port = 7000;
     node.input(Input::Host(Default::default()));
     node
 }
@@ -69,13 +69,13 @@ fn a_second_claim_is_refused_in_a_deploy_a_rollback_and_a_restore() {
 fn a_claim_keeps_its_age_beyond_the_retained_revisions_and_a_restart() {
     let mut node = ingress();
     deploy(&mut node, "a", &["shop.test"]).unwrap();
-    let claims = node.engine.traffic.claims["shop.test"].clone();
+    let claims = node.engine.cluster.traffic.claims["shop.test"].clone();
     for number in 0..25 {
         node.wait(Duration::from_secs(1));
         deploy(&mut node, "a", &[&format!("h{number}.test"), "shop.test"]).unwrap();
     }
     let restarted = Node::start(1, None, node.stored.clone(), 100_000);
-    assert_eq!(restarted.engine.traffic.claims["shop.test"], claims);
+    assert_eq!(restarted.engine.cluster.traffic.claims["shop.test"], claims);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn routes_and_maintenance_change_the_table_and_replace_no_instance() {
     assert!(node.obey().iter().all(|plan| plan.is_proxy()));
     let table = node.engine.proxy_table();
     assert_eq!((table.routes[0].host.as_str(), &table.routes[0].action), ("new.test", &Action::Maintenance));
-    assert_eq!(Node::start(1, None, node.stored.clone(), 100_000).engine.traffic.pages, table.pages);
+    assert_eq!(Node::start(1, None, node.stored.clone(), 100_000).engine.cluster.traffic.pages, table.pages);
     delete(&mut node, "a");
     deploy(&mut node, "a", &["shop.test"]).unwrap();
     assert_eq!(node.engine.view().routes[0].state, RouteState::Active);
@@ -131,7 +131,7 @@ fn old_runs_keep_their_routes_while_a_rollout_renames_the_port() {
 fn the_departure_of_the_only_ingress_node_stops_all_routes() {
     let mut node = ingress();
     deploy(&mut node, "a", &["shop.test"]).unwrap();
-    let leave = Request::Impact(Operation::Leave(node.engine.config.name.clone()));
+    let leave = Request::Impact(Operation::Leave(node.engine.cluster.config.name.clone()));
     let Ok(Response::Impact(impact)) = node.request(leave) else { panic!("no impact") };
     assert!(impact.iter().any(|one| one.subject == "a" && one.fate == Fate::Stops), "{impact:?}");
 }
@@ -225,6 +225,6 @@ proptest! {
             prop_assert!(node.engine.view().routes.iter().all(|route| route.state == RouteState::Active));
         }
         ["a", "b", "c"].into_iter().for_each(|service| delete(&mut node, service));
-        prop_assert!(node.engine.traffic.claims.is_empty() && node.engine.traffic.routed.is_empty());
+        prop_assert!(node.engine.cluster.traffic.claims.is_empty() && node.engine.cluster.traffic.routed.is_empty());
     }
 }

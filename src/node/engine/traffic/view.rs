@@ -7,7 +7,7 @@ use narun_spec::traffic::{Route, Target, Tls};
 
 use super::claims::location;
 use super::connect::port_text;
-use crate::Engine;
+use crate::ClusterState;
 use crate::view::{Problem, ProblemCode};
 
 /// A route of a service or of the API.
@@ -64,13 +64,13 @@ impl RouteView {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// All routes, by host and path.
     pub(crate) fn route_views(&self) -> Vec<RouteView> {
         if self.traffic.routed.is_empty() && self.traffic.api.is_none() {
             return Vec::new();
         }
-        let proxies = || self.cluster.members().keys().filter_map(|node| self.known.facts(node)?.proxy);
+        let proxies = || self.nodes.members().keys().filter_map(|node| self.reports.facts(node)?.proxy);
         let (has_http, has_https) = (proxies().any(|it| it.http.is_some()), proxies().any(|it| it.https.is_some()));
         let state = |tls: &Tls| match if *tls == Tls::Off { has_http } else { has_https } {
             true => RouteState::Active,

@@ -15,11 +15,11 @@ use narun_crdt::upgrade::{Action, Order, PowerOff, Stage};
 
 use super::UpgradeResponse;
 use super::task::Task;
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::view::NodeStatus;
+use crate::{ClusterState, Engine};
 
 /// How long after its creation a node accepts an order. Gossip takes a second; the rest allows for wrong clocks.
 const VALID_FOR: Duration = Duration::from_secs(120);
@@ -70,10 +70,12 @@ impl Engine {
         action: Action,
         out: &mut Out,
     ) -> Result<UpgradeResponse, Refusal> {
-        let node = self.member(name)?.key;
+        let node = self.cluster.member(name)?.key;
         let refuse =
             |code, text: &str, hint: String| Err(Refusal::new(code, format!("node `{name}` {text}")).hint(hint));
-        let Some(facts) = self.known.facts(&node).filter(|_| self.cluster.status(&node).0 == NodeStatus::Alive) else {
+        let Some(facts) =
+            self.cluster.reports.facts(&node).filter(|_| self.cluster.nodes.status(&node).0 == NodeStatus::Alive)
+        else {
             return refuse(RefusalCode::Unavailable, "is not reachable", "see `narun node list`".to_owned());
         };
         if !Feature::Upgrades.is_in(&facts.version) {
@@ -83,17 +85,18 @@ impl Engine {
         if self.upgrades.progress(&node).is_some_and(|progress| progress.stage == Stage::Switching) {
             return refuse(RefusalCode::Conflict, "is being upgraded", "see `narun upgrade --status`".to_owned());
         }
-        if action == Action::PowerOff && self.settings.drained(&node).is_none() {
+        if action == Action::PowerOff && self.cluster.node_settings.drained(&node).is_none() {
             return refuse(RefusalCode::Conflict, "is not drained", format!("run `narun node drain {name}` first"));
         }
-        let order = Order { id: self.rng.random(), action, started_at: facts.started_at, at: self.now.wall };
+        let order = Order { id: self.rng.random(), action, started_at: facts.started_at, at: self.cluster.now.wall };
         self.write_body(&DocKey::node_order(&node), Some(&order), out);
         Ok(UpgradeResponse::Ordered(order))
     }
 
     pub(super) fn settle_host_orders(&mut self, out: &mut Out) {
-        let order = self.current_body::<Order>(&DocKey::node_order(&self.me)).filter(|order| {
-            let is_valid = order.started_at == self.started_at && self.now.wall.since(order.at) < VALID_FOR;
+        let order = self.cluster.current_body::<Order>(&DocKey::node_order(&self.cluster.me)).filter(|order| {
+            let is_valid =
+                order.started_at == self.cluster.started_at && self.cluster.now.wall.since(order.at) < VALID_FOR;
             is_valid && self.upgrades.orders.seen != Some(order.id) && !self.upgrades.own.is_under_way()
         });
         if let Some(Order { id, action, .. }) = order {
@@ -108,20 +111,22 @@ impl Engine {
         if !self.upgrades.orders.is_waiting() {
             return;
         }
-        if self.settings.drained(&self.me).is_none() {
+        if self.cluster.node_settings.drained(&self.cluster.me).is_none() {
             self.upgrades.orders.power_off = None;
-        } else if !self.runs.has_work() && !self.has_live_instances() {
+        } else if !self.cluster.runs.has_work() && !self.cluster.has_live_instances() {
             self.power_off(out);
         }
-    }
-
-    fn has_live_instances(&self) -> bool {
-        let reports = self.known.services_of(&self.me).filter_map(|service| self.known.report(service, &self.me));
-        reports.flat_map(|report| &report.instances).any(|instance| instance.pid.is_some())
     }
 
     fn power_off(&mut self, out: &mut Out) {
         self.upgrades.orders.set(Phase::Asked);
         out.act_when_durable(Effect::Upgrade(Box::new(Task::PowerOff)));
+    }
+}
+
+impl ClusterState {
+    fn has_live_instances(&self) -> bool {
+        let reports = self.reports.services_of(&self.me).filter_map(|service| self.reports.report(service, &self.me));
+        reports.flat_map(|report| &report.instances).any(|instance| instance.pid.is_some())
     }
 }

@@ -25,11 +25,11 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{Record, Subject};
 use narun_crdt::upgrade::{Progress, Report, Stage, Turn, Upgrade};
 
-use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::compat::Feature;
 use crate::out::Out;
 use crate::view::{NodeStatus, Problem};
+use crate::{ClusterState, Engine};
 use host_orders::HostOrders;
 use order::Lineup;
 use own::Own;
@@ -93,27 +93,22 @@ impl Upgrades {
 impl Engine {
     /// Tells a restored engine which version it is, and how its process came to run it.
     pub fn booted(&mut self, version: &Version, boot: Boot) {
-        self.version = version.to_string();
+        self.cluster.version = version.to_string();
         if let Boot::OnTrial(trial) = &boot {
             self.upgrades.previous = Some(trial.previous.clone());
         }
-        self.upgrades.own = Own::new(boot, self.now.mono);
-        let records = self.roster.subjects().filter(|(_, subject)| **subject == Subject::upgrade());
-        let reports = records.filter_map(|(node, subject)| Some((*node, self.roster.read(node, subject)?)));
+        self.upgrades.own = Own::new(boot, self.cluster.now.mono);
+        let records = self.cluster.roster.subjects().filter(|(_, subject)| **subject == Subject::upgrade());
+        let reports = records.filter_map(|(node, subject)| Some((*node, self.cluster.roster.read(node, subject)?)));
         self.upgrades.reports = reports.collect();
         self.upgrade_changed();
     }
 
     /// Applies a change of the upgrade's document, or of an order.
     pub(crate) fn upgrade_changed(&mut self) {
-        self.upgrades.current = self.current_body(&DocKey::upgrade());
+        self.upgrades.current = self.cluster.current_body(&DocKey::upgrade());
         self.upgrades.is_active = true;
         self.demand_binaries();
-    }
-
-    fn current_body<T: for<'b> minicbor::Decode<'b, ()>>(&self, key: &DocKey) -> Option<T> {
-        let content = self.catalog.get(key)?.content();
-        minicbor::decode(content.revisions.get(&content.current?)?).ok()
     }
 
     fn demand_binaries(&mut self) {
@@ -122,7 +117,7 @@ impl Engine {
             let uses = move |binary: &Image| Use::of_image(binary, upgrade.author, to_run == Some(binary.hash));
             upgrade.binaries.iter().flat_map(uses)
         });
-        let changed = self.demand.set_document(&DocKey::upgrade(), uses.collect());
+        let changed = self.cluster.demand.set_document(&DocKey::upgrade(), uses.collect());
         if !changed.is_empty() {
             self.dirty.mark_blobs(changed);
         }
@@ -146,10 +141,10 @@ impl Engine {
         let is_in_use = self.upgrades.current.is_some() || !self.upgrades.reports.is_empty();
         let may_have_changed = is_in_use && (self.dirty.nodes || self.dirty.view);
         let is_due = self.upgrades.is_active || self.upgrades.own.is_under_way() || may_have_changed;
-        if !is_due || !self.cluster.is_member(&self.me) {
+        if !is_due || !self.cluster.nodes.is_member(&self.cluster.me) {
             return;
         }
-        self.upgrades.reports.retain(|node, _| self.cluster.is_member(node));
+        self.upgrades.reports.retain(|node, _| self.cluster.nodes.is_member(node));
         self.settle_host_orders(out);
         // A second pass takes the turn that the leader has granted to itself.
         for _ in 0..2 {
@@ -159,7 +154,7 @@ impl Engine {
                 granted: self.turn_to_grant(),
                 power_off: self.upgrades.orders.report(),
             };
-            if !self.say(Subject::upgrade(), Some(&report).filter(|report| **report != Report::default()), out) {
+            if !self.publish(Subject::upgrade(), Some(&report).filter(|report| **report != Report::default()), out) {
                 break;
             }
         }
@@ -176,20 +171,23 @@ impl Engine {
     fn turn_to_grant(&self) -> Option<Turn> {
         let upgrade = self.upgrades.current.as_ref()?;
         let lineup = self.lineup(upgrade);
-        let granted = self.upgrades.reports.get(&self.me).and_then(|report| report.granted);
+        let granted = self.upgrades.reports.get(&self.cluster.me).and_then(|report| report.granted);
         let open = granted.filter(|turn| turn.upgrade == upgrade.id && lineup.turns.contains(&turn.node));
         let open = self.awaited_turn(upgrade).or(open);
-        if open.is_some() || !self.caught_up || self.runs.leader() != Some(self.me) {
+        if open.is_some() || !self.cluster.caught_up || self.cluster.runs.leader() != Some(self.cluster.me) {
             return open;
         }
         let is_reached = |node: &NodeKey| {
-            self.cluster.status(node).0 == NodeStatus::Alive && self.cluster.reachable().contains(node)
+            self.cluster.nodes.status(node).0 == NodeStatus::Alive && self.cluster.nodes.reachable().contains(node)
         };
-        lineup.next(&self.me, self.runs.voters(), is_reached).map(|node| Turn { upgrade: upgrade.id, node })
+        lineup
+            .next(&self.cluster.me, self.cluster.runs.voters(), is_reached)
+            .map(|node| Turn { upgrade: upgrade.id, node })
     }
 
     fn lineup(&self, upgrade: &Upgrade) -> Lineup {
-        let mut members: Vec<_> = self.cluster.members().iter().map(|(key, member)| (&member.name, *key)).collect();
+        let mut members: Vec<_> =
+            self.cluster.nodes.members().iter().map(|(key, member)| (&member.name, *key)).collect();
         members.sort_unstable();
         let members: Vec<_> = members.into_iter().map(|(_, key)| (key, self.node_state(upgrade, &key))).collect();
         let granted = self.upgrades.reports.values().filter_map(|report| report.granted);
@@ -198,8 +196,8 @@ impl Engine {
     }
 
     fn node_state(&self, upgrade: &Upgrade, node: &NodeKey) -> NodeState {
-        let facts = self.known.facts(node);
-        if self.version_of(node).is_some_and(|version| version >= upgrade.version) {
+        let facts = self.cluster.reports.facts(node);
+        if self.cluster.version_of(node).is_some_and(|version| version >= upgrade.version) {
             return NodeState::Done;
         }
         let has_binary = |platform: &Platform| upgrade.binaries.iter().any(|binary| binary.platform == *platform);
@@ -209,15 +207,22 @@ impl Engine {
         match self.upgrades.progress(node).map(|progress| (progress.stage, progress.upgrade == upgrade.id)) {
             Some((Stage::Failed, true)) => NodeState::Failed,
             // A member whose status is unknown may be up, so it holds up the others until that is clear.
-            _ if self.cluster.status(node).0 == NodeStatus::Down => NodeState::Down,
+            _ if self.cluster.nodes.status(node).0 == NodeStatus::Down => NodeState::Down,
             // Also for an earlier upgrade.
             Some((Stage::Switching, _)) => NodeState::Switching,
             Some((Stage::Ready, true)) => NodeState::Ready,
             _ => NodeState::Preparing,
         }
     }
+}
+
+impl ClusterState {
+    fn current_body<T: for<'b> minicbor::Decode<'b, ()>>(&self, key: &DocKey) -> Option<T> {
+        let content = self.catalog.get(key)?.content();
+        minicbor::decode(content.revisions.get(&content.current?)?).ok()
+    }
 
     fn version_of(&self, node: &NodeKey) -> Option<Version> {
-        self.known.facts(node)?.version.parse().ok()
+        self.reports.facts(node)?.version.parse().ok()
     }
 }

@@ -38,13 +38,13 @@ impl Engine {
     /// Whether the ledger has entered this node's turn. If not, requests that once the last turn has ended.
     pub(super) fn take_turn(&mut self, out: &mut Out) -> bool {
         let Some(upgrade) = &self.upgrades.current else { return false };
-        let turn = Turn { upgrade: upgrade.id, node: self.me };
+        let turn = Turn { upgrade: upgrade.id, node: self.cluster.me };
         let after = match self.upgrades.permit {
             _ if bug!(TurnsNotOrdered) => return true,
             Permit::Last(last) if last == turn => return true,
             Permit::Last(last) if self.is_unfinished(upgrade, last) => return false,
             Permit::Asked => return false,
-            Permit::RetryAt(at) if at > self.now.mono => return false,
+            Permit::RetryAt(at) if at > self.cluster.now.mono => return false,
             Permit::Last(last) => Some(last),
             Permit::Unknown | Permit::RetryAt(_) => None,
         };
@@ -57,7 +57,7 @@ impl Engine {
         self.upgrades.is_active = true;
         self.upgrades.permit = match answer {
             Answer::Applied { reply: Reply::Turn(last), .. } => Permit::Last(*last),
-            _ => Permit::RetryAt(self.now.mono + RETRY_AFTER),
+            _ => Permit::RetryAt(self.cluster.now.mono + RETRY_AFTER),
         };
     }
 
@@ -65,12 +65,13 @@ impl Engine {
     /// leader that granted it may be lost.
     pub(super) fn awaited_turn(&self, upgrade: &Upgrade) -> Option<Turn> {
         let Permit::Last(last) = self.upgrades.permit else { return None };
-        (last.upgrade == upgrade.id && last.node != self.me && self.is_unfinished(upgrade, last)).then_some(last)
+        (last.upgrade == upgrade.id && last.node != self.cluster.me && self.is_unfinished(upgrade, last))
+            .then_some(last)
     }
 
     /// Whether the node of a turn may still switch, or be on trial. A retry skips the nodes that are down.
     pub(super) fn is_unfinished(&self, upgrade: &Upgrade, turn: Turn) -> bool {
-        self.cluster.is_member(&turn.node)
+        self.cluster.nodes.is_member(&turn.node)
             && match self.node_state(upgrade, &turn.node) {
                 NodeState::Done | NodeState::Failed | NodeState::Unsupported => false,
                 NodeState::Switching => true,

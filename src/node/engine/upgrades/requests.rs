@@ -10,11 +10,11 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::upgrade::{Action, Order, PowerOff, Upgrade};
 
 use super::{UpgradeState, UpgradeStatus};
-use crate::Engine;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::{ClusterState, Engine};
 
 #[derive(Clone, Debug)]
 pub enum UpgradeRequest {
@@ -79,7 +79,7 @@ impl Engine {
             }
             UpgradeRequest::Order { node, action } => self.order_node(&node, action, out)?,
             UpgradeRequest::PowerOffStatus(node) => {
-                let report = self.upgrades.reports.get(&self.member(&node)?.key);
+                let report = self.upgrades.reports.get(&self.cluster.member(&node)?.key);
                 UpgradeResponse::PowerOff(report.and_then(|report| report.power_off.clone()))
             }
         };
@@ -87,10 +87,10 @@ impl Engine {
     }
 
     fn start_upgrade(&mut self, new: NewUpgrade, out: &mut Out) -> Result<UpgradeResponse, Refusal> {
-        let known = self.all_know("`narun upgrade`", Feature::Upgrades);
+        let known = self.cluster.all_know("`narun upgrade`", Feature::Upgrades);
         known.map_err(|refusal| refusal.hint("install the new version on their hosts, and restart them"))?;
         let (version, binaries) = one_version(new.binaries)?;
-        self.check_members(&version, &binaries)?;
+        self.cluster.check_members(&version, &binaries)?;
         if let Some(current) = &self.upgrades.current {
             let status = self.status_of(current);
             let is_same = (&current.version, &current.binaries) == (&version, &binaries);
@@ -105,17 +105,28 @@ impl Engine {
                 _ => {}
             }
         }
-        let upgrade = Upgrade { id: self.rng.random(), version, binaries, author: self.me, at: self.now.wall };
+        let upgrade =
+            Upgrade { id: self.rng.random(), version, binaries, author: self.cluster.me, at: self.cluster.now.wall };
         if !new.dry_run {
             self.write_body(&DocKey::upgrade(), Some(&upgrade), out);
         }
         Ok(UpgradeResponse::Started { status: self.status_of(&upgrade), changed: true })
     }
 
+    /// Stores a new revision of a document. Without a body, the revision is empty.
+    pub(super) fn write_body<T: minicbor::Encode<()>>(&mut self, key: &DocKey, body: Option<&T>, out: &mut Out) {
+        let body = body.map(|body| minicbor::to_vec(body).expect("encoding into memory cannot fail"));
+        let (_, delta) = self.cluster.catalog.put_revision(key, self.cluster.actor(), |_| body.unwrap_or_default());
+        self.document_changed(key, out);
+        self.spread_document(delta, out);
+    }
+}
+
+impl ClusterState {
     /// Refuses a downgrade, and an upgrade that some member could not take part in.
     fn check_members(&self, version: &Version, binaries: &[Image]) -> Result<(), Refusal> {
         let names = |is_meant: &dyn Fn(&NodeKey) -> bool| {
-            let members = self.cluster.members().iter().filter(|(key, _)| is_meant(key));
+            let members = self.nodes.members().iter().filter(|(key, _)| is_meant(key));
             Some(members.map(|(_, it)| format!("`{}`", it.name)).collect::<Vec<_>>().join(", "))
                 .filter(|it| !it.is_empty())
         };
@@ -124,22 +135,14 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("an earlier version may not read their data"));
         }
         let missing = |node: &NodeKey| {
-            let platform = &self.known.facts(node)?.platform;
+            let platform = &self.reports.facts(node)?.platform;
             let is_needed = self.version_of(node).is_none_or(|own| own < *version);
             (is_needed && binaries.iter().all(|binary| binary.platform != *platform)).then_some(platform)
         };
-        let Some(platform) = self.cluster.members().keys().find_map(missing) else { return Ok(()) };
+        let Some(platform) = self.nodes.members().keys().find_map(missing) else { return Ok(()) };
         let nodes = names(&|node| missing(node) == Some(platform)).unwrap_or_default();
         Err(invalid(format!("there is no binary for {platform}, the platform of {nodes}"))
             .hint("pass one binary for each platform"))
-    }
-
-    /// Stores a new revision of a document. Without a body, the revision is empty.
-    pub(super) fn write_body<T: minicbor::Encode<()>>(&mut self, key: &DocKey, body: Option<&T>, out: &mut Out) {
-        let body = body.map(|body| minicbor::to_vec(body).expect("encoding into memory cannot fail"));
-        let (_, delta) = self.catalog.put_revision(key, self.actor(), |_| body.unwrap_or_default());
-        self.document_changed(key, out);
-        self.spread_document(delta, out);
     }
 }
 

@@ -16,11 +16,11 @@ use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::survey::WaitingPlan;
 use narun_ledger_core::workflow_run::{ResealedPlan, WorkflowRunQuery};
 
-use crate::Engine;
 use crate::effect::Effect;
 use crate::input::SecretEvent;
 use crate::ledger_calls::Call;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// A member that was admitted this long before a step started was known to the step's node.
 const KNOWN_AFTER: Duration = Duration::from_secs(60);
@@ -53,40 +53,26 @@ impl Resealing {
 }
 
 impl Engine {
-    /// The members that may have to apply a plan, with their keys.
-    fn plan_audience(&self) -> impl Iterator<Item = (NodeKey, &String)> {
-        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
-        members.filter_map(|(node, _)| Some((*node, self.known.facts(node)?.recipient.as_ref()?)))
-    }
-
     pub(crate) fn members_changed_for_plans(&mut self) {
-        let audience: Vec<NodeKey> = self.plan_audience().map(|(node, _)| node).collect();
-        if !self.workflows.is_empty() && audience != self.resealing.audience {
-            self.checkup.hurry(self.now.mono + CHECKED_AFTER);
+        let audience: Vec<NodeKey> = self.cluster.plan_audience().map(|(node, _)| node).collect();
+        if !self.cluster.workflows.is_empty() && audience != self.resealing.audience {
+            self.checkup.hurry(self.cluster.now.mono + CHECKED_AFTER);
         }
         self.resealing.audience = audience;
     }
 
-    /// The members that are known to be able to decrypt a plan.
-    pub(crate) fn readers_of_plan(&self, plan: &WaitingPlan) -> BTreeSet<NodeKey> {
-        let members = self.cluster.members().iter().filter(|(node, member)| match plan.readers.is_empty() {
-            true => plan.node == Some(**node) || plan.begun.since(member.at) >= KNOWN_AFTER,
-            false => plan.readers.contains(node),
-        });
-        members.map(|(node, _)| *node).collect()
-    }
-
     /// Starts encrypting the plans that some member cannot decrypt, if this node is the one to do it.
     pub(crate) fn reseal_plans(&mut self, plans: &[WaitingPlan], out: &mut Out) {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         self.resealing.begun.retain(|_, since| now.since(*since) < AGAIN_AFTER);
         for plan in plans.iter().filter(|_| !bug!(PlansNotResealed)) {
-            let readers = self.readers_of_plan(plan);
-            let is_missing = self.plan_audience().any(|(node, _)| !readers.contains(&node));
-            let first = readers.iter().filter(|node| self.is_up(node)).min_by_key(|node| plan.node != Some(**node));
+            let readers = self.cluster.readers_of_plan(plan);
+            let is_missing = self.cluster.plan_audience().any(|(node, _)| !readers.contains(&node));
+            let first =
+                readers.iter().filter(|node| self.cluster.is_up(node)).min_by_key(|node| plan.node != Some(**node));
             // A departing node does not wait for another node to notice.
-            let is_mine =
-                first == Some(&self.me) || (readers.contains(&self.me) && self.handover.is_departing(&self.me));
+            let is_mine = first == Some(&self.cluster.me)
+                || (readers.contains(&self.cluster.me) && self.handover.is_departing(&self.cluster.me));
             if is_missing && is_mine && !self.resealing.begun.contains_key(&(plan.run, plan.step)) {
                 self.resealing.begun.insert((plan.run, plan.step), now);
                 let query =
@@ -103,7 +89,7 @@ impl Engine {
         let (Ok(name), Ok(sealed)) = (SecretName::new(&plan.name), BASE64.decode(plan.sealed.as_bytes())) else {
             return;
         };
-        let readers = self.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
+        let readers = self.cluster.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
         self.resealing.sealing.insert(name.clone(), (id, before.clone()));
         out.act(Effect::Seal(Box::new(Sealing { name, id: 0, version: 1, new_version: 1, sealed, readers })));
     }
@@ -116,5 +102,22 @@ impl Engine {
         let plan = ResealedPlan { workflow_run, step, before, readers, sealed };
         // The next survey shows whether the ledger has accepted it.
         self.call(Call::Ignored, Question::Propose(Command::ResealPlan(Box::new(plan))), out);
+    }
+}
+
+impl ClusterState {
+    /// The members that may have to apply a plan, with their keys.
+    fn plan_audience(&self) -> impl Iterator<Item = (NodeKey, &String)> {
+        let members = self.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
+        members.filter_map(|(node, _)| Some((*node, self.reports.facts(node)?.recipient.as_ref()?)))
+    }
+
+    /// The members that are known to be able to decrypt a plan.
+    pub(crate) fn readers_of_plan(&self, plan: &WaitingPlan) -> BTreeSet<NodeKey> {
+        let members = self.nodes.members().iter().filter(|(node, member)| match plan.readers.is_empty() {
+            true => plan.node == Some(**node) || plan.begun.since(member.at) >= KNOWN_AFTER,
+            false => plan.readers.contains(node),
+        });
+        members.map(|(node, _)| *node).collect()
     }
 }

@@ -26,12 +26,12 @@ use narun_spec::workflow::flat::{Flat, Library, flat};
 use narun_spec::workflow::recipe::Archive;
 use narun_spec::workflow::{Step, Work, Workflow};
 
-use crate::Engine;
 use crate::blobs::names::{NOT_STORED, named};
 use crate::effect::Response;
 use crate::input::{Cause, StartWorkflow, Starter, Submission};
 use crate::ledger_calls::Call;
 use crate::out::Out;
+use crate::{ClusterState, Engine};
 
 /// Maximum starts in progress for clients: as many as the ledger has open runs.
 const STARTS_MAX: usize = 1_000;
@@ -123,14 +123,14 @@ struct Deployed<'a> {
 
 impl Library for Deployed<'_> {
     fn get(&self, name: &str) -> Result<Workflow, String> {
-        let known = self.engine.workflows.values().find(|known| known.name.as_str() == name);
+        let known = self.engine.cluster.workflows.values().find(|known| known.name.as_str() == name);
         let known = known.ok_or_else(|| format!("there is no workflow `{name}`"))?;
         Workflow::parse(&known.file.text).map_err(|mistakes| format!("`{name}`: {mistakes}"))
     }
 
     fn is_foreign(&self, user: &str, used: &str) -> bool {
-        let grant = if user == self.top { self.grant } else { self.engine.grant_of(user) };
-        grant.is_some() && grant != self.engine.grant_of(used)
+        let grant = if user == self.top { self.grant } else { self.engine.cluster.grant_of(user) };
+        grant.is_some() && grant != self.engine.cluster.grant_of(used)
     }
 }
 
@@ -142,7 +142,7 @@ impl Engine {
     pub(crate) fn start_workflow(&mut self, request: u64, start: StartWorkflow, out: &mut Out) {
         let StartWorkflow { name, inputs, key, by, cause } = start;
         let id = WorkflowRunId(self.rng.random());
-        let mut new = match self.new_run(id, &name, by) {
+        let mut new = match self.cluster.new_run(id, &name, by) {
             Ok(new) => new,
             Err(refusal) => return out.answer(request, Err(refusal)),
         };
@@ -163,7 +163,7 @@ impl Engine {
                 Client::Trigger(request)
             }
         };
-        let grant = self.grant_of(name.as_str()).cloned();
+        let grant = self.cluster.grant_of(name.as_str()).cloned();
         match inputs {
             Ok(inputs) => {
                 self.queue_start(Start { new: NewWorkflowRun { inputs, ..new }, before: None, client, grant }, out);
@@ -176,14 +176,14 @@ impl Engine {
         if let Err(refusal) = check_retry(&before) {
             return out.answer(request, Err(refusal));
         }
-        let new = retry_of(&before.new, WorkflowRunId(self.rng.random()), by.owner, self.now.wall);
+        let new = retry_of(&before.new, WorkflowRunId(self.rng.random()), by.owner, self.cluster.now.wall);
         let new = NewWorkflowRun { person: by.person, ..new };
-        let grant = self.grant_of(new.workflow.as_str()).cloned();
+        let grant = self.cluster.grant_of(new.workflow.as_str()).cloned();
         self.queue_start(Start { new, before: Some(before), client: Client::Request(request), grant }, out);
     }
 
     pub(crate) fn check_workflow(&mut self, request: u64, text: String, deployer: Option<Deployer>, out: &mut Out) {
-        let (at, by, name) = (self.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
+        let (at, by, name) = (self.cluster.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
         let file = WorkflowFile {
             number: 0,
             text,
@@ -204,25 +204,14 @@ impl Engine {
     /// Starts the workflow run of a slot that this node has claimed.
     pub(crate) fn start_slot(&mut self, name: &ServiceName, attempt: RunId, run: &Run, out: &mut Out) {
         let client = Client::Slot(attempt);
-        match self.new_run(WorkflowRunId(attempt.0), name, Starter::trigger("schedule")) {
+        match self.cluster.new_run(WorkflowRunId(attempt.0), name, Starter::trigger("schedule")) {
             Ok(new) => {
                 let new = NewWorkflowRun { claim: Some((run.id, run.fence)), is_unattended: true, ..new };
-                let grant = self.grant_of(name.as_str()).cloned();
+                let grant = self.cluster.grant_of(name.as_str()).cloned();
                 self.starts.queued.push_back((Start { new, before: None, client, grant }, None));
             }
             Err(refusal) => self.end_start(client, Err(refusal), out),
         }
-    }
-
-    /// The permissions with which a workflow was deployed; `None` means all rights.
-    fn grant_of(&self, workflow: &str) -> Option<&Grant> {
-        Some(&self.workflows.get(&ServiceName::new(workflow).ok()?)?.file.deployer.as_ref()?.grant)
-    }
-
-    fn new_run(&self, id: WorkflowRunId, name: &ServiceName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
-        let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
-        let file = &self.workflows.get(name).ok_or_else(missing)?.file;
-        Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
     }
 
     fn queue_start(&mut self, start: Start, out: &mut Out) {
@@ -241,8 +230,8 @@ impl Engine {
         {
             let preparation = preparation.map_or_else(|| self.begin_preparation(&mut start), Ok);
             budget -= 1;
-            if preparation.as_ref().is_ok_and(|preparation| self.is_held(&start, preparation)) {
-                self.starts.held.push_back((self.now.mono + UPGRADE_WAIT, start));
+            if preparation.as_ref().is_ok_and(|preparation| self.cluster.is_held(&start, preparation)) {
+                self.starts.held.push_back((self.cluster.now.mono + UPGRADE_WAIT, start));
                 continue;
             }
             match preparation.and_then(|preparation| self.prepare_steps(&start, preparation, &mut budget)) {
@@ -256,7 +245,7 @@ impl Engine {
                 Err(refusal) => self.cannot_start(start, refusal, out),
             }
         }
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let due = self.starts.sending.iter_mut().filter_map(|(number, sending)| {
             sending.due.take_if(|due| *due <= now)?;
             sending.tries += 1;
@@ -281,43 +270,32 @@ impl Engine {
         let known = Deployed { engine: self, top: workflow.name.as_str(), grant: start.grant.as_ref() };
         let Flat { mut steps, scopes } = flat(&workflow, &known).map_err(invalid)?;
         if !matches!(start.client, Client::Check(_)) {
-            steps.iter_mut().try_for_each(|(step, _)| self.empower(step, &workflow.name, &start.new.text))?;
+            steps.iter_mut().try_for_each(|(step, _)| self.cluster.empower(step, &workflow.name, &start.new.text))?;
         }
-        if self.values().follows_0_12() {
+        if self.cluster.values().follows_0_12() {
             steps.iter_mut().for_each(|(step, _)| omit_hidden_artifacts(step));
         }
         start.new.scopes = scopes;
-        let is_stored = |archive: Archive| self.known.holders(&archive.hash).any(|node| self.is_up(node));
+        let is_stored =
+            |archive: Archive| self.cluster.reports.holders(&archive.hash).any(|node| self.cluster.is_up(node));
         let reused = start.before.as_ref().map(|before| reusable_steps(&steps, before, &is_stored)).unwrap_or_default();
         let reused = reused.into_iter().chain(std::iter::repeat(false));
         let rest = steps.into_iter().zip(reused).map(|((step, scope), is_reused)| (step, scope, is_reused)).collect();
         Ok(Preparation { rest, steps: Vec::new(), images: BTreeMap::new() })
     }
 
-    /// Whether a run waits for the upgrade of the ledger: because the upgrade is imminent, or because the run has a
-    /// group, `fail-fast` or approvers.
-    fn is_held(&self, start: &Start, preparation: &Preparation) -> bool {
-        let has_rule = |work: &Work| matches!(work, Work::Approval(approval) if approval.rule.is_some());
-        let mut steps = preparation.rest.iter().map(|(step, ..)| step);
-        !self.runs.runner().is_upgraded()
-            && !matches!(start.client, Client::Check(_))
-            && (self.awaits_upgrade()
-                || start.new.group.is_some()
-                || steps.any(|step| step.link.is_fail_fast || has_rule(&step.work)))
-    }
-
     /// Continues the held starts if the ledger's rules have changed, and refuses those that have waited too long.
     fn release_starts(&mut self, out: &mut Out) {
         // A start that still has to wait is held again, so this must not repeat in every turn.
-        let rules = (self.runs.runner().rules(), self.awaits_upgrade());
+        let rules = (self.cluster.runs.runner().rules(), self.cluster.awaits_upgrade());
         if std::mem::replace(&mut self.starts.rules, rules) != rules {
             while let Some((_, start)) = self.starts.held.pop_back() {
                 self.starts.queued.push_front((start, None));
             }
         }
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         while let Some((_, start)) = self.starts.held.pop_front_if(|(until, _)| *until <= now) {
-            let text = match self.awaits_upgrade() {
+            let text = match self.cluster.awaits_upgrade() {
                 true => "the run was not started: the ledger does not respond",
                 false => "`concurrency`, `fail-fast` and approval rules need a ledger that all members have upgraded",
             };
@@ -333,7 +311,7 @@ impl Engine {
         mut so_far: Preparation,
         budget: &mut usize,
     ) -> Result<Preparation, Refusal> {
-        let is_upgraded = self.runs.runner().is_upgraded();
+        let is_upgraded = self.cluster.runs.runner().is_upgraded();
         while let Some((step, scope, is_reused)) = so_far.rest.pop_front() {
             let reused = start.before.as_ref().and_then(|before| before.steps.get(so_far.steps.len()));
             let mut prepared = assembly::new_step(&step, scope, reused.filter(|_| is_reused), None);
@@ -344,8 +322,8 @@ impl Engine {
                     let images = match &spec.container.image {
                         // The deploy that follows a check pulls the image.
                         Some(_) if matches!(start.client, Client::Check(_)) => Vec::new(),
-                        Some(reference) => self.images_of_step(spec, reference).map_err(in_step)?,
-                        None => self.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?,
+                        Some(reference) => self.cluster.images_of_step(spec, reference).map_err(in_step)?,
+                        None => self.cluster.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?,
                     };
                     let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
                     let job = self.prepare_job(submission, true).map_err(in_step)?;
@@ -368,34 +346,25 @@ impl Engine {
         Ok(so_far)
     }
 
-    /// The images of a step's stored program, for all platforms; empty if the step has none.
-    fn images_named(&self, name: &str, known: &mut BTreeMap<String, Vec<Image>>) -> Result<Vec<Image>, Refusal> {
-        if !name.is_empty() && !known.contains_key(name) {
-            let images = named(&self.stored_programs(), name).map_err(|error| invalid(error).hint(NOT_STORED))?;
-            known.insert(name.to_owned(), images);
-        }
-        Ok(known.get(name).cloned().unwrap_or_default())
-    }
-
     fn cannot_start(&mut self, mut start: Start, refusal: Refusal, out: &mut Out) {
         match start.client {
             Client::Request(_) | Client::Check(_) => self.end_start(start.client, Err(refusal), out),
             Client::Trigger(_) | Client::Slot(_) => {
                 // The record of a failure must not cancel other runs.
                 start.new.group = None;
-                let step = assembly::failed_start(refusal.message, self.now.wall);
+                let step = assembly::failed_start(refusal.message, self.cluster.now.wall);
                 self.send_run(start, vec![step]);
             }
         }
     }
 
     fn send_run(&mut self, Start { mut new, client, .. }: Start, mut steps: Vec<WorkflowRunStep>) {
-        let is_upgraded = self.runs.runner().is_upgraded();
+        let is_upgraded = self.cluster.runs.runner().is_upgraded();
         if !is_upgraded {
             new.downgrade();
             steps.iter_mut().for_each(|step| step.title = None);
         }
-        if self.values().follows_0_12() {
+        if self.cluster.values().follows_0_12() {
             approval::exempt_always(&mut steps, &new.scopes);
         }
         approval::guard(&mut steps, &new.scopes, is_upgraded);
@@ -404,12 +373,12 @@ impl Engine {
         self.starts.count += 1;
         self.starts
             .sending
-            .insert(self.starts.count, Sending { id, client, commands, tries: 0, due: Some(self.now.mono) });
+            .insert(self.starts.count, Sending { id, client, commands, tries: 0, due: Some(self.cluster.now.mono) });
     }
 
     pub(crate) fn start_answered(&mut self, number: u64, answer: Answer, out: &mut Out) {
         let Some(mut sending) = self.starts.sending.remove(&number) else { return };
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let outcome = match answer {
             // The request was made before, or an earlier slot is still running.
             Answer::Applied { reply: Reply::Submitted(ids), .. } if ids != [RunId(sending.id.0)] => {
@@ -424,7 +393,7 @@ impl Engine {
             }
             _ if let Client::Slot(attempt) = sending.client => {
                 sending.due = Some(now + SEND_AGAIN);
-                let is_over = self.runs.runner().permit(now, &attempt) == Permit::Gone;
+                let is_over = self.cluster.runs.runner().permit(now, &attempt) == Permit::Gone;
                 is_over.then(|| Err(refused(&CommandError::PassedOver)))
             }
             Answer::Unknown if sending.tries < TRIES_MAX => {
@@ -448,9 +417,47 @@ impl Engine {
                 out.answer(id, outcome.map(Response::WorkflowStarted));
             }
             Client::Slot(attempt) => {
-                self.runs.workflow_started(self.now, attempt, outcome.map(drop).map_err(|refusal| refusal.message));
+                self.cluster.runs.workflow_started(
+                    self.cluster.now,
+                    attempt,
+                    outcome.map(drop).map_err(|refusal| refusal.message),
+                );
             }
         }
+    }
+}
+
+impl ClusterState {
+    /// The permissions with which a workflow was deployed; `None` means all rights.
+    fn grant_of(&self, workflow: &str) -> Option<&Grant> {
+        Some(&self.workflows.get(&ServiceName::new(workflow).ok()?)?.file.deployer.as_ref()?.grant)
+    }
+
+    fn new_run(&self, id: WorkflowRunId, name: &ServiceName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
+        let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
+        let file = &self.workflows.get(name).ok_or_else(missing)?.file;
+        Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
+    }
+
+    /// Whether a run waits for the upgrade of the ledger: because the upgrade is imminent, or because the run has a
+    /// group, `fail-fast` or approvers.
+    fn is_held(&self, start: &Start, preparation: &Preparation) -> bool {
+        let has_rule = |work: &Work| matches!(work, Work::Approval(approval) if approval.rule.is_some());
+        let mut steps = preparation.rest.iter().map(|(step, ..)| step);
+        !self.runs.runner().is_upgraded()
+            && !matches!(start.client, Client::Check(_))
+            && (self.awaits_upgrade()
+                || start.new.group.is_some()
+                || steps.any(|step| step.link.is_fail_fast || has_rule(&step.work)))
+    }
+
+    /// The images of a step's stored program, for all platforms; empty if the step has none.
+    fn images_named(&self, name: &str, known: &mut BTreeMap<String, Vec<Image>>) -> Result<Vec<Image>, Refusal> {
+        if !name.is_empty() && !known.contains_key(name) {
+            let images = named(&self.stored_programs(), name).map_err(|error| invalid(error).hint(NOT_STORED))?;
+            known.insert(name.to_owned(), images);
+        }
+        Ok(known.get(name).cloned().unwrap_or_default())
     }
 }
 

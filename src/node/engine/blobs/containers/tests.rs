@@ -47,8 +47,8 @@ fn needed(node: &Node, layer: u8) -> bool {
 fn a_tag_is_resolved_once_unless_it_is_latest_or_was_loaded() {
     let mut node = Node::founder();
     let find = |node: &Node, reference: &str, user: &str, refresh| {
-        let pinned = node.engine.pinned_images(&name(user), false);
-        node.engine.find_image(&reference.parse().unwrap(), pinned, refresh).pop()
+        let pinned = node.engine.cluster.pinned_images(&name(user), false);
+        node.engine.cluster.find_image(&reference.parse().unwrap(), pinned, refresh).pop()
     };
     let [pinned, pulled, loaded] = [1, 2, 3].map(|layer| pull(&mut node, "app:1", &[layer]));
     deploy(&mut node, "image: 'app:1'", &pinned).unwrap();
@@ -92,7 +92,7 @@ fn new_content_under_the_same_name_is_a_new_revision() {
         let Ok(Response::Revised { revision, changed }) = deploy(&mut node, "image: 'app:1'", &image) else { panic!() };
         assert_eq!((revision, changed), expected);
     }
-    let history = &node.engine.services.get(&name("web")).unwrap().history;
+    let history = &node.engine.cluster.services.get(&name("web")).unwrap().history;
     assert_ne!(history[0].launch_hash, history[1].launch_hash);
 }
 
@@ -151,7 +151,7 @@ fn a_workflow_keeps_the_images_of_its_steps() {
     };
     assert!(put(Vec::new()).unwrap_err().message.contains("not those of the workflow's steps"));
     put(vec![image.clone()]).unwrap();
-    let pinned = |is_workflow| node.engine.pinned_images(&name("ci"), is_workflow);
+    let pinned = |is_workflow| node.engine.cluster.pinned_images(&name("ci"), is_workflow);
     assert_eq!((pinned(true), pinned(false)), (Some(&[image][..]), None), "a service `ci` has its own digests");
     node.request(Request::PauseWorkflow { name: name("ci"), is_paused: true }).unwrap();
     assert!(needed(&node, 10));
@@ -167,7 +167,7 @@ fn an_image_stays_unpacked_until_the_last_run_of_a_deleted_service_has_ended() {
     let run = node.obey()[0].run;
     node.request(Request::Delete { service: name("web"), keep_data: false }).unwrap();
     node.request(Request::Release { which: Release::Image("app:1".parse().unwrap()), dry_run: false }).unwrap();
-    node.engine.demand.change_jobs(BlobChanges { is_whole: true, blobs: Default::default() });
+    node.engine.cluster.demand.change_jobs(BlobChanges { is_whole: true, blobs: Default::default() });
     let is_swept = |node: &mut Node| {
         node.wait(Duration::from_secs(20 * 60));
         node.request(Request::CleanStore(Cleanup { all: true, ..Cleanup::default() })).unwrap();
@@ -182,9 +182,9 @@ fn an_image_stays_unpacked_until_the_last_run_of_a_deleted_service_has_ended() {
 fn an_older_node_is_kept_away_from_stored_images_and_earlier_revisions() {
     let (mut a, b) = two_nodes();
     let image = pull(&mut a, "app:1", &[10]);
-    assert!(a.engine.check_joining_version("0.12.1").is_ok());
+    assert!(a.engine.cluster.check_joining_version("0.12.1").is_ok());
     keep(&mut a, &image, true);
-    assert!(a.engine.check_joining_version("0.12.1").is_err());
+    assert!(a.engine.cluster.check_joining_version("0.12.1").is_err());
     deploy(&mut a, "image: 'app:1'", &image).unwrap();
     a.deploy("{name: web, tag: v2}").unwrap();
     hear_version(&mut a, &b, "0.12.1");

@@ -89,7 +89,7 @@ impl World {
     /// Starts a node from its disk.
     pub(super) fn start(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        let mut config = std::mem::replace(&mut host.node.engine, Node::founder().engine).config;
+        let mut config = std::mem::replace(&mut host.node.engine, Node::founder().engine).cluster.config;
         config.proxy.facts.https = host.has_ingress.then(|| "127.0.0.1:443".parse().unwrap());
         let node = &mut host.node;
         next_boot(&mut node.stored, self.now.wall).unwrap();
@@ -246,7 +246,7 @@ impl World {
         for (id, task) in std::mem::take(&mut host.tasks) {
             // The CA reaches every working proxy that has had time to learn of the order.
             let is_reached = |host: &&Host| {
-                let is_settled = self.now.wall.since(host.node.engine.started_at) > Duration::from_secs(2);
+                let is_settled = self.now.wall.since(host.node.engine.cluster.started_at) > Duration::from_secs(2);
                 host.is_up && host.has_ingress && !host.is_stuck && is_settled
             };
             let proxies: Vec<_> = self.hosts.iter().filter(is_reached).map(|host| &host.answered).collect();

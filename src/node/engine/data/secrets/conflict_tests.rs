@@ -83,7 +83,7 @@ fn a_late_encryption_of_the_losing_value_is_discarded() {
     let (mut a, mut b) = two_nodes();
     let name = SecretName::new("db").unwrap();
     // The loser is the node that re-encrypts this secret.
-    let is_first = score(&name, &a.engine.me) < score(&name, &b.engine.me);
+    let is_first = score(&name, &a.engine.cluster.me) < score(&name, &b.engine.cluster.me);
     let (loser, winner) = if is_first { (&mut a, &mut b) } else { (&mut b, &mut a) };
     set(loser, "db", "loser");
     loser.request(Request::RenewSecret { name: name.clone() }).unwrap();
@@ -95,7 +95,7 @@ fn a_late_encryption_of_the_losing_value_is_discarded() {
     let loser = if is_first { &mut a } else { &mut b };
     let next = sealings(loser);
     seal(loser, late.into_iter().chain(next).collect());
-    assert_eq!(loser.engine.secrets.of[&name].sealed, b"winner");
+    assert_eq!(loser.engine.cluster.secrets.of[&name].sealed, b"winner");
 }
 
 #[test]

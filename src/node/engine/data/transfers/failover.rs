@@ -69,7 +69,7 @@ impl Engine {
         let has_both =
             |it: &Service| it.wants_instances() && it.current.spec.singleton && it.current.spec.has_volumes();
         let Singletons { watched, permits, pauses } = &mut self.transfers.singletons;
-        if self.services.get(name).is_some_and(has_both) {
+        if self.cluster.services.get(name).is_some_and(has_both) {
             watched.insert(name.clone());
         } else if watched.remove(name) {
             permits.remove(name);
@@ -79,14 +79,14 @@ impl Engine {
 
     /// The fence of this node's lease, and the generation of the data that it knows to be current.
     fn credentials(&self, name: &ServiceName) -> Option<(Fence, u64)> {
-        let (_, fence) = self.lease_of(name)?;
+        let (_, fence) = self.cluster.lease_of(name)?;
         let switched = self.transfers.all.get(&only_instance(name)).and_then(|custody| custody.switched.as_ref());
         Some((fence, switched.map_or(0, |switched| switched.generation)))
     }
 
     /// Why this node must not start a singleton although it holds the lease.
     pub(super) fn lacks_start_permit(&self, service: &Service, node: &NodeKey) -> Option<Withheld> {
-        if *node != self.me || !service.current.spec.singleton || !self.runs.runner().is_upgraded() {
+        if *node != self.cluster.me || !service.current.spec.singleton || !self.cluster.runs.runner().is_upgraded() {
             return None;
         }
         let credentials = self.credentials(&service.name)?;
@@ -105,7 +105,7 @@ impl Engine {
             let known = self.transfers.singletons.permits.get(&name).filter(|(asked, _)| *asked == credentials);
             let is_outdated = match known.map(|(_, permit)| *permit) {
                 Some(Permit::Granted | Permit::Asked { .. }) => continue,
-                Some(Permit::Denied { retry_at, .. }) if retry_at > self.now.mono => {
+                Some(Permit::Denied { retry_at, .. }) if retry_at > self.cluster.now.mono => {
                     self.transfers.wake_at(retry_at);
                     continue;
                 }
@@ -113,12 +113,13 @@ impl Engine {
                 None => false,
             };
             // An earlier ledger has no generations, and its upgrade must not stop the instance.
-            if !self.runs.runner().is_upgraded() {
+            if !self.cluster.runs.runner().is_upgraded() {
                 self.transfers.singletons.permits.insert(name, (credentials, Permit::Granted));
                 continue;
             }
             // Without a failover, the instance would start on empty volumes.
             if self
+                .cluster
                 .services
                 .get(&name)
                 .is_some_and(|it| it.current.spec.failover.is_some() && self.lost_home(it).is_some())
@@ -140,7 +141,7 @@ impl Engine {
         *permit = match answer {
             Answer::Applied { reply: Reply::Generation(_), .. } => Permit::Granted,
             _ if is_outdated && bug!(GenerationIgnored) => Permit::Granted,
-            _ => Permit::Denied { is_outdated, retry_at: self.now.mono + ASK_AGAIN },
+            _ => Permit::Denied { is_outdated, retry_at: self.cluster.now.mono + ASK_AGAIN },
         };
         self.dirty.services.insert(name);
     }
@@ -150,7 +151,7 @@ impl Engine {
         let (instance, origin) = (only_instance(&service.name), service.current.revision.origin);
         let holders = self.holders_of(service, 0);
         if !holders.is_empty() {
-            return holders.first().copied().filter(|_| holders.iter().all(|node| self.is_lost(node)));
+            return holders.first().copied().filter(|_| holders.iter().all(|node| self.cluster.is_lost(node)));
         }
         // The reports of a removed node are gone, so only a transfer or a snapshot shows that it had the volumes.
         let last = self.transfers.all.get(&instance).and_then(|custody| custody.switched.as_ref());
@@ -164,7 +165,7 @@ impl Engine {
         // The node that a move leaves takes snapshots after the move has started.
         let snapshots = snapshots.filter(|(_, node)| last.is_none_or(|last| last.from != Some(*node)));
         let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max();
-        newest.map(|(_, node)| node).filter(|node| !self.cluster.is_member(node))
+        newest.map(|(_, node)| node).filter(|node| !self.cluster.nodes.is_member(node))
     }
 
     /// Whether a service would stay stopped, and not start empty, if the node with its volumes were removed.
@@ -178,14 +179,15 @@ impl Engine {
         let (spec, instance) = (&service.current.spec, only_instance(&service.name));
         // No user checks the result, so a snapshot without a pause counts only if the deployer has declared that safe.
         let is_consistent = |it: &Snapshot| {
-            !it.is_unpaused || self.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
+            !it.is_unpaused
+                || self.cluster.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
         };
         let sources = self.newest_sources_among(service, &instance, Some(lost), is_consistent);
         if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name)) {
             return Err(Blocked::NoSnapshot(missing.name.clone()));
         }
         let mut nodes = self.destinations(service, (0, Some(lost)), &sources);
-        nodes.retain(|node| self.name_of(node).is_some_and(|name| !excludes(spec, name)));
+        nodes.retain(|node| self.cluster.name_of(node).is_some_and(|name| !excludes(spec, name)));
         // The cause of a failure may be that node's disk.
         let latest = self.transfers.all.get(&instance).map(|custody| &custody.latest);
         let failed = latest.filter(|it| (it.kind, it.stage) == (Kind::Failover, Stage::Failed)).map(|it| it.to);
@@ -196,20 +198,22 @@ impl Engine {
     /// Whether a move has switched but not finished. Its source then has every write, which no snapshot may replace.
     pub(super) fn is_switching_move(&self, instance: &InstanceId) -> bool {
         let open = self.transfers.open(instance);
-        open.is_some_and(|it| (it.kind, it.stage) == (Kind::Move, Stage::Switched) && self.cluster.is_member(&it.to))
+        open.is_some_and(|it| {
+            (it.kind, it.stage) == (Kind::Move, Stage::Switched) && self.cluster.nodes.is_member(&it.to)
+        })
     }
 
     /// The lost node of a singleton, and when its failover is due.
     fn failover_due(&self, service: &Service) -> Option<(NodeKey, Mono)> {
         let after = Duration::from_secs(service.current.spec.failover?.after_seconds);
         let (lost, instance) = (self.lost_home(service)?, only_instance(&service.name));
-        let due = |node: &NodeKey| match self.cluster.is_member(node) {
-            true => self.cluster.down_since(node).map(|since| since + after),
+        let due = |node: &NodeKey| match self.cluster.nodes.is_member(node) {
+            true => self.cluster.nodes.down_since(node).map(|since| since + after),
             false => Some(Mono(0)),
         };
         let custody = self.transfers.all.get(&instance);
         let is_declined = |it: &Transfer| {
-            let since = self.cluster.is_member(&lost).then(|| self.cluster.status(&lost).1);
+            let since = self.cluster.nodes.is_member(&lost).then(|| self.cluster.nodes.status(&lost).1);
             (it.kind, it.stage, it.from) == (Kind::Failover, Stage::Cancelled, Some(lost))
                 && since.is_none_or(|since| it.started >= since)
         };
@@ -223,22 +227,22 @@ impl Engine {
 
     /// Requests a generation for each failover that is due and has this node as its destination.
     pub(super) fn settle_failovers(&mut self, out: &mut Out) {
-        let services = self.transfers.singletons.watched.iter().filter_map(|name| self.services.get(name));
+        let services = self.transfers.singletons.watched.iter().filter_map(|name| self.cluster.services.get(name));
         let due: Vec<_> = services.filter_map(|it| Some((it.name.clone(), self.failover_due(it)?))).collect();
         for (name, (lost, due)) in due {
-            if due > self.now.mono {
+            if due > self.cluster.now.mono {
                 self.transfers.wake_at(due);
                 continue;
             }
-            let planned = self.services.get(&name).and_then(|service| self.plan_failover(service, lost).ok());
-            let Some((sources, to)) = planned.filter(|(_, to)| *to == self.me) else { continue };
+            let planned = self.cluster.services.get(&name).and_then(|service| self.plan_failover(service, lost).ok());
+            let Some((sources, to)) = planned.filter(|(_, to)| *to == self.cluster.me) else { continue };
             let (id, instance) = (self.new_transfer_id(), only_instance(&name));
-            let Some(service) = self.services.get(&name) else { continue };
-            let from = (Some(lost), self.name_of(&lost).cloned());
+            let Some(service) = self.cluster.services.get(&name) else { continue };
+            let from = (Some(lost), self.cluster.name_of(&lost).cloned());
             let transfer = self.new_transfer(service, &instance, (id, Kind::Failover), (from, to), sources);
             self.transfers.singletons.pauses.insert(name, None);
             // Without reports of volumes, any node may hold the lease. It waits for the failover.
-            let purpose = if self.cluster.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
+            let purpose = if self.cluster.nodes.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
             let command = (instance.clone(), transfer.generation - 1, purpose);
             self.call_generation(GenerationCall::Issue(None, instance, Box::new(transfer)), command, out);
         }
@@ -253,7 +257,7 @@ impl Engine {
             pause = FAIL_OVER_AGAIN;
         }
         if let Some(paused) = self.transfers.singletons.pauses.get_mut(&instance.service) {
-            *paused = Some(self.now.mono + pause);
+            *paused = Some(self.cluster.now.mono + pause);
         }
     }
 }

@@ -6,10 +6,10 @@ use narun_crdt::roster::HeldVolume;
 use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
 use narun_spec::{Place, Placement, RunMode, ServiceSpec};
 
-use crate::Engine;
 use crate::data::volumes::runs_once;
 use crate::services::Service;
 use crate::services::placement::{Assignment, Withheld};
+use crate::{ClusterState, Engine};
 
 /// Whether an index exists on at most one node. Named nodes and `all` number the instances of each node from 0.
 pub(super) fn is_unique(spec: &ServiceSpec) -> bool {
@@ -23,26 +23,10 @@ pub(super) fn excludes(spec: &ServiceSpec, node: &NodeName) -> bool {
 }
 
 impl Engine {
-    /// The last transfer that has switched the instance of this service to a node that is still a member.
-    fn switched<'a>(&self, service: &Service, custody: &'a Custody) -> Option<&'a Transfer> {
-        let applies = |it: &&Transfer| it.origin == service.current.revision.origin && self.cluster.is_member(&it.to);
-        custody.switched.as_ref().filter(|_| service.current.spec.has_volumes()).filter(applies)
-    }
-
-    /// The node to which a transfer has bound an instance. That node's report of the volumes may arrive later than the
-    /// transfer, so only their deletion ends the binding.
-    fn bound_by(&self, service: &Service, instance: &InstanceId, custody: &Custody) -> Option<NodeKey> {
-        let Transfer { to, stage, origin, .. } = self.switched(service, custody)?;
-        let there = self.known.volumes_on(to).iter();
-        let mut there = there.filter(|held| held.id.instance == *instance && held.id.origin == *origin).peekable();
-        let is_deleted = there.peek().is_some() && there.all(|held| self.settings.discarded(to).contains(held));
-        (*stage == Stage::Switched || (*stage == Stage::Done && !is_deleted && !bug!(GenerationIgnored))).then_some(*to)
-    }
-
     /// The indices of a service that transfers have bound, with their nodes.
     pub(crate) fn transferred<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (u32, NodeKey)> {
         let all = self.transfers.of_service(&service.name);
-        all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
+        all.filter_map(|(instance, custody)| Some((instance.index, self.cluster.bound_by(service, instance, custody)?)))
     }
 
     /// The record of a volume that a transfer has left behind.
@@ -60,10 +44,10 @@ impl Engine {
 
     /// The time under which this node must set a volume aside, if a transfer has replaced it.
     pub(crate) fn makes_way(&self, held: &HeldVolume) -> Option<Wall> {
-        if let Some(replaced) = self.replaced(&self.me, held) {
-            return Some(replaced.kept_as.unwrap_or(self.now.wall));
+        if let Some(replaced) = self.replaced(&self.cluster.me, held) {
+            return Some(replaced.kept_as.unwrap_or(self.cluster.now.wall));
         }
-        self.installing(&held.id.instance)?.displaced.contains(held).then_some(self.now.wall)
+        self.installing(&held.id.instance)?.displaced.contains(held).then_some(self.cluster.now.wall)
     }
 
     /// Why an instance must not run on a node for now, as far as its volumes are the cause.
@@ -79,13 +63,13 @@ impl Engine {
                 && (is_unique(spec) || it.to == *node || it.from == Some(*node))
         };
         let latest = Some(&custody.latest).filter(concerns);
-        let switched = self.switched(service, custody).filter(concerns);
-        let mut both = latest.filter(|it| self.cluster.is_member(&it.to)).into_iter().chain(switched);
+        let switched = self.cluster.switched(service, custody).filter(concerns);
+        let mut both = latest.filter(|it| self.cluster.nodes.is_member(&it.to)).into_iter().chain(switched);
         if let Some(transfer) = both.find(|it| it.stage.holds_instance()) {
             return Some(Withheld::Transfer(transfer.kind));
         }
         let is_own = |(holder, held): (&NodeKey, &HeldVolume)| holder == node && held.id.instance == instance;
-        let home = switched.and(self.bound_by(service, &instance, custody));
+        let home = switched.and(self.cluster.bound_by(service, &instance, custody));
         if latest.is_some_and(|it| (it.stage, it.kind) == (Stage::Failed, Kind::Restore))
             && home != Some(*node)
             && !self.volumes_of(service).any(is_own)
@@ -96,8 +80,8 @@ impl Engine {
             (&held.id.instance, held.id.origin) == (&instance, service.current.revision.origin)
                 && self.replaced(node, held).is_some()
         };
-        let has_replaced = self.known.volumes_on(node).iter().any(is_replaced);
-        match home.filter(|home| home != node).and_then(|home| self.name_of(&home)) {
+        let has_replaced = self.cluster.reports.volumes_on(node).iter().any(is_replaced);
+        match home.filter(|home| home != node).and_then(|home| self.cluster.name_of(&home)) {
             // If `nodes` names both, each has an instance of its own.
             Some(home) if is_unique(spec) || excludes(spec, home) || has_replaced => {
                 Some(Withheld::Moved(home.clone()))
@@ -108,7 +92,7 @@ impl Engine {
 
     /// Withholds the instances that must not run on their volumes for now.
     pub(crate) fn hold_for_volumes(&self, name: &ServiceName, assignments: &mut [Assignment]) {
-        let Some(service) = self.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
+        let Some(service) = self.cluster.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
         for Assignment { index, node, withheld, .. } in assignments {
             let Some(node) = node else { continue };
             let hold = self.volume_hold(service, *index, node);
@@ -118,11 +102,12 @@ impl Engine {
 
     /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.
     pub(crate) fn is_transferring(&self, instance: &InstanceId) -> bool {
-        let mut here = self.known.volumes_on(&self.me).iter().filter(|held| held.id.instance == *instance);
+        let mut here =
+            self.cluster.reports.volumes_on(&self.cluster.me).iter().filter(|held| held.id.instance == *instance);
         self.transfers
             .open(instance)
-            .is_some_and(|open| open.stage.holds_instance() && self.cluster.is_member(&open.to))
-            || here.any(|held| self.replaced(&self.me, held).is_some())
+            .is_some_and(|open| open.stage.holds_instance() && self.cluster.nodes.is_member(&open.to))
+            || here.any(|held| self.replaced(&self.cluster.me, held).is_some())
     }
 
     /// The instances that a restore or move is bringing to a node.
@@ -139,12 +124,31 @@ impl Engine {
 
     /// Why a run of a schedule cannot start on this node.
     pub(crate) fn schedule_hold(&self, instance: &InstanceId) -> Option<Withheld> {
-        let service = self.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
-        self.volume_hold(service, instance.index, &self.me)
+        let service =
+            self.cluster.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
+        self.volume_hold(service, instance.index, &self.cluster.me)
     }
 
     /// Whether an instance of a service is on its way to this node, which then fetches its binary.
     pub(crate) fn is_arriving(&self, name: &ServiceName) -> bool {
-        self.transfers.of_service(name).any(|(_, custody)| custody.open().is_some_and(|it| it.to == self.me))
+        self.transfers.of_service(name).any(|(_, custody)| custody.open().is_some_and(|it| it.to == self.cluster.me))
+    }
+}
+
+impl ClusterState {
+    /// The last transfer that has switched the instance of this service to a node that is still a member.
+    fn switched<'a>(&self, service: &Service, custody: &'a Custody) -> Option<&'a Transfer> {
+        let applies = |it: &&Transfer| it.origin == service.current.revision.origin && self.nodes.is_member(&it.to);
+        custody.switched.as_ref().filter(|_| service.current.spec.has_volumes()).filter(applies)
+    }
+
+    /// The node to which a transfer has bound an instance. That node's report of the volumes may arrive later than the
+    /// transfer, so only their deletion ends the binding.
+    fn bound_by(&self, service: &Service, instance: &InstanceId, custody: &Custody) -> Option<NodeKey> {
+        let Transfer { to, stage, origin, .. } = self.switched(service, custody)?;
+        let there = self.reports.volumes_on(to).iter();
+        let mut there = there.filter(|held| held.id.instance == *instance && held.id.origin == *origin).peekable();
+        let is_deleted = there.peek().is_some() && there.all(|held| self.node_settings.discarded(to).contains(held));
+        (*stage == Stage::Switched || (*stage == Stage::Done && !is_deleted && !bug!(GenerationIgnored))).then_some(*to)
     }
 }

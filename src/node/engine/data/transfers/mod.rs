@@ -126,7 +126,7 @@ impl Transfers {
 impl Engine {
     /// Applies a change of an instance's document.
     pub(crate) fn transfer_changed(&mut self, instance: InstanceId) {
-        match self.catalog.get(&DocKey::transfer(&instance)).and_then(|entry| Custody::read(entry.content())) {
+        match self.cluster.catalog.get(&DocKey::transfer(&instance)).and_then(|entry| Custody::read(entry.content())) {
             Some(custody) => drop(self.transfers.all.insert(instance.clone(), custody)),
             None => drop(self.transfers.all.remove(&instance)),
         }
@@ -138,7 +138,7 @@ impl Engine {
 
     /// Reads the stored documents.
     pub(crate) fn restore_transfers(&mut self) {
-        let instances: Vec<InstanceId> = self.catalog.iter().filter_map(|(key, _)| key.as_transfer()).collect();
+        let instances: Vec<InstanceId> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_transfer()).collect();
         instances.into_iter().for_each(|instance| self.transfer_changed(instance));
     }
 
@@ -146,7 +146,7 @@ impl Engine {
     pub(crate) fn settle_transfers(&mut self, out: &mut Out) -> bool {
         self.transfers.deadline = None;
         // A node that has just started may not know that its transfer was superseded.
-        if self.caught_up && self.instances.is_known() {
+        if self.cluster.caught_up && self.cluster.instances.is_known() {
             for instance in std::mem::take(&mut self.transfers.active) {
                 self.advance_transfer(&instance, out);
             }
@@ -159,12 +159,13 @@ impl Engine {
     fn write_transfer(&mut self, instance: &InstanceId, news: Custody, out: &mut Out) {
         let mut custody = self.transfers.all.get(instance).cloned().into_iter().fold(news, Custody::join);
         custody.replaced.retain(|Replaced { node, volume, kept_as }| {
-            let is_kept = || self.known.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
-            let is_there = self.known.volumes_on(node).contains(volume) || is_kept();
-            self.cluster.is_member(node) && (is_there || !self.is_up(node))
+            let is_kept =
+                || self.cluster.reports.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
+            let is_there = self.cluster.reports.volumes_on(node).contains(volume) || is_kept();
+            self.cluster.nodes.is_member(node) && (is_there || !self.cluster.is_up(node))
         });
         let key = DocKey::transfer(instance);
-        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |_| custody.encode());
+        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| custody.encode());
         self.document_changed(&key, out);
         self.spread_document(delta, out);
     }

@@ -116,7 +116,7 @@ impl Engine {
         answer: &LedgerAnswer,
         out: &mut Out,
     ) -> Answer {
-        let is_singleton = self.services.get(&instance.service).is_some_and(|it| it.current.spec.singleton);
+        let is_singleton = self.cluster.services.get(&instance.service).is_some_and(|it| it.current.spec.singleton);
         let generation = match answer {
             _ if self.transfers.generation(instance) >= planned.generation => return Err(busy(instance, "transfer")),
             LedgerAnswer::Applied { reply: Reply::Generation(generation), .. } => *generation,
@@ -148,7 +148,7 @@ impl Engine {
                 Ok(Response::Transfers(vec![view]))
             }
             Some(Transfer { stage: Stage::Switched, kind, to, .. }) => {
-                let to = self.shown(&to);
+                let to = self.cluster.shown(&to);
                 let text = format!("the {} has already switched `{instance}` to `{to}`", kind.word());
                 Err(Refusal::new(RefusalCode::Conflict, text)
                     .hint(format!("if that node is lost, `narun node remove {to}` returns to the previous volumes")))
@@ -159,8 +159,8 @@ impl Engine {
 
     /// The service of an instance for which a transfer can start.
     fn transferable(&self, instance: &InstanceId) -> Result<&Service, Refusal> {
-        self.all_know("restores and moves of volumes", Feature::Snapshots)?;
-        let service = self.existing(&instance.service)?;
+        self.cluster.all_know("restores and moves of volumes", Feature::Snapshots)?;
+        let service = self.cluster.existing(&instance.service)?;
         let spec = &service.current.spec;
         if !spec.has_volumes() {
             return Err(invalid(format!("`{}` has no volumes", service.name)));
@@ -175,7 +175,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, text));
         }
         // Another transfer can take over from a node that is lost, or that cannot put the volumes in place.
-        let is_advancing = |open: &&Transfer| self.is_up(&open.to) && open.reason.is_none();
+        let is_advancing = |open: &&Transfer| self.cluster.is_up(&open.to) && open.reason.is_none();
         match self.transfers.open(instance).filter(is_advancing) {
             Some(open) => Err(busy(instance, open.kind.word())),
             None => Ok(service),
@@ -191,10 +191,10 @@ impl Engine {
 
     fn current_place(&self, service: &Service, Places { instance, from, to }: &Places) -> Result<Current, Refusal> {
         let spec = &service.current.spec;
-        let by_name = |name: &NodeName| (self.cluster.by_name(name).map(|member| member.key), Some(name.clone()));
+        let by_name = |name: &NodeName| (self.cluster.nodes.by_name(name).map(|member| member.key), Some(name.clone()));
         if let Some(name) = from {
             let is_named = matches!(spec.placement, Placement::Named(_)) && !excludes(spec, name);
-            return if is_named { Ok(by_name(name)) } else { self.member(name).map(|_| by_name(name)) };
+            return if is_named { Ok(by_name(name)) } else { self.cluster.member(name).map(|_| by_name(name)) };
         }
         let mut holders = self.holders_of(service, instance.index);
         match &spec.placement {
@@ -204,7 +204,7 @@ impl Engine {
                 }
             }
             Placement::Cluster { .. } if holders.len() > 1 && service.is_spread() => {
-                let assignments = self.assignments.get(&service.name).into_iter().flatten();
+                let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
                 holders = assignments.filter(|it| it.index == instance.index).filter_map(|it| it.node).collect();
             }
             _ => {}
@@ -212,7 +212,7 @@ impl Engine {
         match to {
             Some(to) if !is_unique(spec) && !excludes(spec, to) => Ok(by_name(to)),
             _ if holders.len() == 1 || (holders.is_empty() && is_unique(spec)) => {
-                Ok((holders.first().copied(), holders.first().and_then(|node| self.name_of(node)).cloned()))
+                Ok((holders.first().copied(), holders.first().and_then(|node| self.cluster.name_of(node)).cloned()))
             }
             _ => Err(invalid(format!("several nodes can have an instance `{instance}`"))
                 .hint("`--from NODE` selects one of them")),
@@ -238,7 +238,7 @@ impl Engine {
                     .hint("`--node NAME` reports what a node lacks")
             });
         };
-        let node = self.member(name)?.key;
+        let node = self.cluster.member(name)?.key;
         let why = match !is_unique(spec) && !excludes(spec, name) {
             true => Some("it has an instance of its own".to_owned()),
             false if from_name.as_ref().is_none_or(|from| excludes(spec, from)) && excludes(spec, name) => {
@@ -265,7 +265,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, format!("`{instance}` has no volumes to move"))
                 .hint("volumes are created when the instance first starts; see `narun volume list`"));
         };
-        if !self.is_up(from) {
+        if !self.cluster.is_up(from) {
             let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
             return Err(Refusal::new(RefusalCode::Unavailable, text)
                 .hint(format!("`narun volume restore {instance}` starts from the newest snapshot instead")));
@@ -301,7 +301,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, text)
                 .hint("`narun volume snapshots` lists the snapshots of all services; `--snapshot ID` selects one"));
         }
-        let alive = current.0.filter(|from| self.is_up(from));
+        let alive = current.0.filter(|from| self.cluster.is_up(from));
         let to = match alive {
             Some(from) if places.to.is_none() || places.to == current.1 => from,
             _ => self.other_node(service, places, &current, &sources)?,
@@ -341,7 +341,7 @@ impl Engine {
             from,
             from_name,
             to,
-            started: self.now.wall,
+            started: self.cluster.now.wall,
             sources,
             boot: 0,
             displaced: Vec::new(),

@@ -13,11 +13,11 @@ use narun_spec::{Place, Placement};
 
 use super::holds::excludes;
 use super::{Staged, StagedVolume, StagingTask};
-use crate::Engine;
 use crate::effect::{Effect, VolumeChange};
 use crate::out::Out;
 use crate::requests::Draft;
 use crate::view::NodeStatus;
+use crate::{ClusterState, Engine};
 
 /// The cause recorded in the revision that changes `nodes` after a transfer.
 pub(crate) const MOVE: &str = "move";
@@ -95,12 +95,12 @@ impl Engine {
 
     /// The open transfer in which this node has a part.
     fn own_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
-        self.transfers.open(instance).filter(|it| it.to == self.me || it.from == Some(self.me))
+        self.transfers.open(instance).filter(|it| it.to == self.cluster.me || it.from == Some(self.cluster.me))
     }
 
     /// The transfer whose volumes this node must put in place, and has staged.
     pub(super) fn installing(&self, instance: &InstanceId) -> Option<&Transfer> {
-        let open = self.own_transfer(instance).filter(|it| it.stage == Stage::Switched && it.to == self.me)?;
+        let open = self.own_transfer(instance).filter(|it| it.stage == Stage::Switched && it.to == self.cluster.me)?;
         let staging = self.transfers.staging.get(instance)?;
         let is_staged = staging.transfer == open.id && staging.sources == open.sources;
         (is_staged && matches!(staging.progress, Progress::Complete(_))).then_some(open)
@@ -110,7 +110,7 @@ impl Engine {
     pub(crate) fn installations(&self) -> impl Iterator<Item = (VolumeId, VolumeChange)> {
         let open = self.transfers.staging.keys().filter_map(|instance| Some((instance, self.installing(instance)?)));
         let ids = open.flat_map(|(instance, open)| ids(instance, open));
-        let free = ids.filter(|id| self.known.volumes_on(&self.me).iter().all(|held| held.id != *id));
+        let free = ids.filter(|id| self.cluster.reports.volumes_on(&self.cluster.me).iter().all(|held| held.id != *id));
         free.map(|id| (id, VolumeChange::Install))
     }
 
@@ -121,16 +121,16 @@ impl Engine {
 
     fn step(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Step {
         let next = |stage| Transfer { stage, ..open.clone() };
-        let (is_source, is_destination) = (open.from == Some(self.me), open.to == self.me);
+        let (is_source, is_destination) = (open.from == Some(self.cluster.me), open.to == self.cluster.me);
         if open.stage < Stage::Switched {
             self.check_transfer(instance, open)?;
-            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && self.is_up(from)) {
-                let reason = Some(format!("`{}` has returned", self.shown(&from)));
+            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && self.cluster.is_up(from)) {
+                let reason = Some(format!("`{}` has returned", self.cluster.shown(&from)));
                 return Ok(Some(Transfer { reason, ..next(Stage::Cancelled) }));
             }
         }
-        let is_idle = !self.instances.is_active(&instance.service, instance.index)
-            && !self.runs.has_attempts(&instance.service)
+        let is_idle = !self.cluster.instances.is_active(&instance.service, instance.index)
+            && !self.cluster.runs.has_attempts(&instance.service)
             && self.volumes.is_current();
         let [first, last] = open.passes();
         Ok(match open.stage {
@@ -143,26 +143,27 @@ impl Engine {
                     volume: held.id.name,
                     snapshot: last,
                 };
-                let service = self.services.get(&instance.service).into_iter();
+                let service = self.cluster.services.get(&instance.service).into_iter();
                 let here = service.flat_map(|service| self.volumes_of(service));
-                let here = here.filter(|(node, held)| **node == self.me && held.id.instance == *instance);
+                let here = here.filter(|(node, held)| **node == self.cluster.me && held.id.instance == *instance);
                 let sources = here.map(|(_, held)| of(held.clone())).collect();
-                let loading = Transfer { sources, boot: self.boot, ..next(Stage::Loading) };
+                let loading = Transfer { sources, boot: self.cluster.boot, ..next(Stage::Loading) };
                 self.has_taken(instance, &loading, last)?.then_some(loading)
             }
             Stage::Loading if is_destination => (self.has_staged(instance, open, out)? && is_idle).then(|| {
-                let mut displaced = self.held_on(&self.me, instance, open.origin);
+                let mut displaced = self.cluster.held_on(&self.cluster.me, instance, open.origin);
                 displaced.retain(|held| !is_source || ids(instance, open).any(|id| id == held.id));
                 Transfer { displaced, ..next(Stage::Loaded) }
             }),
-            Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == self.boot {
+            Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == self.cluster.boot {
                 true => Some(next(Stage::Switched)),
                 // The instance may have run since the snapshot, after a failure that was not stored.
-                false => return Err(format!("`{}` has restarted", self.config.name)),
+                false => return Err(format!("`{}` has restarted", self.cluster.config.name)),
             },
             Stage::Loaded if open.kind != Kind::Move && is_destination => {
                 let runs = |from: &NodeKey| {
-                    let report = self.known.report(&instance.service, from).filter(|_| !self.is_lost(from));
+                    let report =
+                        self.cluster.reports.report(&instance.service, from).filter(|_| !self.cluster.is_lost(from));
                     report.is_some_and(|it| {
                         it.instances.iter().any(|one| one.index == instance.index && one.pid.is_some())
                     })
@@ -170,7 +171,7 @@ impl Engine {
                 (!open.from.as_ref().is_some_and(runs)).then(|| next(Stage::Switched))
             }
             Stage::Switched if is_destination => {
-                let here = self.held_on(&self.me, instance, open.origin);
+                let here = self.cluster.held_on(&self.cluster.me, instance, open.origin);
                 let is_installed = self.volumes.is_current()
                     && here.iter().all(|held| !open.displaced.contains(held))
                     && ids(instance, open).all(|id| here.iter().any(|held| held.id == id));
@@ -183,35 +184,26 @@ impl Engine {
         })
     }
 
-    /// Whether a node is known to be down, or is no member.
-    pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
-        self.is_gone(node) || self.cluster.status(node).0 == NodeStatus::Down
-    }
-
     /// Fails if a transfer has lost its purpose or a node that it needs.
     fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), String> {
-        let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
+        let service =
+            self.cluster.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
         let service = service.ok_or("the service was deleted")?;
         let needed = [Some(open.to), open.from.filter(|_| open.kind == Kind::Move)];
-        if let Some(lost) = needed.iter().flatten().find(|node| self.is_lost(node)) {
-            return Err(format!("`{}` is down", self.shown(lost)));
+        if let Some(lost) = needed.iter().flatten().find(|node| self.cluster.is_lost(node)) {
+            return Err(format!("`{}` is down", self.cluster.shown(lost)));
         }
-        let is_held = || self.holders_of(service, instance.index).contains(&self.me);
-        match open.kind == Kind::Move && open.from == Some(self.me) && !is_held() {
-            true => Err(format!("`{}` no longer has the current volumes", self.config.name)),
+        let is_held = || self.holders_of(service, instance.index).contains(&self.cluster.me);
+        match open.kind == Kind::Move && open.from == Some(self.cluster.me) && !is_held() {
+            true => Err(format!("`{}` no longer has the current volumes", self.cluster.config.name)),
             false => Ok(()),
         }
     }
 
-    fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {
-        let all = self.known.volumes_on(node).iter();
-        all.filter(|held| held.id.instance == *instance && held.id.origin == origin).cloned().collect()
-    }
-
     /// Takes a snapshot for a move. Returns true once the destination has it.
     fn has_taken(&mut self, instance: &InstanceId, open: &Transfer, id: SnapshotId) -> Result<bool, String> {
-        self.transfers.wake_at(self.now.mono + LOOK_EVERY);
-        match self.snapshot_state(&self.me, id) {
+        self.transfers.wake_at(self.cluster.now.mono + LOOK_EVERY);
+        match self.snapshot_state(&self.cluster.me, id) {
             Some(State::Complete) => Ok(true),
             Some(State::Failed(error)) => Err(error.clone()),
             Some(_) => Ok(false),
@@ -225,7 +217,7 @@ impl Engine {
 
     /// Unpacks a transfer's snapshots. Returns true once that has finished.
     fn has_staged(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Result<bool, String> {
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let waiting = |over| Progress::Waiting { until: now + KNOWN_WITHIN, over };
         let before = self.transfers.staging.remove(instance).filter(|staging| staging.transfer == open.id);
         let mut progress = match before.map(|staging| (staging.sources == open.sources, staging.progress)) {
@@ -272,7 +264,7 @@ impl Engine {
                 && *task == id
             {
                 *progress = match error {
-                    Some(error) => Progress::Failed { error, retry_at: self.now.mono + RETRY_AFTER },
+                    Some(error) => Progress::Failed { error, retry_at: self.cluster.now.mono + RETRY_AFTER },
                     None => Progress::Complete(std::mem::take(volumes)),
                 };
                 return;
@@ -282,27 +274,29 @@ impl Engine {
 
     /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay.
     fn left_behind(&self, instance: &InstanceId, done: &Transfer) -> BTreeSet<Replaced> {
-        let Some((from, service)) = done.from.filter(|from| *from != done.to).zip(self.services.get(&instance.service))
+        let Some((from, service)) =
+            done.from.filter(|from| *from != done.to).zip(self.cluster.services.get(&instance.service))
         else {
             return BTreeSet::new();
         };
-        let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
-        let kept_as = is_newer.then_some(self.now.wall);
+        let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.cluster.is_up(&from));
+        let kept_as = is_newer.then_some(self.cluster.now.wall);
         let volumes = self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance == *instance);
         volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
     }
 
     /// Replaces the source with this node in the service's `nodes`.
     fn follow_with_nodes(&mut self, instance: &InstanceId, done: &Transfer, out: &mut Out) {
-        let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == done.origin);
-        let Some(service) = service.filter(|it| excludes(&it.current.spec, &self.config.name)) else { return };
+        let service =
+            self.cluster.services.get(&instance.service).filter(|it| it.current.revision.origin == done.origin);
+        let Some(service) = service.filter(|it| excludes(&it.current.spec, &self.cluster.config.name)) else { return };
         let mut spec = (*service.current.spec).clone();
         let (Placement::Named(places), Some(from)) = (&mut spec.placement, &done.from_name) else { return };
         let Some(place) = places.iter_mut().find(|place| matches!(&place.node, Place::Node(name) if name == from))
         else {
             return;
         };
-        place.node = Place::Node(self.config.name.clone());
+        place.node = Place::Node(self.cluster.config.name.clone());
         let draft = Draft { stopped: service.current.revision.stopped, ..Draft::like(service, MOVE) };
         self.revise(&spec, draft, false, out);
     }
@@ -310,12 +304,24 @@ impl Engine {
     /// Frees an instance from this node once the volumes that a transfer has brought are gone.
     fn release_if_deleted(&mut self, instance: &InstanceId, out: &mut Out) {
         let switched = self.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
-        let Some(done) = switched.filter(|it| it.stage == Stage::Done && it.to == self.me) else { return };
+        let Some(done) = switched.filter(|it| it.stage == Stage::Done && it.to == self.cluster.me) else { return };
         if !self.volumes.is_current() {
             self.transfers.active.insert(instance.clone());
-        } else if self.held_on(&self.me, instance, done.origin).is_empty() {
+        } else if self.cluster.held_on(&self.cluster.me, instance, done.origin).is_empty() {
             self.write_transfer(instance, Custody::of(Transfer { stage: Stage::Released, ..done.clone() }), out);
         }
+    }
+}
+
+impl ClusterState {
+    /// Whether a node is known to be down, or is no member.
+    pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
+        self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down
+    }
+
+    fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {
+        let all = self.reports.volumes_on(node).iter();
+        all.filter(|held| held.id.instance == *instance && held.id.origin == origin).cloned().collect()
     }
 }
 

@@ -96,7 +96,7 @@ impl Attempts {
 impl Engine {
     /// Kills the attempts that have not started or stopped in time.
     pub(crate) fn kill_overdue_attempts(&mut self, out: &mut Out) {
-        let (now, runs) = (self.now, &mut self.runs);
+        let (now, runs) = (self.cluster.now, &mut self.cluster.runs);
         for (name, attempt) in &mut runs.attempts.all {
             let Phase::Handed(handed) = &mut attempt.phase else { continue };
             if handed.next_deadline().is_none_or(|at| at > now.mono) {

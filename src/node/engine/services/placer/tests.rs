@@ -94,13 +94,13 @@ impl Pair {
     /// How many processes each node has, on which both nodes agree.
     fn counts(&self) -> [usize; 2] {
         let (one, other) = (self.0.engine.view(), self.1.engine.view());
-        assert_eq!(self.0.engine.assignments, self.1.engine.assignments);
+        assert_eq!(self.0.engine.cluster.assignments, self.1.engine.cluster.assignments);
         assert_eq!((one.overlooked, other.overlooked), (0, 0));
         ["n1", "n2"].map(|node| one.instances.iter().filter(|it| it.node.as_str() == node && it.pid.is_some()).count())
     }
 
     fn rebalance(&mut self, dry_run: bool) -> Vec<Rebalanced> {
-        let services = self.0.engine.services.iter().map(|service| service.name.clone()).collect();
+        let services = self.0.engine.cluster.services.iter().map(|service| service.name.clone()).collect();
         match self.0.request(Request::Rebalance { services, dry_run }) {
             Ok(Response::Rebalanced(results)) => results,
             other => panic!("{other:?}"),
@@ -230,7 +230,7 @@ fn a_move_is_abandoned_if_the_new_instance_fails() {
 
 /// Makes a node report a version, as if it had been started with it.
 fn report_version(node: &mut Node, version: &str) {
-    node.engine.version = version.to_owned();
+    node.engine.cluster.version = version.to_owned();
     node.engine.dirty.cluster = true;
     node.input(Input::Tick);
 }
@@ -244,9 +244,9 @@ fn the_old_rule_holds_while_an_older_member_exists_and_the_switch_moves_nothing(
     a.deploy("{name: db, tag: v1, memoryMB: 8000, nodes: [{name: n2}]}").unwrap();
     for service in (0..8).map(|number| name(&format!("s{number}"))) {
         a.deploy(&format!("{{name: {service}, tag: v1, memoryMB: 500}}")).unwrap();
-        assert_eq!(a.engine.services.get(&service).unwrap().current.revision.places, None);
+        assert_eq!(a.engine.cluster.services.get(&service).unwrap().current.revision.places, None);
         let by_score = nodes.into_iter().max_by_key(|node| score(&service, 0, node));
-        assert_eq!(a.engine.assignments[&service][0].node, by_score);
+        assert_eq!(a.engine.cluster.assignments[&service][0].node, by_score);
     }
     let refused = a.request(Request::Rebalance { services: [name("s0")].into(), dry_run: true }).unwrap_err();
     assert!(refused.code == RefusalCode::Unavailable && refused.message.contains("`n2`"), "{refused:?}");

@@ -93,7 +93,7 @@ pub(crate) fn requested<'a>(service: &'a Service, run: &Run) -> Option<&'a Rev> 
 impl Engine {
     /// Reads the history for each `preDeploy` run that is waiting to start on this node.
     pub(crate) fn settle_permits(&mut self, waiting: Vec<(ServiceName, RunId, Trigger)>, out: &mut Out) {
-        let (now, PreDeploys { permits, asked, .. }) = (self.now.mono, &mut self.pre_deploys);
+        let (now, PreDeploys { permits, asked, .. }) = (self.cluster.now.mono, &mut self.pre_deploys);
         permits.claimed.retain(|claimed, _| waiting.iter().any(|(_, run, _)| run == claimed));
         for (name, run, trigger) in waiting {
             let Trigger::Asked(request) = trigger else { continue };
@@ -119,11 +119,11 @@ impl Engine {
         if bug!(PreDeployForAnyRequest) {
             return Permit::Run;
         }
-        let now = self.now.mono;
+        let now = self.cluster.now.mono;
         let Some(claimed) = self.pre_deploys.permits.claimed.get(&run.id) else {
             return Permit::Skip("no deploy requested it");
         };
-        let is_current = self.services.get(name).is_some_and(|service| requested(service, run).is_some());
+        let is_current = self.cluster.services.get(name).is_some_and(|service| requested(service, run).is_some());
         match claimed.earlier {
             Earlier::Succeeded => Permit::Skip("an earlier run has succeeded"),
             Earlier::NoneSucceeded if is_current => Permit::Run,

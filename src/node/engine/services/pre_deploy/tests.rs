@@ -53,7 +53,8 @@ fn a_failure_is_known_from_reports_alone() {
         // A node without an instance of the service never polls the ledger.
         let engine = &mut cluster.node.engine;
         let polled = std::mem::take(&mut engine.pre_deploys);
-        let has_failed = engine.has_pre_deploy_failed(engine.services.get(&ServiceName::new("web").unwrap()).unwrap());
+        let has_failed =
+            engine.has_pre_deploy_failed(engine.cluster.services.get(&ServiceName::new("web").unwrap()).unwrap());
         engine.pre_deploys = polled;
         has_failed
     };
@@ -101,7 +102,7 @@ fn request_run(cluster: &mut SoloCluster, request: Request) {
 }
 
 fn current_request(cluster: &SoloCluster) -> Request {
-    request(&cluster.node.engine.services.get(&name("web")).unwrap().current)
+    request(&cluster.node.engine.cluster.services.get(&name("web")).unwrap().current)
 }
 
 #[test]

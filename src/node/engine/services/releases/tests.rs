@@ -121,7 +121,10 @@ fn a_node_that_cannot_run_folders_cannot_join_a_cluster_that_has_one() {
 #[test]
 fn an_upload_outlasts_the_builds_of_the_other_parts() {
     let mut node = Node::founder();
-    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine
+        .cluster
+        .demand
+        .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     upload(&mut node, &[1, 10]);
     let mut swept_after = |hours: u64| {
         node.jump(Duration::from_secs(hours * 3_600));
@@ -134,7 +137,10 @@ fn an_upload_outlasts_the_builds_of_the_other_parts() {
 #[test]
 fn the_directory_of_a_release_is_removed_after_its_last_use() {
     let mut node = Node::founder();
-    node.engine.demand.change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
+    node.engine
+        .cluster
+        .demand
+        .change_jobs(narun_ledger_core::job::BlobChanges { is_whole: true, ..Default::default() });
     for blobs in [[1, 10], [2, 11]] {
         let image = upload(&mut node, &blobs);
         deploy(&mut node, "command: serve", &image).unwrap();

@@ -104,7 +104,7 @@ fn a_leaving_node_keeps_its_session_while_a_singleton_runs() {
     let mut solo = running();
     let mut out = Out::default();
     solo.node.engine.close_session(&mut out);
-    assert!(out.is_empty() && solo.node.engine.lease_of(&name("one")).is_some());
+    assert!(out.is_empty() && solo.node.engine.cluster.lease_of(&name("one")).is_some());
 }
 
 #[test]
@@ -132,14 +132,14 @@ fn what_an_earlier_boot_started_ends_before_this_one_has_a_session() {
         report: None,
         is_starting: false,
     };
-    let session = solo.machine.session_of(&solo.node.engine.me);
+    let session = solo.machine.session_of(&solo.node.engine.cluster.me);
     solo.node = Node::start_with(1, None, solo.node.stored.clone(), solo.node.now.mono.0, vec![kept]);
     solo.node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
     solo.wait(Duration::from_secs(1));
     assert_eq!(solo.killed, [plan.run]);
-    assert_eq!(solo.machine.session_of(&solo.node.engine.me), session, "the old one stands until it is missed");
+    assert_eq!(solo.machine.session_of(&solo.node.engine.cluster.me), session, "the old one stands until it is missed");
     solo.end(plan.run, 137);
     solo.wait(Duration::from_secs(4));
-    assert_ne!(solo.machine.session_of(&solo.node.engine.me), session);
+    assert_ne!(solo.machine.session_of(&solo.node.engine.cluster.me), session);
     assert_eq!(solo.launched.len(), 2);
 }

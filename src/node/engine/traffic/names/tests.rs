@@ -35,7 +35,7 @@ fn up(node: &mut Node, app: &str, parts: &[(&str, &str)]) {
         stopped: false,
         given: part.given,
     };
-    let before = node.engine.services.iter().filter(|service| app_of(&service.current) == Some(&app.name));
+    let before = node.engine.cluster.services.iter().filter(|service| app_of(&service.current) == Some(&app.name));
     let is_left_out = |name: &ServiceName| app.parts.iter().all(|part| part.spec.name != *name);
     let remove = before.map(|service| service.name.clone()).filter(is_left_out).collect();
     let (parts, tag) = (app.parts.iter().map(part).collect(), "v1".to_owned());
@@ -46,7 +46,8 @@ fn up(node: &mut Node, app: &str, parts: &[(&str, &str)]) {
 /// The names of other services that an instance of this service resolves, each with the service that it leads to.
 fn resolved(node: &Node, service: &str) -> Vec<String> {
     let (directory, instance) = (&node.engine.names.directory, InstanceId { service: name(service), index: 0 });
-    let network = own_network(&node.engine.services.get(&instance.service).unwrap().current, &instance).unwrap();
+    let network =
+        own_network(&node.engine.cluster.services.get(&instance.service).unwrap().current, &instance).unwrap();
     let owner = |address| directory.addresses.iter().find(|(_, own)| **own == address).unwrap().0;
     let others = directory.names(&instance.service, &network).others;
     others.into_iter().map(|(name, address)| format!("{name}={}", owner(address))).collect()
@@ -74,7 +75,7 @@ fn services_that_no_own_network_can_reach_have_no_name() {
     up(&mut node, "plain", &[("web", "network: host, connect: [mail]"), ("db", "network: host")]);
     assert!(emitted(&mut node).is_empty());
     up(&mut node, "alone", &[("web", "")]);
-    assert!(node.engine.services.iter().all(|service| !node.engine.is_named(&service.name)));
+    assert!(node.engine.cluster.services.iter().all(|service| !node.engine.is_named(&service.name)));
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn the_names_precede_the_first_launch_and_a_new_one_replaces_no_instance() {
 }
 
 fn set_root(node: &mut Node, is_root: bool) {
-    node.engine.config.capacity.is_root = is_root;
+    node.engine.cluster.config.capacity.is_root = is_root;
     // A change of the host's state makes the node publish its facts.
     node.input(Input::Host(HostState { is_disk_full: true, ..HostState::default() }));
     node.input(Input::Host(HostState::default()));
@@ -97,12 +98,15 @@ fn set_root(node: &mut Node, is_root: bool) {
 
 /// How many instances of a service are assigned to the node itself.
 fn assigned_here(node: &Node, service: &str) -> usize {
-    node.engine.assignments[&name(service)].iter().filter(|one| one.node == Some(node.engine.me)).count()
+    node.engine.cluster.assignments[&name(service)]
+        .iter()
+        .filter(|one| one.node == Some(node.engine.cluster.me))
+        .count()
 }
 
 fn has_note(node: &Node, service: &str) -> bool {
-    let current = &node.engine.services.get(&name(service)).unwrap().current;
-    node.engine.host_network_note(&current.spec, &current.revision.images, true).is_some()
+    let current = &node.engine.cluster.services.get(&name(service)).unwrap().current;
+    node.engine.cluster.host_network_note(&current.spec, &current.revision.images, true).is_some()
 }
 
 #[test]

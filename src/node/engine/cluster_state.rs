@@ -1,0 +1,88 @@
+//! What a node knows about its cluster and about itself. Pure.
+//!
+//! Components get a shared reference to this state. Only the engine changes it.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::time::{Now, Wall};
+use narun_crdt::access::TokenRule;
+use narun_crdt::catalog::Catalog;
+use narun_crdt::document::Actor;
+use narun_crdt::roster::Roster;
+
+use crate::EngineConfig;
+use crate::access::tokens::Tokens;
+use crate::apps::Apps;
+use crate::blobs::copies::Copies;
+use crate::blobs::demand::Demand;
+use crate::catalog::workflows::Workflows;
+use crate::cluster::Nodes;
+use crate::cluster::node_settings::NodeSettingsTable;
+use crate::cluster::reports::Reports;
+use crate::cluster::trust::TrustState;
+use crate::data::files::Files;
+use crate::data::secrets::Secrets;
+use crate::input::HostState;
+use crate::instances::Instances;
+use crate::readmodel::ReadModel;
+use crate::runs::Runs;
+use crate::runs::leases::Leases;
+use crate::services::Services;
+use crate::services::placement::{Assignment, Drain};
+use crate::services::placer::Placer;
+use crate::services::programs::Programs;
+use crate::settings::RunSettings;
+use crate::traffic::Traffic;
+
+pub(crate) struct ClusterState {
+    pub(crate) config: EngineConfig,
+    pub(crate) me: NodeKey,
+    /// The version of narun that this node runs.
+    pub(crate) version: String,
+    /// The boot counter of this process.
+    pub(crate) boot: u64,
+    pub(crate) now: Now,
+    pub(crate) started_at: Wall,
+    pub(crate) catalog: Catalog,
+    pub(crate) roster: Roster,
+    /// False until a starting node has learned what happened while it was down. Until then it starts nothing that
+    /// another node may have taken over.
+    pub(crate) caught_up: bool,
+    /// This node is shutting down with all its instances.
+    pub(crate) is_ending: bool,
+    /// The user whose request is being executed.
+    pub(crate) requester: Option<String>,
+    /// The health of this node's host.
+    pub(crate) host: HostState,
+    pub(crate) nodes: Nodes,
+    pub(crate) trust_state: TrustState,
+    pub(crate) reports: Reports,
+    pub(crate) services: Services,
+    pub(crate) apps: Apps,
+    pub(crate) files: Files,
+    pub(crate) secrets: Secrets,
+    pub(crate) settings: RunSettings,
+    pub(crate) node_settings: NodeSettingsTable,
+    /// The drain progress of each drained member.
+    pub(crate) drains: BTreeMap<NodeKey, Drain>,
+    pub(crate) assignments: BTreeMap<ServiceName, Vec<Assignment>>,
+    pub(crate) placer: Placer,
+    pub(crate) demand: Demand,
+    pub(crate) copies: Copies,
+    pub(crate) programs: Programs,
+    pub(crate) instances: Instances,
+    pub(crate) traffic: Traffic,
+    pub(crate) leases: Leases,
+    pub(crate) runs: Runs,
+    pub(crate) tokens: Tokens,
+    pub(crate) token_rules: BTreeMap<ServiceName, TokenRule>,
+    pub(crate) workflows: Workflows,
+    pub(crate) read_model: ReadModel,
+}
+
+impl ClusterState {
+    pub(crate) fn actor(&self) -> Actor {
+        Actor { key: self.me, boot: self.boot }
+    }
+}
