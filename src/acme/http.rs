@@ -3,19 +3,17 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::RETRY_AFTER;
 use hyper::{Request, StatusCode, Uri};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 
-use narun_client::web::Web;
-use narun_core::time::Wall;
+use narun_client::web::{Web, retry_after};
 use narun_crdt::certificate::Settings;
 
-use crate::{now, pem, wall};
+use crate::pem;
 
 /// If this variable is set, the node contacts no CA on another host. Tests set it.
 const LOOPBACK_ONLY: &str = "NARUN_ACME_LOOPBACK_ONLY";
@@ -66,7 +64,7 @@ impl Http {
         let response = self.web.request(Request::from_parts(head, body.to_bytes().into()), RESPONSE_LEN_MAX);
         let response = tokio::time::timeout(REQUEST_WITHIN, response).await.unwrap_or_else(|_| Err("timed out".into()));
         let (parts, body) = response.map_err(|error| format!("cannot reach `{host}`: {error}"))?.into_parts();
-        let retry_after = parts.headers.get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, now()));
+        let retry_after = retry_after(&parts.headers, SystemTime::now());
         self.set_last(Some(Last { status: parts.status, retry_after }));
         Ok(BytesResponse { parts, body: Box::new(body) })
     }
@@ -95,28 +93,9 @@ pub(crate) fn check_url(uri: &Uri, is_loopback_only: bool) -> Result<(), String>
     }
 }
 
-/// Parses a number of seconds or a date (RFC 9110, section 10.2.3).
-fn retry_after(text: &str, now: Wall) -> Option<Duration> {
-    let date = || Some(wall(chrono::DateTime::parse_from_rfc2822(text.trim()).ok()?.timestamp()).since(now));
-    text.trim().parse().ok().map(Duration::from_secs).or_else(date)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let now = "2030-01-01T00:00:00Z".parse().unwrap();
-        for (text, seconds) in [
-            (" 120", Some(120)),
-            ("Tue, 01 Jan 2030 01:00:00 GMT", Some(3_600)),
-            ("Fri, 31 Dec 1999 23:59:59 GMT", Some(0)),
-            ("soon", None),
-        ] {
-            assert_eq!(retry_after(text, now), seconds.map(Duration::from_secs), "{text}");
-        }
-    }
 
     #[test]
     fn only_https_is_used_and_only_on_loopback_if_asked() {

@@ -1,20 +1,29 @@
 //! Sends requests to servers that are not nodes, such as an OIDC issuer or a forge. A shell.
 //!
-//! The server needs a certificate from a CA that this host trusts. Redirects are not followed.
+//! The server needs a certificate from a CA that this host trusts. Redirects are not followed. If a name has IPv6 and
+//! IPv4 addresses, the second family is tried shortly after the first (RFC 8305). Requests to other hosts go through
+//! the HTTP proxy that `HTTPS_PROXY`, `HTTP_PROXY` or `ALL_PROXY` names, unless `NO_PROXY` lists the host.
 
+use std::error::Error;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::http::request::Builder;
-use hyper::{Request, Response, StatusCode, Uri};
+use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
+use tower_service::Service;
 
 use crate::{Sender, chain, empty, full, shake_hands};
 
@@ -29,22 +38,32 @@ pub enum WebError {
 
 /// Sends a `GET` request for JSON, optionally with a bearer token. The caller sets the time limit.
 pub async fn get(url: &str, bearer: Option<&str>, len_max: usize) -> Result<Bytes, String> {
-    let body = send(url, bearer, None).await.map_err(|error| error.to_string())?;
+    let body = send_json(url, bearer, None).await.map_err(|error| error.to_string())?;
     Ok(Limited::new(body, len_max).collect().await.map_err(|error| error.to_string())?.to_bytes())
 }
 
 /// Sends JSON in a `POST` request, and discards the response's body. The caller sets the time limit.
 pub async fn post(url: &str, bearer: &str, json: &serde_json::Value) -> Result<(), WebError> {
-    send(url, Some(bearer), Some(json.to_string())).await.map(drop)
+    send_json(url, Some(bearer), Some(json.to_string())).await.map(drop)
+}
+
+/// The pause that a response requests in `Retry-After`, as seconds or as a date (RFC 9110, section 10.2.3).
+pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until_date = || Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default());
+    text.parse().ok().map(Duration::from_secs).or_else(until_date)
 }
 
 /// A client that also trusts some CAs of the user's.
 #[derive(Clone)]
-pub struct Web(TlsConnector);
+pub struct Web {
+    tls: TlsConnector,
+    proxies: Arc<Matcher>,
+}
 
 impl Web {
     pub fn trusting(roots: Vec<CertificateDer<'static>>) -> Result<Self, String> {
-        connector(roots).map(Self)
+        Ok(Self { tls: connector(roots)?, proxies: Arc::new(Matcher::from_env()) })
     }
 
     /// Sends a request with an absolute URL, and returns the response whatever its status. The caller sets the time
@@ -57,15 +76,69 @@ impl Web {
 
     /// Like [`request`](Self::request), but returns before the body has arrived.
     pub async fn stream(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, String> {
+        self.send(request).await.map_err(|error| error.to_string())
+    }
+
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, WebError> {
         let (head, body) = request.into_parts();
-        let (mut sender, request) = open(&head.uri, || Ok(self.0.clone())).await.map_err(|error| error.to_string())?;
-        let mut request = request.method(head.method).body(full(body)).map_err(|error| chain(&error))?;
+        let (mut sender, request) = self.open(&head.uri).await?;
+        let mut request = request.method(head.method).body(full(body)).map_err(failed)?;
         request.headers_mut().extend(head.headers);
-        sender.send_request(request).await.map_err(|error| chain(&error))
+        sender.send_request(request).await.map_err(failed)
+    }
+
+    /// Connects to the server of a URL or to its proxy, and starts a request for it.
+    async fn open(&self, uri: &Uri) -> Result<(Sender, Builder), WebError> {
+        let (Some(authority), Some(scheme @ ("http" | "https"))) = (uri.authority(), uri.scheme_str()) else {
+            return Err(invalid());
+        };
+        let request = Request::builder()
+            .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
+            .header(HOST, authority.as_str())
+            .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")));
+        let Some(proxy) = self.proxy_for(uri) else { return Ok((self.connect(uri).await?, request)) };
+        let of_proxy =
+            |error| WebError::NoResponse(format!("the proxy `{}` has failed: {error}", host_of(proxy.uri())));
+        let sender = self.connect(proxy.uri()).await.map_err(of_proxy)?;
+        if scheme == "http" {
+            return Ok((sender, authorized(request.uri(uri), &proxy)));
+        }
+        let tunnel = tunnel(sender, uri, &proxy).await.map_err(of_proxy)?;
+        Ok((self.shake_hands_securely(uri, tunnel).await?, request))
+    }
+
+    /// A proxy on another host could not reach this host's loopback interface. SOCKS proxies are ignored.
+    fn proxy_for(&self, uri: &Uri) -> Option<Intercept> {
+        let host = host_of(uri);
+        let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+        self.proxies
+            .intercept(uri)
+            .filter(|proxy| !is_loopback && matches!(proxy.uri().scheme_str(), Some("http" | "https")))
+    }
+
+    async fn connect(&self, uri: &Uri) -> Result<Sender, WebError> {
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        // The outer error names only the step.
+        let cause = |error: &dyn Error| WebError::NoResponse(chain(error.source().unwrap_or(error)));
+        let stream = connector.call(uri.clone()).await.map_err(|error| cause(&error))?.into_inner();
+        match uri.scheme_str() {
+            Some("https") => self.shake_hands_securely(uri, stream).await,
+            _ => shake_hands(stream).await.map_err(failed),
+        }
+    }
+
+    async fn shake_hands_securely(
+        &self,
+        uri: &Uri,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Result<Sender, WebError> {
+        let name = ServerName::try_from(host_of(uri).to_owned()).map_err(failed)?;
+        shake_hands(self.tls.connect(name, stream).await.map_err(failed)?).await.map_err(failed)
     }
 }
 
-fn failed(error: impl std::error::Error) -> WebError {
+fn failed(error: impl Error) -> WebError {
     WebError::NoResponse(chain(&error))
 }
 
@@ -73,44 +146,41 @@ fn invalid() -> WebError {
     WebError::NoResponse("invalid URL".to_owned())
 }
 
-/// Connects to the server of a URL, and starts a request for it.
-async fn open(uri: &Uri, tls: impl FnOnce() -> Result<TlsConnector, String>) -> Result<(Sender, Builder), WebError> {
-    let (Some(authority), Some(scheme @ ("http" | "https"))) = (uri.authority(), uri.scheme_str()) else {
-        return Err(invalid());
-    };
-    let (host, is_plain) = (authority.host().trim_matches(['[', ']']), scheme == "http");
-    let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-    let stream = TcpStream::connect((host, port)).await.map_err(failed)?;
-    let sender = match is_plain {
-        true => shake_hands(stream).await,
-        false => {
-            let name = ServerName::try_from(host.to_owned()).map_err(failed)?;
-            shake_hands(tls().map_err(WebError::NoResponse)?.connect(name, stream).await.map_err(failed)?).await
-        }
-    };
-    let request = Request::builder()
-        .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
-        .header(HOST, authority.as_str())
-        .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")));
-    Ok((sender.map_err(failed)?, request))
+fn host_of(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-async fn send(url: &str, bearer: Option<&str>, json: Option<String>) -> Result<Incoming, WebError> {
-    let uri: Uri = url.parse().map_err(|_| invalid())?;
-    let (mut sender, request) = open(&uri, || connector(Vec::new())).await?;
-    let mut request = request.header(ACCEPT, "application/json");
+fn authorized(request: Builder, proxy: &Intercept) -> Builder {
+    proxy.basic_auth().into_iter().fold(request, |request, value| request.header(PROXY_AUTHORIZATION, value))
+}
+
+/// Asks a proxy for a connection to the server of an HTTPS URL.
+async fn tunnel(
+    mut sender: Sender,
+    uri: &Uri,
+    proxy: &Intercept,
+) -> Result<TokioIo<hyper::upgrade::Upgraded>, WebError> {
+    let target = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+    let request = authorized(Request::connect(&target).header(HOST, &target), proxy).body(empty()).map_err(failed)?;
+    let response = successful(sender.send_request(request).await.map_err(failed)?)?;
+    hyper::upgrade::on(response).await.map(TokioIo::new).map_err(failed)
+}
+
+fn successful(response: Response<Incoming>) -> Result<Response<Incoming>, WebError> {
+    if response.status().is_success() { Ok(response) } else { Err(WebError::Status(response.status())) }
+}
+
+async fn send_json(url: &str, bearer: Option<&str>, json: Option<String>) -> Result<Incoming, WebError> {
+    let mut request = Request::get(url.parse::<Uri>().map_err(|_| invalid())?).header(ACCEPT, "application/json");
     if let Some(bearer) = bearer {
         request = request.header(AUTHORIZATION, format!("Bearer {bearer}"));
     }
-    let request = match json {
-        Some(json) => request.method("POST").header(CONTENT_TYPE, "application/json").body(full(json.into_bytes())),
-        None => request.body(empty()),
-    };
-    let response = sender.send_request(request.map_err(failed)?).await.map_err(failed)?;
-    match response.status().is_success() {
-        true => Ok(response.into_body()),
-        false => Err(WebError::Status(response.status())),
+    if json.is_some() {
+        request = request.method("POST").header(CONTENT_TYPE, "application/json");
     }
+    let request = request.body(json.unwrap_or_default().into_bytes()).map_err(failed)?;
+    let web = Web::trusting(Vec::new()).map_err(WebError::NoResponse)?;
+    Ok(successful(web.send(request).await?)?.into_body())
 }
 
 /// The CAs that this host trusts.
@@ -126,4 +196,83 @@ fn connector(extra: Vec<CertificateDer<'static>>) -> Result<TlsConnector, String
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(|error| chain(&error))?;
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn through(proxy: &str) -> Web {
+        let proxies = Arc::new(Matcher::builder().all(proxy).no("direct.invalid").build());
+        Web { tls: connector(Vec::new()).unwrap(), proxies }
+    }
+
+    /// Sends a request through a proxy that responds with this status. Returns the result, the head of the request that
+    /// the proxy has received, and the first byte after its response.
+    async fn proxied(url: &str, status: u16) -> (Result<StatusCode, WebError>, String, Option<u8>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let web = through(&format!("http://user:word@{}", listener.local_addr().unwrap()));
+        let proxy = async {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while !head.ends_with("\r\n\r\n") {
+                assert!(stream.read_line(&mut head).await.unwrap() > 0);
+            }
+            stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await.unwrap();
+            (head.to_lowercase(), stream.read_u8().await.ok())
+        };
+        let client = async { web.send(Request::get(url).body(Vec::new()).unwrap()).await.map(|it| it.status()) };
+        let (result, (head, next)) = tokio::join!(client, proxy);
+        (result, head, next)
+    }
+
+    #[tokio::test]
+    async fn a_plain_request_is_sent_to_the_proxy_with_its_whole_url() {
+        let (result, head, _) = proxied("http://hooks.invalid/a?b", 204).await;
+        assert_eq!(result.unwrap(), StatusCode::NO_CONTENT);
+        assert!(
+            head.starts_with("get http://hooks.invalid/a?b http/1.1") && head.contains("proxy-authorization: basic")
+        );
+    }
+
+    #[tokio::test]
+    async fn tls_starts_inside_a_tunnel() {
+        const TLS_HANDSHAKE: u8 = 22;
+        let (_, head, next) = proxied("https://ca.invalid/directory", 200).await;
+        assert!(head.starts_with("connect ca.invalid:443 http/1.1") && head.contains("proxy-authorization: basic"));
+        assert_eq!(next, Some(TLS_HANDSHAKE));
+    }
+
+    #[tokio::test]
+    async fn a_refused_tunnel_is_not_the_response_of_the_server() {
+        let (result, _, next) = proxied("https://ca.invalid/directory", 407).await;
+        assert!(matches!(result, Err(WebError::NoResponse(text)) if text.contains("407") && !text.contains("word")));
+        assert_eq!(next, None);
+    }
+
+    #[test]
+    fn loopback_and_listed_hosts_bypass_the_proxy() {
+        let is_proxied = |proxy: &str, url: &str| through(proxy).proxy_for(&url.parse().unwrap()).is_some();
+        for url in ["http://localhost:4318/", "https://127.0.0.1/", "https://[::1]/", "https://direct.invalid/"] {
+            assert!(!is_proxied("proxy.invalid:3128", url), "{url}");
+        }
+        assert!(is_proxied("proxy.invalid:3128", "https://ca.invalid/"));
+        assert!(!is_proxied("socks5://proxy.invalid", "https://ca.invalid/"));
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let now = httpdate::parse_http_date("Tue, 01 Jan 2030 00:00:00 GMT").unwrap();
+        for (text, seconds) in [
+            (" 120", Some(120)),
+            ("Tue, 01 Jan 2030 01:00:00 GMT", Some(3_600)),
+            ("Fri, 31 Dec 1999 23:59:59 GMT", Some(0)),
+            ("soon", None),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]);
+            assert_eq!(retry_after(&headers, now), seconds.map(Duration::from_secs), "{text}");
+        }
+    }
 }

@@ -1,14 +1,14 @@
 //! Sends a message as a webhook, to a chat or to ntfy, or sends a heartbeat. Shell, with pure requests.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use data_encoding::BASE64;
 use hyper::Request;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use ring::hmac;
 use serde_json::{Value, json};
 
-use narun_client::web::Web;
+use narun_client::web::{Web, retry_after};
 use narun_crdt::notification::{DeliveryError, Format, Message, Notice, State};
 
 use crate::address::{Address, credentials};
@@ -37,9 +37,9 @@ pub(crate) async fn send(format: Format, address: &Address, message: &Message) -
     if status.is_success() {
         return Ok(());
     }
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
+    let retry_after = retry_after(response.headers(), SystemTime::now());
     let note = if status.is_redirection() { "; narun follows no redirects" } else { "" };
-    Err(DeliveryError { message: format!("HTTP status {status}{note}"), retry_after: seconds.map(Duration::from_secs) })
+    Err(DeliveryError { message: format!("HTTP status {status}{note}"), retry_after })
 }
 
 /// Builds the request. `now` is the Unix time.

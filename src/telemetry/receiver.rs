@@ -4,16 +4,16 @@
 
 use std::io::Write;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::{Request, StatusCode};
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
-use narun_client::web::Web;
+use narun_client::web::{Web, retry_after};
 use narun_engine::settings::otlp::{Signal, parse_headers};
 use narun_engine::settings::{Setting, SettingsView};
 use narun_node::host_watch::ProblemSlot;
@@ -160,8 +160,7 @@ impl Receiver {
         if head.status.is_success() {
             return Ok(Response::decode(body).map_or(0, |response| response.partial_success.rejected));
         }
-        let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
-        let retry_after = seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
+        let retry_after = retry_after(&head.headers, SystemTime::now()).map(|pause| pause.min(RETRY_AFTER_MAX));
         Err(Failure::Status { status: head.status, retry_after })
     }
 
