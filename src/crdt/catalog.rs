@@ -12,6 +12,7 @@ use automerge::ChangeHash;
 use narun_core::ids::{BlobHash, FileName, NodeKey, SecretName, ServiceName};
 use narun_core::time::Wall;
 
+use crate::doc_kind::DocKind;
 use crate::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
 use crate::tree::{HashTree, Version};
 use crate::trust::Statement;
@@ -85,23 +86,9 @@ impl DocKey {
         Self("setting/acme".into())
     }
 
-    /// The host's ID, if this is the key of a certificate.
-    pub fn as_certificate(&self) -> Option<&str> {
-        self.0.strip_prefix("certificate/")
-    }
-
-    /// The host's ID, if this is the key of the requests for a renewal.
-    pub fn as_renewal(&self) -> Option<&str> {
-        self.0.strip_prefix("renewal/")
-    }
-
     /// The document of a snapshot. A node reuses the numbers of forgotten documents, which bounds their tombstones.
     pub fn snapshot(node: &NodeKey, number: u32) -> Self {
         Self(format!("snapshot/{node}-{number}"))
-    }
-
-    pub fn is_snapshot(&self) -> bool {
-        self.0.starts_with("snapshot/")
     }
 
     /// The document whose revisions ask a node for snapshots.
@@ -114,18 +101,9 @@ impl DocKey {
         Self(format!("state/{name}"))
     }
 
-    pub fn as_state(&self) -> Option<ServiceName> {
-        ServiceName::new(self.0.strip_prefix("state/")?).ok()
-    }
-
     /// The document of a container image.
     pub fn image(hash: &BlobHash) -> Self {
         Self(format!("image/{hash}"))
-    }
-
-    /// Whether this is the key of a container image.
-    pub fn is_image(&self) -> bool {
-        self.0.starts_with("image/")
     }
 
     /// The document of an instance's restores, moves and failovers.
@@ -133,19 +111,9 @@ impl DocKey {
         Self(format!("transfer/{instance}"))
     }
 
-    /// The instance, if this is the key of its transfers.
-    pub fn as_transfer(&self) -> Option<narun_core::ids::InstanceId> {
-        let (service, index) = self.0.strip_prefix("transfer/")?.rsplit_once('-')?;
-        Some(narun_core::ids::InstanceId { service: ServiceName::new(service).ok()?, index: index.parse().ok()? })
-    }
-
     /// The document of the cluster's backups in a target.
     pub fn backups(target: &ServiceName) -> Self {
         Self(format!("backups/{target}"))
-    }
-
-    pub fn is_backups(&self) -> bool {
-        self.0.starts_with("backups/")
     }
 
     /// The document of an API token.
@@ -168,29 +136,14 @@ impl DocKey {
         Self(format!("maintenance/{name}"))
     }
 
-    /// The service name, if this is the key of a maintenance mode.
-    pub fn as_maintenance(&self) -> Option<ServiceName> {
-        ServiceName::new(self.0.strip_prefix("maintenance/")?).ok()
-    }
-
     /// The document of the API's route.
     pub fn api_route() -> Self {
         Self("setting/api-route".into())
     }
 
-    /// Whether this is the key of a maintenance mode or of the API's route.
-    pub fn is_traffic_setting(&self) -> bool {
-        self.as_maintenance().is_some() || *self == Self::api_route()
-    }
-
     /// The document of an app.
     pub fn app(name: &ServiceName) -> Self {
         Self(format!("app/{name}"))
-    }
-
-    /// The app's name, if this is the key of an app.
-    pub fn as_app(&self) -> Option<ServiceName> {
-        ServiceName::new(self.0.strip_prefix("app/")?).ok()
     }
 
     /// The document of the [upgrade](crate::upgrade::Upgrade).
@@ -203,16 +156,6 @@ impl DocKey {
         Self(format!("node-order/{key}"))
     }
 
-    pub fn is_upgrade_or_node_order(&self) -> bool {
-        *self == Self::upgrade() || self.0.starts_with("node-order/")
-    }
-
-    /// Whether the document only describes the members and their versions, and holds nothing that runs or is stored.
-    pub fn is_about_members(&self) -> bool {
-        let kinds = ["admission/", "removal/", "node/", "snapshot-order/"];
-        self.is_upgrade_or_node_order() || kinds.iter().any(|kind| self.0.starts_with(kind))
-    }
-
     /// The key without its kind.
     pub fn name(&self) -> &str {
         self.0.split_once('/').map_or("", |(_, name)| name)
@@ -223,49 +166,8 @@ impl DocKey {
         ServiceName::new(self.0.strip_prefix("service/")?).ok()
     }
 
-    /// The admitted node, if this is an admission key.
-    pub fn as_admission(&self) -> Option<NodeKey> {
-        self.0.strip_prefix("admission/")?.parse().ok()
-    }
-
-    /// The removed node, if this is a removal key.
-    pub fn as_removal(&self) -> Option<NodeKey> {
-        self.0.strip_prefix("removal/")?.parse().ok()
-    }
-
-    /// The node, if this is a node settings key.
-    pub fn as_node(&self) -> Option<NodeKey> {
-        self.0.strip_prefix("node/")?.parse().ok()
-    }
-
-    /// The file name, if this is a shared file key.
-    pub fn as_file(&self) -> Option<FileName> {
-        FileName::new(self.0.strip_prefix("file/")?).ok()
-    }
-
-    /// The secret name, if this is a secret key.
-    pub fn as_secret(&self) -> Option<SecretName> {
-        match self.0.split_once('/')? {
-            ("secret", name) => SecretName::new(name).ok(),
-            ("key", name) => name.split_once('/').map(|(area, name)| SecretName::internal(area, name)),
-            _ => None,
-        }
-    }
-
-    /// The token ID, if this is a token key.
-    pub fn as_token(&self) -> Option<&str> {
-        let id = self.0.strip_prefix("token/")?;
-        (!id.is_empty() && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
-    }
-
-    /// The rule's name, if this is the key of a token rule.
-    pub fn as_token_rule(&self) -> Option<ServiceName> {
-        ServiceName::new(self.0.strip_prefix("token-rule/")?).ok()
-    }
-
-    /// The workflow name, if this is a workflow key.
-    pub fn as_workflow(&self) -> Option<ServiceName> {
-        ServiceName::new(self.0.strip_prefix("workflow/")?).ok()
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
     }
 
     /// The key as stored in tables and trees.
@@ -279,14 +181,9 @@ impl DocKey {
         let (kind, name) = text.split_once('/')?;
         let key = Self(text.to_owned());
         let well_formed = match kind {
-            "service" => key.as_service().is_some(),
-            "admission" => key.as_admission().is_some(),
-            "removal" => key.as_removal().is_some(),
-            "node" => key.as_node().is_some(),
-            "file" => key.as_file().is_some(),
-            "secret" => key.as_secret().is_some(),
-            "token" => key.as_token().is_some(),
-            "workflow" => key.as_workflow().is_some(),
+            "service" | "admission" | "removal" | "node" | "file" | "secret" | "token" | "workflow" => {
+                key.kind() != DocKind::Unknown
+            }
             _ => !kind.is_empty() && !name.is_empty(),
         };
         (text.len() <= KEY_LEN_MAX && well_formed).then_some(key)
@@ -676,7 +573,7 @@ impl Catalog {
     /// `was_away` (a long absence), revisions older than all their retained ones count as seen. Returns the record.
     pub fn forget_as(&mut self, key: &DocKey, theirs: Forgotten, was_away: bool) -> Option<&Forgotten> {
         // A peer's claim is never enough to drop an admission or a removal.
-        let entry = self.entries.get(key).filter(|_| key.as_admission().is_none() && key.as_removal().is_none())?;
+        let entry = self.entries.get(key).filter(|_| !key.kind().is_statement())?;
         let is_same = entry.content.deleted_at.is_some() && entry.version() == theirs.version;
         // Older versions record no revisions, so an empty list proves nothing.
         let tells = !theirs.revisions.is_empty();

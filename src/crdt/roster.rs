@@ -596,15 +596,30 @@ impl Roster {
     ) -> Option<Signed> {
         let content = content
             .map_or_else(Vec::new, |content| minicbor::to_vec(content).expect("encoding into memory cannot fail"));
-        let node = signatures.key();
-        let known = self.held.get(&(node, subject.clone())).map(|held| &held.record);
-        let said = match known {
-            Some(record) => record.content == content && record.stamp.boot == stamp.boot,
+        self.write_encoded(signatures, subject, stamp, content)
+    }
+
+    /// Whether a node has written this content in this boot. A missing record counts as empty.
+    pub fn has(&self, node: NodeKey, subject: &Subject, boot: u64, content: &[u8]) -> bool {
+        match self.held.get(&(node, subject.clone())) {
+            Some(Held { record, .. }) => record.content == content && record.stamp.boot == boot,
             None => content.is_empty(),
-        };
-        if said {
+        }
+    }
+
+    /// Like [`Roster::write`], for content that is already encoded.
+    pub fn write_encoded(
+        &mut self,
+        signatures: &dyn Signatures,
+        subject: Subject,
+        stamp: Stamp,
+        content: Vec<u8>,
+    ) -> Option<Signed> {
+        let node = signatures.key();
+        if self.has(node, &subject, stamp.boot, &content) {
             return None;
         }
+        let known = self.held.get(&(node, subject.clone())).map(|held| &held.record);
         assert!(known.is_none_or(|record| record.stamp < stamp), "stamps of a node only grow");
         let record = Record { node, subject, stamp, content };
         let signed = Signed::new(signatures, RECORD_DOMAIN, &record);

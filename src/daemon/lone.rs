@@ -9,6 +9,7 @@ use std::path::Path;
 
 use narun_crdt::admission::Founding;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::doc_kind::DocKind;
 use narun_engine::EngineConfig;
 use narun_identity::Identity;
 use narun_ledger::raft::store::{Origin, Store as LedgerStore};
@@ -25,12 +26,13 @@ pub(crate) fn next_identity(prepared: &Prepared, founding: &Founding) -> Result<
     let Prepared { layout, store, stored, .. } = prepared;
     let dir = layout.root().to_owned();
     let documents = EngineConfig::read_documents(stored).map_err(|error| store.damaged(error))?;
-    let mut members = documents.iter().filter_map(DocKey::as_admission);
+    let mut members =
+        documents.iter().filter_map(|key| if let DocKind::Admission(node) = key.kind() { Some(node) } else { None });
     let has_others = members.any(|key| key != founding.founder && !documents.contains(&DocKey::removal(&key)));
     if has_others || founding.founder != prepared.identity.key() {
         return Err(RunError::AlreadyMember(dir));
     }
-    let objects = documents.iter().filter(|key| !key.is_about_members());
+    let objects = documents.iter().filter(|key| !key.kind().is_about_members());
     let mut held: Vec<String> = objects.map(described).collect();
     if held.len() > NAMED_MAX {
         let more = held.split_off(NAMED_MAX).len();

@@ -17,12 +17,13 @@ use narun_ledger_core::workflow_run::commit::UnreportedWorkflow;
 use narun_spec::RunMode;
 use narun_spec::workflow::outline::Outline;
 
+use crate::ClusterState;
 use crate::blobs::names::named;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
-use crate::{ClusterState, Engine};
 
 /// The interval between searches. Each costs the ledger's leader one query per node.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
@@ -47,14 +48,6 @@ pub(crate) struct Checkup {
 }
 
 impl Checkup {
-    pub(crate) fn next_deadline(&self) -> Mono {
-        self.due
-    }
-
-    pub(crate) fn problems(&self) -> &[Problem] {
-        &self.problems
-    }
-
     /// Keeps what a response of the ledger says about problems.
     pub(crate) fn note(&mut self, answer: &Answer) {
         match answer {
@@ -74,141 +67,139 @@ fn problem(subject: &dyn Display, code: ProblemCode, message: String, hint: &str
     Problem { subject: subject.to_string(), code, message, hint: hint.to_owned() }
 }
 
-impl Engine {
-    pub(crate) fn settle_checkup(&mut self, out: &mut Out) {
-        if self.checkup.due > self.cluster.now.mono {
+impl Component for Checkup {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if self.due > cluster.now.mono {
             return;
         }
-        self.checkup.due = self.cluster.now.mono + CHECK_EVERY;
-        if self.cluster.may_survey() {
-            self.call(Call::Checkup, Question::Survey(SurveyScope::default()), out);
-        } else if self.cluster.may_ask_for_failures() {
-            self.call(Call::Checkup, Question::Failed, out);
+        self.due = cluster.now.mono + CHECK_EVERY;
+        if cluster.may_survey() {
+            out.call(Call::Checkup, Question::Survey(SurveyScope::default()));
+        } else if cluster.may_ask_for_failures() {
+            out.call(Call::Checkup, Question::Failed);
         } else {
-            self.search_problems();
+            self.search_problems(cluster, out);
         }
     }
 
-    /// Searches now, and returns all problems.
-    pub(crate) fn problems_now(&mut self) -> Vec<Problem> {
-        self.search_problems();
-        self.problems(&self.view())
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        Some(self.due)
     }
 
-    pub(crate) fn search_problems(&mut self) {
+    fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+}
+
+impl Checkup {
+    pub(crate) fn search_problems(&mut self, cluster: &ClusterState, out: &mut Out) {
         // Until then, anything could seem to be missing.
-        if !self.cluster.caught_up {
+        if !cluster.caught_up {
             return;
         }
-        let mut problems = self.ledger_problems();
-        problems.extend(self.cluster.order_problems());
-        problems.extend(self.schedule_problems());
-        problems.extend(self.workflow_problems());
-        problems.extend(self.job_problems());
-        problems.extend(self.cluster.secret_problems());
-        problems.extend(self.snapshot_problems());
-        problems.extend(self.cluster_backup_problems());
-        problems.extend(self.cluster.lost_blobs());
-        problems.extend(self.short_blobs());
-        self.dirty.problems |= problems != self.checkup.problems;
-        self.checkup.problems = problems;
+        let mut problems = self.ledger_problems(cluster);
+        problems.extend(cluster.order_problems());
+        problems.extend(self.schedule_problems(cluster));
+        problems.extend(self.workflow_problems(cluster));
+        problems.extend(self.job_problems(cluster));
+        problems.extend(cluster.secret_problems());
+        problems.extend(cluster.snapshot_problems());
+        problems.extend(cluster.cluster_backup_problems());
+        problems.extend(cluster.lost_blobs());
+        problems.extend(self.short_blobs(cluster));
+        out.dirty.problems |= problems != self.problems;
+        self.problems = problems;
     }
 
-    fn ledger_problems(&self) -> Vec<Problem> {
-        let full = self.checkup.survey.full.iter().map(|Usage { limit, used, max }| {
+    fn ledger_problems(&self, cluster: &ClusterState) -> Vec<Problem> {
+        let full = self.survey.full.iter().map(|Usage { limit, used, max }| {
             let text = format!("is nearly full: {used} of {max} {}; past that, new ones are refused", limit.what());
             let hint = "cancel what is not needed: `narun queue list` and `narun workflow runs` show unfinished work";
             problem(&"ledger", ProblemCode::LedgerFull, text, hint)
         });
-        let is_older = |version: &str| {
-            self.cluster.runs.runner().is_upgraded() && self.cluster.feature_of_voters().is_missing_from(version)
-        };
-        let older = self.cluster.nodes.members().iter().filter_map(|(key, member)| {
-            let version = &self.cluster.reports.facts(key).filter(|facts| is_older(&facts.version))?.version;
+        let is_older =
+            |version: &str| cluster.runs.runner().is_upgraded() && cluster.feature_of_voters().is_missing_from(version);
+        let older = cluster.nodes.members().iter().filter_map(|(key, member)| {
+            let version = &cluster.reports.facts(key).filter(|facts| is_older(&facts.version))?.version;
             let text = format!("runs version {version}, which cannot vote in this cluster's upgraded ledger");
             Some(problem(&member.name, ProblemCode::OlderVersion, text, "upgrade narun on that node"))
         });
         full.chain(older).collect()
     }
 
-    fn schedule_problems(&self) -> Vec<Problem> {
+    fn schedule_problems(&self, cluster: &ClusterState) -> Vec<Problem> {
         let fires = |name: &ServiceName| {
-            let current = self.cluster.services.get(name).map(|service| &service.current);
+            let current = cluster.services.get(name).map(|service| &service.current);
             current.is_some_and(|rev| matches!(rev.spec.mode, RunMode::Cron(_)) && !rev.is_suspended())
         };
         let mut problems = Vec::new();
-        for service in self.cluster.services.iter().filter(|service| fires(&service.name)) {
+        for service in cluster.services.iter().filter(|service| fires(&service.name)) {
             let name = &service.name;
-            let why = match service
-                .current
-                .spec
-                .secrets()
-                .into_iter()
-                .find(|it| !self.cluster.secrets.all().contains_key(*it))
-            {
-                Some(secret) => format!("there is no secret `{secret}`"),
-                None if self.cluster.leases.candidates(name).any(|node| self.cluster.is_up(node)) => continue,
-                None if self.awaits_word_on_program(service) => continue,
-                None => self.obstacles(service, None),
-            };
+            let why =
+                match service.current.spec.secrets().into_iter().find(|it| !cluster.secrets.all().contains_key(*it)) {
+                    Some(secret) => format!("there is no secret `{secret}`"),
+                    None if cluster.leases.candidates(name).any(|node| cluster.is_up(node)) => continue,
+                    None if cluster.awaits_word_on_program(service) => continue,
+                    None => cluster.obstacles(service, None),
+                };
             let hint = format!("make a node available for `{name}`, or deploy it with other nodes or constraints");
             let text = format!("no node can run this schedule: {why}");
             problems.push(problem(name, ProblemCode::ScheduleCannotRun, text, &hint));
         }
-        let failed = self.checkup.survey.failed.iter().filter(|one| match one.cron_job.is_workflow {
-            true => self.cluster.workflows.get(&one.cron_job.name).is_some_and(|workflow| !workflow.file.is_paused),
+        let failed = self.survey.failed.iter().filter(|one| match one.cron_job.is_workflow {
+            true => cluster.workflows.get(&one.cron_job.name).is_some_and(|workflow| !workflow.file.is_paused),
             false => fires(&one.cron_job.name),
         });
-        problems.extend(failed.filter_map(|one| self.cluster.failed_run(one)));
+        problems.extend(failed.filter_map(|one| cluster.failed_run(one)));
         problems
     }
 
-    fn workflow_problems(&self) -> Vec<Problem> {
+    fn workflow_problems(&self, cluster: &ClusterState) -> Vec<Problem> {
         let is_active =
-            |name: &ServiceName| self.cluster.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
-        let failed = self.checkup.survey.failed_workflows.iter().filter(|one| is_active(&one.workflow));
+            |name: &ServiceName| cluster.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
+        let failed = self.survey.failed_workflows.iter().filter(|one| is_active(&one.workflow));
         let failed = failed.map(|FailedWorkflow { workflow, run, at, step, error }| {
             let text = format!("a run of this workflow failed at {at}, in step `{step}`: {error}");
             let hint = format!("`narun workflow info {run}` shows the run; a successful run or retry resolves this");
             problem(workflow, ProblemCode::WorkflowFailed, text, &hint)
         });
         let triggered =
-            self.cluster.outlines().filter(|(name, outline)| is_active(name) && outline.triggers != Default::default());
+            cluster.outlines().filter(|(name, outline)| is_active(name) && outline.triggers != Default::default());
         let blocked = triggered.filter_map(|(name, outline)| {
-            let text = format!("this workflow cannot start: there is no {}", self.cluster.missing_for(outline)?);
+            let text = format!("this workflow cannot start: there is no {}", cluster.missing_for(outline)?);
             Some(problem(name, ProblemCode::WorkflowCannotStart, text, "create it, or deploy the workflow without it"))
         });
-        let restored = self.checkup.survey.restored.iter().map(|(workflow, run)| {
+        let restored = self.survey.restored.iter().map(|(workflow, run)| {
             let text = format!("run `{run}` was restored from a backup, and may have been approved and finished since");
             let hint = format!("`narun workflow cancel {run}` ends it; approve it only if its steps may run again");
             problem(workflow, ProblemCode::RunRestored, text, &hint)
         });
-        let unreported = self.checkup.survey.unreported.iter().filter_map(|UnreportedWorkflow { workflow, failed }| {
-            self.cluster.workflows.get(workflow)?.status_target()?;
+        let unreported = self.survey.unreported.iter().filter_map(|UnreportedWorkflow { workflow, failed }| {
+            cluster.workflows.get(workflow)?.status_target()?;
             let text =
                 format!("cannot set the commit status of run `{}`: {}", failed.workflow_run, failed.error.as_ref()?);
             let hint = "check `on.webhook.status` and its token; narun retries for some hours, and with the next run";
             Some(problem(workflow, ProblemCode::CommitStatusFailed, text, hint))
         });
-        let incomplete = self.checkup.survey.interrupted_states.iter().map(|(name, lock)| {
+        let incomplete = self.survey.interrupted_states.iter().map(|(name, lock)| {
             let text = format!("this state may lack resources: {} was lost in an apply from {}", lock.by, lock.at);
             let hint = format!("import what that step created, then confirm with `narun state unlock {name}`");
             problem(name, ProblemCode::StateIncomplete, text, &hint)
         });
         blocked
             .chain(incomplete)
-            .chain(self.cluster.suspended_deploys())
-            .chain(self.unsaved_states())
+            .chain(cluster.suspended_deploys())
+            .chain(cluster.unsaved_states())
             .chain(failed)
             .chain(restored)
             .chain(unreported)
             .collect()
     }
 
-    fn job_problems(&self) -> Vec<Problem> {
-        let stuck = self.checkup.survey.waiting.iter().filter_map(|WaitingJobs { first, body, count }| {
+    fn job_problems(&self, cluster: &ClusterState) -> Vec<Problem> {
+        let stuck = self.survey.waiting.iter().filter_map(|WaitingJobs { first, body, count }| {
             let more = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-            let text = format!("no node can run {first}{more}: {}", self.why_waits(body)?);
+            let text = format!("no node can run {first}{more}: {}", cluster.why_waits(body)?);
             let (subject, cancel) = match first {
                 Work::WorkflowRun(workflow, id) => (workflow.to_string(), format!("workflow cancel {id}")),
                 Work::Job(id) | Work::Run(_, id) => (id.to_string(), format!("job cancel {id}")),
@@ -216,7 +207,7 @@ impl Engine {
             let hint = format!("it waits until a node can run it; `narun {cancel}` cancels it");
             Some(problem(&subject, ProblemCode::JobsCannotRun, text, &hint))
         });
-        let held = self.checkup.survey.held.iter().map(|(queue, count)| {
+        let held = self.survey.held.iter().map(|(queue, count)| {
             let jobs = if *count == 1 {
                 "1 job of this queue is".to_owned()
             } else {
@@ -230,19 +221,18 @@ impl Engine {
     }
 
     /// Blobs that have had fewer reachable copies than the reachable members allow.
-    fn short_blobs(&mut self) -> Vec<Problem> {
-        let holders = self.blob_holders();
-        let wanted = holders.open.iter().filter(|node| self.cluster.is_up(node)).count().min(COPIES);
-        let copies =
-            |hash: &BlobHash| self.cluster.reports.holders(hash).filter(|node| self.cluster.is_up(node)).count();
-        let is_short = |hash: &BlobHash| self.cluster.reports.holders(hash).next().is_some() && copies(hash) < wanted;
-        let now = self.cluster.now.mono;
-        let since = |hash| (hash, self.checkup.short_since.get(&hash).copied().unwrap_or(now));
-        let short: BTreeMap<BlobHash, Mono> = self.needs().into_keys().filter(is_short).map(since).collect();
+    fn short_blobs(&mut self, cluster: &ClusterState) -> Vec<Problem> {
+        let holders = cluster.blob_holders();
+        let wanted = holders.open.iter().filter(|node| cluster.is_up(node)).count().min(COPIES);
+        let copies = |hash: &BlobHash| cluster.reports.holders(hash).filter(|node| cluster.is_up(node)).count();
+        let is_short = |hash: &BlobHash| cluster.reports.holders(hash).next().is_some() && copies(hash) < wanted;
+        let now = cluster.now.mono;
+        let since = |hash| (hash, self.short_since.get(&hash).copied().unwrap_or(now));
+        let short: BTreeMap<BlobHash, Mono> = cluster.needs().into_keys().filter(is_short).map(since).collect();
         let lasting = short.iter().filter(|(_, since)| now.since(**since) >= REPAIRED_WITHIN);
         let mut lasting: Vec<(usize, &BlobHash)> = lasting.map(|(hash, _)| (copies(hash), hash)).collect();
         lasting.sort_unstable();
-        let references = if lasting.is_empty() { BTreeMap::new() } else { self.references() };
+        let references = if lasting.is_empty() { BTreeMap::new() } else { cluster.references() };
         let problems = lasting.into_iter().take(BLOBS_LISTED_MAX).filter_map(|(copies, hash)| {
             let referred = references.get(hash)?;
             let text = format!("has {copies} of {wanted} copies, and is needed for {}", referred.references.first()?);
@@ -250,7 +240,7 @@ impl Engine {
             Some(problem(&referred.name(hash), ProblemCode::TooFewCopies, text, hint))
         });
         let problems = problems.collect();
-        self.checkup.short_since = short;
+        self.short_since = short;
         problems
     }
 }

@@ -3,21 +3,24 @@
 //! Components get a shared reference to this state. Only the engine changes it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::{Now, Wall};
 use narun_crdt::access::TokenRule;
-use narun_crdt::catalog::Catalog;
+use narun_crdt::admission::Peer;
+use narun_crdt::catalog::{Catalog, DocKey};
 use narun_crdt::document::Actor;
 use narun_crdt::roster::Roster;
 
-use crate::EngineConfig;
 use crate::access::tokens::Tokens;
 use crate::apps::Apps;
 use crate::blobs::copies::Copies;
 use crate::blobs::demand::Demand;
 use crate::catalog::workflows::Workflows;
+use crate::certificates::CertificateTable;
 use crate::cluster::Nodes;
+use crate::cluster::handover::OwnDepartures;
 use crate::cluster::node_settings::NodeSettingsTable;
 use crate::cluster::reports::Reports;
 use crate::cluster::trust::TrustState;
@@ -25,6 +28,7 @@ use crate::data::files::Files;
 use crate::data::secrets::Secrets;
 use crate::input::HostState;
 use crate::instances::Instances;
+use crate::out::Out;
 use crate::readmodel::ReadModel;
 use crate::runs::Runs;
 use crate::runs::leases::Leases;
@@ -33,7 +37,14 @@ use crate::services::placement::{Assignment, Drain};
 use crate::services::placer::Placer;
 use crate::services::programs::Programs;
 use crate::settings::RunSettings;
+use crate::snapshots::SnapshotTable;
+use crate::states::StateTable;
+use crate::targets::TargetTable;
 use crate::traffic::Traffic;
+use crate::traffic::proxy::ProxyHealth;
+use crate::transfers::TransferTable;
+use crate::upgrades::UpgradeTable;
+use crate::{EngineConfig, NameIndex, NodeDrain, PreDeploys, ShutdownDrain, View, Volumes};
 
 pub(crate) struct ClusterState {
     pub(crate) config: EngineConfig,
@@ -78,10 +89,36 @@ pub(crate) struct ClusterState {
     pub(crate) tokens: Tokens,
     pub(crate) token_rules: BTreeMap<ServiceName, TokenRule>,
     pub(crate) workflows: Workflows,
+    pub(crate) shutdown_drain: ShutdownDrain,
+    pub(crate) node_drain: NodeDrain,
+    pub(crate) volumes: Volumes,
+    pub(crate) names: NameIndex,
+    pub(crate) peers: Vec<Arc<Peer>>,
+    pub(crate) certificates: CertificateTable,
+    pub(crate) states: StateTable,
+    pub(crate) targets: TargetTable,
+    pub(crate) snapshots: SnapshotTable,
+    pub(crate) transfers: TransferTable,
+    pub(crate) upgrades: UpgradeTable,
+    /// The state of this node's proxy at the end of the last turn.
+    pub(crate) proxy: ProxyHealth,
+    pub(crate) departures: OwnDepartures,
+    pub(crate) pre_deploys: PreDeploys,
     pub(crate) read_model: ReadModel,
 }
 
 impl ClusterState {
+    /// The view as of its last update.
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.read_model.view()
+    }
+
+    /// Requests the deletion of a document. Returns whether it exists.
+    pub(crate) fn delete_document(&self, key: &DocKey, out: &mut Out) -> bool {
+        out.delete_document(key);
+        self.catalog.get(key).is_some_and(|entry| entry.content().deleted_at.is_none())
+    }
+
     pub(crate) fn actor(&self) -> Actor {
         Actor { key: self.me, boot: self.boot }
     }

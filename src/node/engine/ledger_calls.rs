@@ -68,26 +68,40 @@ impl Engine {
     }
 
     pub(crate) fn call_answered(&mut self, call: Call, answer: Answer, out: &mut Out) {
-        self.checkup.note(&answer);
+        self.components.checkup.note(&answer);
         if let Answer::Survey(survey) = &answer {
-            self.reseal_plans(&survey.plans, out);
+            self.components.resealing.reseal_plans(&self.cluster, &survey.plans, out);
         }
         match (call, answer) {
             (Call::ForRequest(id, request), Answer::Survey(survey)) => self.execute(id, *request, Some(&survey), out),
             (Call::ForRequest(id, request), _) => self.execute(id, *request, None, out),
-            (Call::Checkup, _) => self.search_problems(),
-            (Call::Start(number), answer) => self.start_answered(number, answer, out),
-            (Call::Plan(run, step), answer) => self.plan_found((run, step), answer, out),
-            (Call::Voters(asked), answer) => self.handover.voters_answered(self.cluster.now.mono, asked, answer),
-            (Call::Departure(node, asked), answer) => self.handover.survey_answered(&node, asked, answer),
-            (Call::Depart(node, id), answer) => {
-                self.handover.depart_answered(self.cluster.now.mono, (&node, id), answer)
+            (Call::Checkup, _) => self.components.checkup.search_problems(&self.cluster, out),
+            (Call::Start(number), answer) => self.components.starts.start_answered(&self.cluster, number, answer, out),
+            (Call::Plan(run, step), answer) => {
+                self.components.resealing.plan_found(&self.cluster, (run, step), answer, out)
             }
-            (Call::State(id), answer) => self.state_answered(id, answer, out),
-            (Call::Notifications(query), answer) => self.notifications_answered(query, answer, out),
-            (Call::Generation(call), answer) => self.generation_answered(call, answer, out),
-            (Call::Backup(volumes, slot), answer) => self.backup_claimed(volumes, slot, &answer),
-            (Call::Turn, answer) => self.turn_answered(&answer),
+            (Call::Voters(asked), answer) => {
+                self.components.handover.voters_answered(self.cluster.now.mono, asked, answer)
+            }
+            (Call::Departure(node, asked), answer) => self.components.handover.survey_answered(&node, asked, answer),
+            (Call::Depart(node, id), answer) => {
+                self.components.handover.depart_answered(self.cluster.now.mono, (&node, id), answer)
+            }
+            (Call::State(id), answer) => {
+                self.components.states.record_decisions(&self.cluster, id, &answer, out);
+                self.apply_mutations(out);
+                self.components.states.state_answered(&self.cluster, id, answer, out);
+            }
+            (Call::Notifications(query), answer) => {
+                self.components.notifications.notifications_answered(&self.cluster, query, answer, out)
+            }
+            (Call::Generation(call), answer) => {
+                self.components.transfers.generation_answered(&self.cluster, call, answer, out)
+            }
+            (Call::Backup(volumes, slot), answer) => {
+                self.components.snapshots.backup_claimed(&self.cluster, volumes, slot, &answer, out)
+            }
+            (Call::Turn, answer) => self.components.upgrades.turn_answered(&self.cluster, &answer),
             (Call::Ignored, _) => {}
         }
     }

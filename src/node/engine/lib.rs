@@ -59,8 +59,11 @@ pub mod view;
 
 mod checkup;
 mod cluster_state;
+mod components;
+mod dirty;
 pub mod instances;
 mod ledger_calls;
+mod mutation;
 mod out;
 mod readmodel;
 mod requests;
@@ -74,21 +77,21 @@ mod solo_cluster;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use narun_core::capacity::Capacity;
-use narun_core::ids::{BlobHash, NodeKey, NodeName, SecretName, ServiceName};
+use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_core::platform::Platform;
 use narun_core::proxy::ProxySettings;
 use narun_core::time::{Mono, Now};
-use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
-use narun_crdt::roster::HashPart;
+use narun_crdt::admission::{Founding, Signatures, Welcome};
 use narun_gossip_core::dissemination::Dissemination;
 use narun_gossip_core::membership::Membership;
 use narun_gossip_core::sync::Rounds;
@@ -96,32 +99,26 @@ use narun_gossip_core::sync::Rounds;
 use blobs::retention;
 use catalog::acks::Acks;
 use catalog::housekeeping::Housekeeping;
-use checkup::Checkup;
 use cluster::absence::Absence;
 use cluster::addresses::ReachedAddresses;
-use cluster::handover::Handover;
-use cluster::links::LinkWatch;
 
 use cluster::shutdown_drain::ShutdownDrain;
 use cluster::tickets::Tickets;
 use cluster::{Availability, network};
 use cluster_state::ClusterState;
-use data::leftovers::Leftovers;
 use data::volumes::Volumes;
+use dirty::Dirty;
 use effect::Turn;
 use input::{FilesEvent, Input};
 use instances::drain::NodeDrain;
 use ledger_calls::Calls;
 use out::Out;
-use services::dry_runs::DryRuns;
-use services::failures::Failures;
 use services::pre_deploy::PreDeploys;
-use services::singletons::Singletons;
 use traffic::names::NameIndex;
 use traffic::proxy::Proxies;
 use view::View;
-use workflow_runs::plans::Resealing;
-use workflow_runs::start::Starts;
+
+use crate::components::Components;
 
 pub use data::transfers;
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
@@ -173,61 +170,13 @@ pub struct EngineConfig {
 /// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.
 pub const MEMBERS_MAX: usize = 300;
 
-/// What changed since the last settle.
-#[derive(Debug, Default)]
-struct Dirty {
-    /// These services, or any node's reports on them.
-    services: BTreeSet<ServiceName>,
-    /// The view's rows for these services.
-    rows: BTreeSet<ServiceName>,
-    /// The members or their facts.
-    cluster: bool,
-    /// Which blobs are referenced, or which nodes hold them.
-    copies: bool,
-    /// Like `copies`, but only for these blobs and those that are being fetched or run.
-    blobs: Option<BTreeSet<BlobHash>>,
-    /// The view of the members.
-    nodes: bool,
-    /// The view of the instances.
-    instances: bool,
-    /// Which node holds which blob.
-    holders: BTreeSet<HashPart>,
-    /// The view of shared files.
-    files: bool,
-    /// Which nodes must be able to decrypt which secret.
-    secrets: bool,
-    /// Which nodes must be able to decrypt these secrets.
-    secret_readers: BTreeSet<SecretName>,
-    /// The view's rows for these secrets.
-    secret_rows: BTreeSet<SecretName>,
-    /// The view of tickets and tokens.
-    tickets: bool,
-    /// The audit log.
-    audit_entries: bool,
-    /// Whether this node needs a proxy, and the proxy's table and keys.
-    traffic: bool,
-    /// Only the problem list.
-    problems: bool,
-    /// The whole view.
-    view: bool,
-}
-
-impl Dirty {
-    fn mark_blobs(&mut self, blobs: impl IntoIterator<Item = BlobHash>) {
-        self.blobs.get_or_insert_default().extend(blobs);
-    }
-
-    fn has_blobs(&self) -> bool {
-        self.copies || self.blobs.is_some()
-    }
-}
-
 /// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
 const OVER_REST: Duration = Duration::from_secs(60);
 
 /// The state and decision logic of one node.
 pub struct Engine {
     cluster: ClusterState,
+    components: Components,
     /// The last boot counter that the disk knows of.
     boot_before: u64,
     rng: ChaCha8Rng,
@@ -239,45 +188,21 @@ pub struct Engine {
     /// Until this time, nothing is started unless a member has been reached. `None` once one has, or the time has
     /// passed.
     hears_first: Option<Mono>,
-    links: LinkWatch,
     /// Each member's availability and boot counter when services were last settled for all members.
     availabilities: Vec<(NodeKey, Availability, u64)>,
-    peers: Vec<Arc<Peer>>,
     /// The members' addresses when this node joined.
     welcomed: BTreeMap<NodeKey, Vec<String>>,
     /// The addresses at which this node has reached members.
     reached_addresses: ReachedAddresses,
-    certificates: certificates::Certificates,
-    notifications: notifications::Notifications,
-    states: states::States,
     overfull: Option<retention::Overfull>,
     reports_overfull: bool,
     /// Whether this node lists its blobs in several records.
     holdings_in_parts: bool,
-    leftovers: Leftovers,
-    volumes: Volumes,
-    snapshots: snapshots::Snapshots,
-    targets: targets::Targets,
-    transfers: transfers::Transfers,
-    names: NameIndex,
-    proxies: Proxies,
-    node_drain: NodeDrain,
-    failures: Failures,
-    pre_deploys: PreDeploys,
-    singletons: Singletons,
-    handover: Handover,
     calls: Calls,
-    starts: Starts,
-    resealing: Resealing,
-    checkup: Checkup,
-    shutdown_drain: ShutdownDrain,
-    upgrades: upgrades::Upgrades,
-    dry_runs: DryRuns,
     /// When each service's instances next need attention.
     deadlines: BTreeMap<ServiceName, Mono>,
     tickets: Tickets,
     acks: Acks,
-    unsynced: catalog::unsynced::Unsynced,
     housekeeping: Housekeeping,
     absence: Absence,
     /// Counts of rejected messages, by member and kind.
@@ -297,9 +222,10 @@ impl Engine {
             now.mono
         );
         self.cluster.now = now;
-        let mut out = Out::default();
+        let mut out = Out::new(self.rng.random());
         for input in inputs {
             self.apply(input, &mut out);
+            self.apply_mutations(&mut out);
         }
         // A removed node reports nothing and starts nothing.
         if !self.cluster.is_over() {
@@ -314,7 +240,7 @@ impl Engine {
     fn apply(&mut self, input: Input, out: &mut Out) {
         match input {
             Input::Tick => {}
-            Input::Synced(write) => self.apply_synced(write),
+            Input::Synced(write) => self.components.unsynced.apply_synced(&self.cluster, write, out),
             Input::Network(event) => self.apply_network(event, out),
             Input::Process(event) => {
                 self.cluster.copies.occupied.apply(&event);
@@ -324,24 +250,44 @@ impl Engine {
                 self.archive_stored(attempt, stored, out);
             }
             Input::Blob(event) => self.apply_blob(event),
-            Input::Files(FilesEvent::Programs(found)) => self.found_programs(found),
-            Input::Files(FilesEvent::LastLines { service, run, lines }) => self.found_last_lines(service, run, lines),
-            Input::Files(FilesEvent::Data(found)) => self.found_data(found, out),
-            Input::Files(FilesEvent::Removed(service, data)) => self.removed_data(&service, data, out),
+            Input::Files(FilesEvent::Programs(found)) => {
+                let ClusterState { programs, reports, me, now, .. } = &mut self.cluster;
+                let runs = |service: &ServiceName| {
+                    reports
+                        .report(service, me)
+                        .is_some_and(|report| report.instances.iter().any(|one| one.pid.is_some()))
+                };
+                // This node's facts determine what it can run.
+                self.dirty.cluster |= programs.apply(now.mono, found, runs);
+            }
+            Input::Files(FilesEvent::LastLines { service, run, lines }) => {
+                self.components.failures.found_last_lines(&self.cluster, service, run, lines, out)
+            }
+            Input::Files(FilesEvent::Data(found)) => {
+                self.components.leftovers.found_data(&self.cluster, found, &self.components.proxies, out)
+            }
+            Input::Files(FilesEvent::Removed(service, data)) => {
+                self.components.leftovers.removed_data(&service, data, out);
+                self.cluster.volumes.look();
+            }
             Input::Files(FilesEvent::Volumes { present, deleted }) => self.found_volumes(&present, deleted, out),
-            Input::Secret(event) if self.resealing.is_about(&event) => self.plan_resealed(event, out),
-            Input::Secret(event) => self.apply_secret(event, out),
-            Input::Certified { id, outcome } => self.apply_certified(id, *outcome, out),
-            Input::Notified { id, outcome } => self.apply_notified(id, outcome),
-            Input::Staged(staged) => self.apply_staged(staged),
-            Input::Snapshots(event) => self.apply_snapshot_event(event, out),
-            Input::Upgrade(outcome) => self.apply_upgrade_outcome(outcome),
+            Input::Secret(event) if self.components.resealing.is_about(&event) => {
+                self.components.resealing.plan_resealed(event, out)
+            }
+            Input::Secret(event) => self.components.sealer.apply_secret(&self.cluster, event, out),
+            Input::Certified { id, outcome } => {
+                self.components.certificates.apply_certified(&self.cluster, id, *outcome, out)
+            }
+            Input::Notified { id, outcome } => self.components.notifications.apply_notified(&self.cluster, id, outcome),
+            Input::Staged(staged) => self.components.transfers.apply_staged(&self.cluster, staged),
+            Input::Snapshots(event) => self.components.snapshots.apply_snapshot_event(&self.cluster, event, out),
+            Input::Upgrade(outcome) => self.components.upgrades.apply_upgrade_outcome(outcome, out),
             Input::Ledger(event) => self.apply_ledger(event, out),
-            Input::Proxy(run, status) => self.apply_proxy_status(run, status),
-            Input::ProxySilent(run) => self.apply_proxy_silence(run, out),
+            Input::Proxy(run, status) => self.components.proxies.apply_proxy_status(&self.cluster, run, status, out),
+            Input::ProxySilent(run) => self.components.proxies.apply_proxy_silence(run, out),
             Input::Host(state) => {
                 if state.unwritable != self.cluster.host.unwritable {
-                    self.mark_all_services();
+                    self.dirty.services.extend(self.cluster.all_service_names());
                 }
                 self.cluster.host = state;
                 // Republish this node's facts.
@@ -363,39 +309,28 @@ impl Engine {
             self.membership.next_deadline(),
             self.dissemination.next_deadline(),
             self.cluster.nodes.next_deadline(),
-            self.links.next_deadline(),
             self.cluster.copies.next_deadline(now),
             self.overfull.map(|overfull| overfull.look_at),
             self.deadlines.values().min().copied(),
-            self.proxies.next_deadline(),
             self.node_drain_deadline(),
             self.cluster.placer.next_deadline(),
-            self.certificates.next_deadline(self.cluster.now),
-            self.snapshots.next_deadline(self.cluster.now),
-            self.notifications.next_deadline(),
-            self.targets.next_deadline(self.cluster.now),
-            self.failures.next_deadline(),
-            self.states.next_deadline(),
             self.cluster.leases.next_deadline(),
             self.cluster.runs.next_deadline().filter(|_| self.may_ask_ledger()),
-            self.singletons_deadline(),
-            self.pre_deploys.next_deadline(),
+            self.cluster.pre_deploys.next_deadline(),
             self.cluster.apps.next_deadline(),
-            self.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
-            self.handover.next_deadline(),
-            self.upgrades.next_deadline(now),
-            self.starts.next_deadline(now),
-            Some(self.checkup.next_deadline()),
+            self.cluster.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.hears_first,
-            self.dry_runs.next_deadline(),
             self.cluster.programs.next_deadline(),
-            self.leftovers.next_deadline().filter(|_| self.cluster.instances.is_known()),
-            self.transfers.next_deadline(),
             self.acks.next_deadline(),
-            self.unsynced.next_deadline(),
             Some(self.housekeeping.next_deadline()),
         ];
-        deadlines.into_iter().flatten().min().expect("a round of anti-entropy is always due some time")
+        let of_components = self.components.all().map(|component| component.next_deadline(&self.cluster));
+        deadlines
+            .into_iter()
+            .chain(of_components)
+            .flatten()
+            .min()
+            .expect("a round of anti-entropy is always due some time")
     }
 
     /// The read model.

@@ -1,20 +1,110 @@
 //! Collects a turn's effects and changes while the engine applies inputs and settles. Pure.
 
+use std::collections::VecDeque;
+
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+
 use narun_core::ids::NodeKey;
 use narun_core::refusal::Refusal;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::roster::Subject;
 use narun_gossip_core::message::Message;
+use narun_ledger_core::question::Question;
 
 use crate::effect::{Change, Effect, Pending, Response, Table, Turn};
+use crate::ledger_calls::Call;
+use crate::mutation::{Edit, Mutation};
+use crate::{ClusterState, Dirty};
 
 /// A turn under construction.
-#[derive(Debug, Default)]
 pub(crate) struct Out {
+    /// What components have marked as changed.
+    pub(crate) dirty: Dirty,
+    /// The source of the components' randomness.
+    pub(crate) rng: ChaCha8Rng,
+    mutations: VecDeque<Mutation>,
     now: Vec<Effect>,
     changes: Vec<Change>,
     gated: Vec<Effect>,
 }
 
+pub(crate) fn encode(value: impl minicbor::Encode<()>) -> Vec<u8> {
+    minicbor::to_vec(value).expect("encoding into memory cannot fail")
+}
+
+#[cfg(test)]
+impl Default for Out {
+    fn default() -> Self {
+        Self::new([0; 32])
+    }
+}
+
 impl Out {
+    pub(crate) fn new(seed: [u8; 32]) -> Self {
+        Self {
+            dirty: Dirty::default(),
+            rng: ChaCha8Rng::from_seed(seed),
+            mutations: VecDeque::new(),
+            now: Vec::new(),
+            changes: Vec::new(),
+            gated: Vec::new(),
+        }
+    }
+
+    /// Requests a change, which the engine applies once the component has returned.
+    pub(crate) fn mutate(&mut self, mutation: Mutation) {
+        self.mutations.push_back(mutation);
+    }
+
+    pub(crate) fn edit_document(&mut self, key: &DocKey, edit: Edit) {
+        self.mutate(Mutation::Document(key.clone(), edit));
+    }
+
+    pub(crate) fn put_document(&mut self, key: &DocKey, body: Vec<u8>) {
+        self.edit_document(key, Edit::put(|_| body));
+    }
+
+    pub(crate) fn delete_document(&mut self, key: &DocKey) {
+        self.edit_document(key, Edit::Delete);
+    }
+
+    /// Whether an edit of a document has yet to be applied.
+    pub(crate) fn edits(&self, key: &DocKey) -> bool {
+        self.mutations.iter().any(|mutation| matches!(mutation, Mutation::Document(edited, _) if edited == key))
+    }
+
+    /// Replaces a record of this node, unless it has that content. `None` withdraws the record.
+    pub(crate) fn publish<T: minicbor::Encode<()>>(
+        &mut self,
+        cluster: &ClusterState,
+        subject: Subject,
+        content: Option<&T>,
+    ) {
+        let content = content.map(encode).unwrap_or_default();
+        if self.has_mutations() || !cluster.roster.has(cluster.me, &subject, cluster.boot, &content) {
+            self.mutate(Mutation::Record(subject, content));
+        }
+    }
+
+    /// Sends a request to the ledger.
+    pub(crate) fn call(&mut self, call: Call, question: Question) {
+        self.mutate(Mutation::Call(Box::new((call, question))));
+    }
+
+    pub(crate) fn has_mutations(&self) -> bool {
+        !self.mutations.is_empty()
+    }
+
+    /// Whether the engine has yet to apply mutations, or to settle services and blobs after them.
+    pub(crate) fn is_state_outdated(&self) -> bool {
+        self.has_mutations() || self.dirty.has_services()
+    }
+
+    pub(crate) fn next_mutation(&mut self) -> Option<Mutation> {
+        self.mutations.pop_front()
+    }
+
     /// Adds an immediate effect.
     pub(crate) fn act(&mut self, effect: Effect) {
         self.now.push(effect);
@@ -85,6 +175,7 @@ impl Out {
     }
 
     pub(crate) fn into_turn(self) -> Turn {
+        debug_assert!(!self.has_mutations(), "a mutation was not applied");
         Turn { now: self.now, pending: Pending::new(self.changes, self.gated) }
     }
 }

@@ -16,6 +16,7 @@ use narun_crdt::failure::Failure;
 use narun_crdt::roster::HashPart;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
+use crate::components::Component;
 use crate::services::outcomes::Outcomes;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
@@ -163,16 +164,16 @@ impl Engine {
         let mut view = View::clone(&self.cluster.read_model.view);
         view.overlooked = self.overlooked;
         view.apps = self.cluster.apps.view.clone();
-        view.certificates = self.certificates.view();
-        view.backup_targets = self.targets.view();
-        view.snapshots = self.snapshots.view();
+        view.certificates = self.components.certificates.view();
+        view.backup_targets = self.cluster.targets.view();
+        view.snapshots = self.components.snapshots.view();
         view.settings = self.cluster.settings.view();
-        view.notifications = self.notifications.view();
+        view.notifications = self.components.notifications.view();
         if some_instances {
             view.instances = Arc::new(self.cluster.instance_views());
         }
         if some_nodes {
-            view.nodes = self.node_views(&view.nodes, &view.instances);
+            view.nodes = self.cluster.node_views(&view.nodes, &view.instances);
             view.routes = Arc::new(self.cluster.route_views());
             view.leftover_runs = Arc::new(self.cluster.leftover_runs());
         }
@@ -186,7 +187,7 @@ impl Engine {
             self.cluster.renew_secret_views(&mut view.secrets, &secret_rows);
         }
         if some_files || some_instances {
-            view.volumes = Arc::new(self.volume_views());
+            view.volumes = Arc::new(self.cluster.volume_views());
         }
         if some_holders {
             view.copies = Arc::new(self.cluster.copies_view(&view.copies, &parts));
@@ -196,9 +197,9 @@ impl Engine {
             view.departed = Arc::new(self.cluster.departed());
             view.is_ledger_upgraded = self.cluster.runs.runner().is_upgraded();
             view.awaits_upgrade = self.cluster.awaits_upgrade();
-            view.services = self.service_rows(&view.services);
+            view.services = self.cluster.service_rows(&view.services);
         } else {
-            self.renew_rows(&mut view.services, &rows);
+            self.cluster.renew_rows(&mut view.services, &rows);
         }
         if some_tickets {
             view.tickets = Arc::new(self.tickets.view(self.cluster.now.wall));
@@ -210,113 +211,6 @@ impl Engine {
         }
         view.problems = Arc::new(self.problems(&view));
         self.cluster.read_model.update(view)
-    }
-
-    /// All members by name. Unchanged rows keep their allocation, and so does an unchanged list, because a large
-    /// cluster has many rows and few changes.
-    fn node_views(&self, before: &Arc<Vec<Arc<NodeView>>>, instances: &[InstanceView]) -> Arc<Vec<Arc<NodeView>>> {
-        let mut running: BTreeMap<NodeKey, u32> = BTreeMap::new();
-        for instance in instances.iter().filter(|instance| instance.state == InstanceState::Running) {
-            *running.entry(instance.node_key).or_default() += 1;
-        }
-        let mut nodes: Vec<(&NodeKey, &Admission)> = self.cluster.nodes.members().iter().collect();
-        nodes.sort_by(|a, b| a.1.name.cmp(&b.1.name));
-        let mut known = before.iter().peekable();
-        let mut rows = Vec::with_capacity(nodes.len());
-        for (key, member) in nodes {
-            let facts = self.cluster.reports.facts(key);
-            let (status, since) = self.cluster.nodes.status(key);
-            let instances_here = running.get(key).copied().unwrap_or(0);
-            let drain = self.drain_view(key, instances);
-            while known.next_if(|row| row.name < member.name).is_some() {}
-            let same = known.next_if(|row| row.name == member.name).filter(|row| {
-                row.key == *key
-                    && (row.status, row.since, row.instances) == (status, since, instances_here)
-                    && row.drain == drain
-                    && row.set_addresses == self.cluster.node_settings.addresses(key)
-                    && row.http == facts.and_then(|facts| http_of(facts, self.cluster.node_settings.addresses(key)))
-                    && shows(row, member, facts)
-            });
-            let view = || NodeView {
-                key: *key,
-                name: member.name.clone(),
-                status,
-                since,
-                is_me: *key == self.cluster.me,
-                role: member.role,
-                os: facts.map(|facts| facts.platform.os.clone()),
-                arch: facts.map(|facts| facts.platform.arch.clone()),
-                version: facts.map(|facts| facts.version.clone()),
-                addresses: facts.map_or_else(|| member.addresses.clone(), |facts| facts.addresses.clone()),
-                labels: facts.map_or_else(Vec::new, |facts| facts.labels.clone().into_iter().collect()),
-                joined_at: member.at,
-                started_at: facts.map(|facts| facts.started_at),
-                instances: instances_here,
-                capacity: facts.and_then(|facts| facts.capacity.clone()),
-                drain: drain.clone(),
-                set_addresses: self.cluster.node_settings.addresses(key).to_vec(),
-                zones: facts.and_then(|facts| facts.zones.clone()),
-                clock_ahead_ms: facts.and_then(|facts| facts.clock_ahead_ms),
-                programs: facts.map_or_else(BTreeMap::new, |facts| facts.programs.clone()),
-                http: facts.and_then(|facts| http_of(facts, self.cluster.node_settings.addresses(key))),
-                proxy: facts.and_then(|facts| facts.proxy),
-            };
-            rows.push(same.cloned().unwrap_or_else(|| Arc::new(view())));
-        }
-        let is_same = rows.len() == before.len() && rows.iter().zip(&**before).all(|(a, b)| Arc::ptr_eq(a, b));
-        if is_same { before.clone() } else { Arc::new(rows) }
-    }
-
-    /// All services by name. Unchanged rows keep their allocation, and so does an unchanged list.
-    fn service_rows(&self, before: &Arc<Vec<Arc<ServiceView>>>) -> Arc<Vec<Arc<ServiceView>>> {
-        let mut known = before.iter().peekable();
-        let row = |service: &Service| {
-            let new = self.service_view(service);
-            while known.next_if(|row| row.name < new.name).is_some() {}
-            known.next_if(|row| ***row == new).cloned().unwrap_or_else(|| Arc::new(new))
-        };
-        let rows: Vec<Arc<ServiceView>> = self.cluster.services.iter().map(row).collect();
-        let is_same = rows.len() == before.len() && rows.iter().zip(&**before).all(|(a, b)| Arc::ptr_eq(a, b));
-        if is_same { before.clone() } else { Arc::new(rows) }
-    }
-
-    /// Rebuilds only the named rows. A deploy changes one of up to ten thousand.
-    fn renew_rows(&self, rows: &mut Arc<Vec<Arc<ServiceView>>>, names: &BTreeSet<ServiceName>) {
-        for name in names {
-            let new = self.cluster.services.get(name).map(|service| self.service_view(service));
-            match (rows.binary_search_by(|row| row.name.cmp(name)), new) {
-                (Ok(place), Some(new)) if *rows[place] == new => {}
-                (Ok(place), Some(new)) => Arc::make_mut(rows)[place] = Arc::new(new),
-                (Ok(place), None) => drop(Arc::make_mut(rows).remove(place)),
-                (Err(place), Some(new)) => Arc::make_mut(rows).insert(place, Arc::new(new)),
-                (Err(_), None) => {}
-            }
-        }
-    }
-
-    fn service_view(&self, service: &Service) -> ServiceView {
-        let mut desired: BTreeMap<Option<NodeName>, u32> = BTreeMap::new();
-        for assignment in self.cluster.assignments.get(&service.name).into_iter().flatten() {
-            *desired.entry(assignment.name.clone()).or_default() += 1;
-        }
-        if self.awaits_word_on_program(service) {
-            *desired.entry(None).or_default() += 1;
-        }
-        let wanted = |(node, desired): (Option<NodeName>, u32)| {
-            let why = node.is_none().then(|| match self.is_between_holders(service) {
-                true => "its lease has no holder, or the holder has not started it yet".to_owned(),
-                false => self.obstacles(service, None),
-            });
-            WantedView { node, desired, why }
-        };
-        let (outcomes, failures) = (self.cluster.outcomes(service), self.cluster.failures_of(service));
-        let revision = |rev: &Rev| revision_view(rev, &outcomes, failures.get(&rev.id).copied());
-        ServiceView {
-            name: service.name.clone(),
-            current: revision(&service.current),
-            history: service.history.iter().map(revision).collect(),
-            wanted: desired.into_iter().map(wanted).collect(),
-        }
     }
 
     pub(crate) fn problems(&self, view: &View) -> Vec<Problem> {
@@ -395,14 +289,15 @@ impl Engine {
                 let hint = if self.cluster.is_left_to_majority(&service.name) {
                     "they may still run on the other nodes; restore the connection, or remove the nodes that are gone for \
                      good with `narun node remove`"
-                } else if self.cluster.services.get(&service.name).is_some_and(|it| self.is_between_holders(it)) {
+                } else if self.cluster.services.get(&service.name).is_some_and(|it| self.cluster.is_between_holders(it))
+                {
                     "this is brief during a deploy or a move; if it lasts, see the problems of its volumes and the ledger"
                 } else {
                     "add a node or a binary, label or uncordon a node, or deploy with other constraints"
                 };
                 tell(&service.name, ProblemCode::NoNodeFits, text, hint);
             }
-            if let Some(text) = self.missing_program(&service.name) {
+            if let Some(text) = self.cluster.missing_program(&service.name) {
                 tell(
                     &service.name,
                     ProblemCode::MissingProgram,
@@ -492,17 +387,121 @@ impl Engine {
         }
         problems.extend(self.cluster.memory_problems());
         problems.extend(self.cluster.app_problems());
-        problems.extend(self.volume_problems());
-        problems.extend_from_slice(self.certificates.problems());
-        problems.extend_from_slice(self.notifications.problems());
+        problems.extend(self.cluster.volume_problems());
         problems.extend(self.cluster.traffic_problems(&view.routes));
-        problems.extend_from_slice(self.upgrades.problems());
-        problems.extend_from_slice(self.checkup.problems());
+        problems.extend(self.components.all().into_iter().flat_map(Component::problems).cloned());
         problems
     }
 }
 
 impl ClusterState {
+    /// All members by name. Unchanged rows keep their allocation, and so does an unchanged list, because a large
+    /// cluster has many rows and few changes.
+    fn node_views(&self, before: &Arc<Vec<Arc<NodeView>>>, instances: &[InstanceView]) -> Arc<Vec<Arc<NodeView>>> {
+        let mut running: BTreeMap<NodeKey, u32> = BTreeMap::new();
+        for instance in instances.iter().filter(|instance| instance.state == InstanceState::Running) {
+            *running.entry(instance.node_key).or_default() += 1;
+        }
+        let mut nodes: Vec<(&NodeKey, &Admission)> = self.nodes.members().iter().collect();
+        nodes.sort_by(|a, b| a.1.name.cmp(&b.1.name));
+        let mut known = before.iter().peekable();
+        let mut rows = Vec::with_capacity(nodes.len());
+        for (key, member) in nodes {
+            let facts = self.reports.facts(key);
+            let (status, since) = self.nodes.status(key);
+            let instances_here = running.get(key).copied().unwrap_or(0);
+            let drain = self.drain_view(key, instances);
+            while known.next_if(|row| row.name < member.name).is_some() {}
+            let same = known.next_if(|row| row.name == member.name).filter(|row| {
+                row.key == *key
+                    && (row.status, row.since, row.instances) == (status, since, instances_here)
+                    && row.drain == drain
+                    && row.set_addresses == self.node_settings.addresses(key)
+                    && row.http == facts.and_then(|facts| http_of(facts, self.node_settings.addresses(key)))
+                    && shows(row, member, facts)
+            });
+            let view = || NodeView {
+                key: *key,
+                name: member.name.clone(),
+                status,
+                since,
+                is_me: *key == self.me,
+                role: member.role,
+                os: facts.map(|facts| facts.platform.os.clone()),
+                arch: facts.map(|facts| facts.platform.arch.clone()),
+                version: facts.map(|facts| facts.version.clone()),
+                addresses: facts.map_or_else(|| member.addresses.clone(), |facts| facts.addresses.clone()),
+                labels: facts.map_or_else(Vec::new, |facts| facts.labels.clone().into_iter().collect()),
+                joined_at: member.at,
+                started_at: facts.map(|facts| facts.started_at),
+                instances: instances_here,
+                capacity: facts.and_then(|facts| facts.capacity.clone()),
+                drain: drain.clone(),
+                set_addresses: self.node_settings.addresses(key).to_vec(),
+                zones: facts.and_then(|facts| facts.zones.clone()),
+                clock_ahead_ms: facts.and_then(|facts| facts.clock_ahead_ms),
+                programs: facts.map_or_else(BTreeMap::new, |facts| facts.programs.clone()),
+                http: facts.and_then(|facts| http_of(facts, self.node_settings.addresses(key))),
+                proxy: facts.and_then(|facts| facts.proxy),
+            };
+            rows.push(same.cloned().unwrap_or_else(|| Arc::new(view())));
+        }
+        let is_same = rows.len() == before.len() && rows.iter().zip(&**before).all(|(a, b)| Arc::ptr_eq(a, b));
+        if is_same { before.clone() } else { Arc::new(rows) }
+    }
+
+    /// All services by name. Unchanged rows keep their allocation, and so does an unchanged list.
+    fn service_rows(&self, before: &Arc<Vec<Arc<ServiceView>>>) -> Arc<Vec<Arc<ServiceView>>> {
+        let mut known = before.iter().peekable();
+        let row = |service: &Service| {
+            let new = self.service_view(service);
+            while known.next_if(|row| row.name < new.name).is_some() {}
+            known.next_if(|row| ***row == new).cloned().unwrap_or_else(|| Arc::new(new))
+        };
+        let rows: Vec<Arc<ServiceView>> = self.services.iter().map(row).collect();
+        let is_same = rows.len() == before.len() && rows.iter().zip(&**before).all(|(a, b)| Arc::ptr_eq(a, b));
+        if is_same { before.clone() } else { Arc::new(rows) }
+    }
+
+    /// Rebuilds only the named rows. A deploy changes one of up to ten thousand.
+    fn renew_rows(&self, rows: &mut Arc<Vec<Arc<ServiceView>>>, names: &BTreeSet<ServiceName>) {
+        for name in names {
+            let new = self.services.get(name).map(|service| self.service_view(service));
+            match (rows.binary_search_by(|row| row.name.cmp(name)), new) {
+                (Ok(place), Some(new)) if *rows[place] == new => {}
+                (Ok(place), Some(new)) => Arc::make_mut(rows)[place] = Arc::new(new),
+                (Ok(place), None) => drop(Arc::make_mut(rows).remove(place)),
+                (Err(place), Some(new)) => Arc::make_mut(rows).insert(place, Arc::new(new)),
+                (Err(_), None) => {}
+            }
+        }
+    }
+
+    fn service_view(&self, service: &Service) -> ServiceView {
+        let mut desired: BTreeMap<Option<NodeName>, u32> = BTreeMap::new();
+        for assignment in self.assignments.get(&service.name).into_iter().flatten() {
+            *desired.entry(assignment.name.clone()).or_default() += 1;
+        }
+        if self.awaits_word_on_program(service) {
+            *desired.entry(None).or_default() += 1;
+        }
+        let wanted = |(node, desired): (Option<NodeName>, u32)| {
+            let why = node.is_none().then(|| match self.is_between_holders(service) {
+                true => "its lease has no holder, or the holder has not started it yet".to_owned(),
+                false => self.obstacles(service, None),
+            });
+            WantedView { node, desired, why }
+        };
+        let (outcomes, failures) = (self.outcomes(service), self.failures_of(service));
+        let revision = |rev: &Rev| revision_view(rev, &outcomes, failures.get(&rev.id).copied());
+        ServiceView {
+            name: service.name.clone(),
+            current: revision(&service.current),
+            history: service.history.iter().map(revision).collect(),
+            wanted: desired.into_iter().map(wanted).collect(),
+        }
+    }
+
     pub(crate) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
         self.nodes.members().get(key).map(|member| &member.name)
     }

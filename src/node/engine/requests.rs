@@ -18,22 +18,54 @@ use narun_ledger_core::question::Question;
 use narun_ledger_core::survey::{Survey, SurveyScope};
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec, inherit};
 
+use crate::access::rules::delete_token_rule;
+use crate::access::rules::put_token_rule;
+use crate::access::tokens::create_token;
+use crate::access::tokens::revoke_token;
+use crate::blobs::containers::image_request;
+use crate::blobs::references::release_revisions;
+use crate::catalog::audit::publish_audit;
+use crate::certificates::settings::change_acme;
+use crate::certificates::settings::renew_certificate;
 use crate::cluster::addresses::to_dial;
+use crate::cluster::node_settings::address_node;
+use crate::cluster::node_settings::drain_node;
+use crate::cluster::node_settings::label_node;
+use crate::cluster::node_settings::uncordon_node;
 use crate::cluster::tickets::Grant;
 use crate::compat::Feature;
 use crate::data::files::same_files;
+use crate::data::secrets::ask_for_secret;
+use crate::data::secrets::change_secret;
+use crate::data::secrets::delete_secret;
+use crate::data::secrets::put_secret;
+use crate::data::secrets::renew_secret;
+use crate::data::transfers::requests::transfer_request;
+use crate::data::volume_deletion::delete_volumes;
+use crate::data::volume_deletion::undelete_volumes;
 use crate::effect::Response;
 use crate::impact::Operation;
 use crate::input::{Deploy, NewFile, Request};
+use crate::instances::exec::plan_exec;
 use crate::ledger_calls::Call;
+use crate::mutation::Edit;
 use crate::out::Out;
+use crate::runs::submission::prepare_submission;
 use crate::services::dry_runs::Preview;
 use crate::services::eligibility::held_against;
 use crate::services::outcomes::is_given_up;
 use crate::services::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
+use crate::services::releases::prepare_builds;
 use crate::services::undelete::DELETE;
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
+use crate::settings::settings_request;
+use crate::snapshots::requests::snapshot_request;
+use crate::targets::requests::backup_target_request;
+use crate::traffic::settings::forget_maintenance;
+use crate::traffic::settings::set_api_route;
+use crate::traffic::settings::set_maintenance;
+use crate::upgrades::requests::upgrade_request;
+use crate::{ClusterState, Engine, ShutdownDrain};
 
 /// The maximum number of services in a cluster.
 pub(crate) const SERVICES_MAX: usize = 10_000;
@@ -65,7 +97,7 @@ impl Engine {
     pub(crate) fn execute(&mut self, id: u64, mut request: Request, survey: Option<&Survey>, out: &mut Out) {
         self.cluster.apply_defaults_to(&mut request);
         let (request, deployer) = match request {
-            Request::ByToken { id: token, request } => match self.authorize_token(&token, &request, survey) {
+            Request::ByToken { id: token, request } => match self.cluster.authorize_token(&token, &request, survey) {
                 Ok(deployer) => (*request, deployer),
                 Err(refusal) => return out.answer(id, Err(refusal)),
             },
@@ -83,52 +115,65 @@ impl Engine {
             }
             Request::Authorize(_) => Ok(Response::Authorized),
             Request::End => return self.end_with_instances(id),
-            Request::DrainForShutdown => return self.drain_for_shutdown(id),
+            Request::DrainForShutdown => {
+                return (self.cluster.shutdown_drain, self.dirty.cluster) = (ShutdownDrain::Until(id), true);
+            }
             Request::Deploy(deploy) => match self.deploy(id, *deploy, out) {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::PrepareJob(submission) => self.submission(*submission),
-            Request::PrepareBuilds(submission) => self.prepare_builds(*submission),
-            Request::StartWorkflow(start) => return self.start_workflow(id, *start, out),
-            Request::RetryWorkflow { before, by } => return self.retry_workflow(id, before, by, out),
-            Request::CheckWorkflow { text } => return self.check_workflow(id, text, deployer, out),
-            Request::Impact(operation) => self.impact(&operation, survey).map(Response::Impact),
-            Request::Problems => Ok(Response::Problems(self.problems_now())),
-            Request::References => Ok(Response::References(self.references())),
-            Request::Release { which, dry_run } => self.release_revisions(&which, dry_run, out),
+            Request::PrepareJob(submission) => prepare_submission(&self.cluster, *submission, out),
+            Request::PrepareBuilds(submission) => prepare_builds(&self.cluster, *submission, out),
+            Request::StartWorkflow(start) => {
+                return self.components.starts.start_workflow(&self.cluster, id, *start, out);
+            }
+            Request::RetryWorkflow { before, by } => {
+                return self.components.starts.retry_workflow(&self.cluster, id, before, by, out);
+            }
+            Request::CheckWorkflow { text } => {
+                return self.components.starts.check_workflow(&self.cluster, id, text, deployer, out);
+            }
+            Request::Impact(operation) => self.cluster.impact(&operation, survey).map(Response::Impact),
+            Request::Problems => {
+                self.components.checkup.search_problems(&self.cluster, out);
+                Ok(Response::Problems(self.problems(&self.view())))
+            }
+            Request::References => Ok(Response::References(self.cluster.references())),
+            Request::Release { which, dry_run } => release_revisions(&self.cluster, &which, dry_run, out),
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
-            Request::Exec(exec) => self.exec(*exec),
-            Request::WhyWaits(body) => Ok(Response::Waits(self.why_waits(&body))),
+            Request::Exec(exec) => plan_exec(&self.cluster, *exec, out),
+            Request::WhyWaits(body) => Ok(Response::Waits(self.cluster.why_waits(&body))),
             Request::PutFile(new) => match self.cluster.all_know("shared files", Feature::SharedFiles) {
                 Ok(()) => self.put_file(*new, out),
                 Err(refusal) => Err(refusal),
             },
             Request::DeleteFile { name, force } => self.delete_file(&name, force, out),
-            Request::SealFor(new) => self.seal_for(&new),
-            Request::PutSecret(sealed) => self.put_secret(*sealed, out),
-            Request::ChangeSecret(new) => self.change_secret(*new, out),
-            Request::RenewSecret { name } => self.renew_secret(&name, out),
-            Request::ChangeAcme(change) => self.change_acme(*change, out),
-            Request::Settings(request) => self.settings_request(*request, out),
-            Request::Notify(request) => self.notify_request(*request, out),
-            Request::RenewCertificate { host } => self.renew_certificate(&host, out),
-            Request::AskForSecret { name } => self.ask_for_secret(&name, out),
-            Request::DeleteSecret { name, force } => self.delete_secret(&name, force, survey, out),
+            Request::SealFor(new) => self.cluster.seal_for(&new),
+            Request::PutSecret(sealed) => put_secret(&self.cluster, *sealed, out),
+            Request::ChangeSecret(new) => change_secret(&self.cluster, *new, out),
+            Request::RenewSecret { name } => renew_secret(&self.cluster, &name, out),
+            Request::ChangeAcme(change) => change_acme(&self.cluster, *change, out),
+            Request::Settings(request) => settings_request(&self.cluster, *request, out),
+            Request::Notify(request) => self.components.notifications.notify_request(&self.cluster, *request, out),
+            Request::RenewCertificate { host } => renew_certificate(&self.cluster, &host, out),
+            Request::AskForSecret { name } => ask_for_secret(&self.cluster, &name, out),
+            Request::DeleteSecret { name, force } => delete_secret(&self.cluster, &name, force, survey, out),
             Request::Delete { service, keep_data } => Ok(self.delete(&service, keep_data, out)),
             Request::Up(up) => self.up(&up, out),
             Request::RollBackApp(rollback) => self.roll_back_app(&rollback, out),
             Request::DeleteApp { app, keep_data } => self.delete_app(&app, keep_data, out),
             Request::Restore { service, revision } => self.restore_service(&service, revision, out),
             Request::RollBack { service, revision } => self.roll_back(&service, revision, out),
-            Request::DeleteVolumes { which, now } => self.delete_volumes(&which, now, out),
-            Request::Transfer(request) => match self.transfer_request(id, *request, out) {
+            Request::DeleteVolumes { which, now } => delete_volumes(&self.cluster, &which, now, out),
+            Request::Transfer(request) => match transfer_request(&self.cluster, id, *request, out) {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::Snapshots(request) => self.snapshot_request(request, out),
-            Request::BackupTargets(request) => self.backup_target_request(*request, out).map(Response::BackupTargets),
-            Request::UndeleteVolumes(which) => self.undelete_volumes(&which, out),
+            Request::Snapshots(request) => snapshot_request(&self.cluster, request, out),
+            Request::BackupTargets(request) => {
+                backup_target_request(&self.cluster, *request, out).map(Response::BackupTargets)
+            }
+            Request::UndeleteVolumes(which) => undelete_volumes(&self.cluster, &which, out),
             Request::Scale { service, node, replicas } => self.scale(&service, node.as_ref(), replicas, out),
             Request::Stop { service } => self.stop(&service, out),
             Request::StopWithRuns { service } => self.stop_with_runs(&service, out),
@@ -138,13 +183,16 @@ impl Engine {
             Request::RestartInstance(instance) => self.restart_instance(&instance, out),
             Request::Reload { service } => self.reload(&service, out),
             Request::Suspend { service, suspended } => self.suspend(&service, suspended, out),
-            Request::LabelNode { node, set, remove } => self.label_node(&node, set, &remove, out),
-            Request::AddressNode { node, addresses } => self.address_node(&node, addresses, out),
-            Request::SetMaintenance { service, page } => self.set_maintenance(&service, page, out),
-            Request::SetApiRoute(route) => self.set_api_route(route, out),
-            Request::DrainNode { node } => self.drain_node(&node, out),
-            Request::Upgrades(request) => self.upgrade_request(*request, out),
-            Request::UncordonNode { node } => self.uncordon_node(&node, out),
+            Request::LabelNode { node, set, remove } => label_node(&self.cluster, &node, set, &remove, out),
+            Request::AddressNode { node, addresses } => address_node(&self.cluster, &node, addresses, out),
+            Request::SetMaintenance { service, page } => set_maintenance(&self.cluster, &service, page, out),
+            Request::SetApiRoute(route) => set_api_route(&self.cluster, route, out),
+            Request::DrainNode { node } => drain_node(&self.cluster, &node, out),
+            Request::Upgrades(request) => upgrade_request(&self.cluster, *request, out),
+            Request::UncordonNode { node } => {
+                self.cluster.nodes.by_name(&node).inspect(|member| self.components.handover.cancel(&member.key));
+                uncordon_node(&self.cluster, &node, out)
+            }
             Request::CreateTicket { ttl, uses, role, secret } => {
                 self.create_ticket(Grant { ttl, uses, role }, secret, out)
             }
@@ -152,21 +200,27 @@ impl Engine {
                 self.dirty.view = true;
                 self.tickets.revoke(&ticket, out).map(|()| Response::Revoked)
             }
-            Request::CreateToken(new) => self.create_token(*new, out),
-            Request::RevokeToken { id } => self.revoke_token(&id, out),
-            Request::Images(request) => self.image_request(*request, out),
+            Request::CreateToken(new) => create_token(&self.cluster, *new, out),
+            Request::RevokeToken { id } => revoke_token(&self.cluster, &id, out),
+            Request::Images(request) => image_request(&self.cluster, *request, out),
             Request::States(request) => {
-                return self.state_request(id, *request, deployer.as_ref().map(|it| it.token_id.as_str()), out);
+                return self.components.states.state_request(
+                    &self.cluster,
+                    id,
+                    *request,
+                    deployer.as_ref().map(|it| it.token_id.as_str()),
+                    out,
+                );
             }
             Request::PutWorkflow { name, text, by, images, is_paused, imported } => {
                 let deployer = deployer.or(imported.map(|imported| *imported));
                 self.put_workflow(&name, (text, images, is_paused), (by, deployer), out)
             }
             Request::PauseWorkflow { name, is_paused } => self.pause_workflow(&name, is_paused, out),
-            Request::PutTokenRule { name, rule } => self.put_token_rule(&name, *rule, out),
-            Request::DeleteTokenRule { name } => self.delete_token_rule(&name, out),
+            Request::PutTokenRule { name, rule } => put_token_rule(&self.cluster, &name, *rule, out),
+            Request::DeleteTokenRule { name } => delete_token_rule(&self.cluster, &name, out),
             Request::DeleteWorkflow { name } => self.delete_workflow(&name, out),
-            Request::PublishAudit(latest) => self.publish_audit(latest, out),
+            Request::PublishAudit(latest) => publish_audit(&self.cluster, latest, out),
             Request::Admit(admit) => self.admit(&admit, out),
             Request::MembershipProof { key, shown } => self.membership_proof_of(&key, &shown, out),
             Request::RemoveNode { node, how } => match self.remove_in_order(id, &node, how, out) {
@@ -217,7 +271,7 @@ impl Engine {
         notes.extend(self.cluster.host_network_note(&spec, &images, false));
         notes.extend(self.cluster.freeze_note(&spec, &images));
         notes.extend(crate::blobs::containers::volume_note(&spec, &images));
-        let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
+        let files = match self.cluster.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,
             Err(refusal) => return Some(Err(refusal)),
         };
@@ -247,13 +301,20 @@ impl Engine {
             let number = known.map_or(0, |known| known.current.revision.number) + u32::from(same.is_none());
             let (revision, changed) =
                 (Revision { number, ..self.cluster.revision(&spec, draft, None) }, same.is_none());
-            let revision = Revision { places: self.places_for(&revision), ..revision };
-            let notes = notes.into_iter().chain(self.memory_note(&revision)).collect();
-            self.try_out(id, revision, Preview { changed, spec: Box::new(spec), notes }, first_lines, out);
+            let revision = Revision { places: self.cluster.places_for(&revision), ..revision };
+            let notes = notes.into_iter().chain(self.cluster.memory_note(&revision)).collect();
+            self.components.dry_runs.try_out(
+                &self.cluster,
+                id,
+                revision,
+                Preview { changed, spec: Box::new(spec), notes },
+                first_lines,
+                out,
+            );
             return None;
         }
         // Users redeploy an unchanged service after fixing the cause of its failure.
-        let is_stuck = same.is_some_and(|same| self.is_stuck(same));
+        let is_stuck = same.is_some_and(|same| self.cluster.is_stuck(same));
         let same = same.filter(|_| !is_stuck).map(|same| same.current.revision.number);
         let draft = Draft { generation: draft.generation + u32::from(is_stuck), ..draft };
         for new in new {
@@ -278,82 +339,6 @@ impl Engine {
         Some(Ok(response))
     }
 
-    /// Validates a deploy. Returns the files that it mounts.
-    pub(crate) fn check_deploy(
-        &self,
-        spec: &mut ServiceSpec,
-        images: &[Image],
-        new: &[NewFile],
-        acks: u32,
-        dry_run: bool,
-    ) -> Result<Vec<Pinned>, Refusal> {
-        let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
-        self.cluster.admit_program(spec, images)?;
-        self.check_not_sender(&spec.name)?;
-        self.cluster.check_release(spec, images, dry_run)?;
-        match programs::of_host(spec, images) {
-            Some(program) => self.cluster.check_program(program)?,
-            None if images.is_empty() => {
-                return Err(invalid(format!("`{}` has no binary", spec.name)).hint(
-                    "deploy a binary or a folder, or name a host program by its absolute path: `command: /usr/bin/...`",
-                ));
-            }
-            None => {}
-        }
-        for (at, image) in images.iter().enumerate() {
-            if let Some(other) = images[..at].iter().find(|other| other.platform == image.platform) {
-                let (one, two) = (&other.file_name, &image.file_name);
-                return Err(invalid(format!("`{one}` and `{two}` are both for {}", image.platform))
-                    .hint("deploy one binary for each platform"));
-            }
-            // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
-            if !dry_run && !image.blobs().all(|blob| self.cluster.copies.holds(&blob.hash)) {
-                let text = format!("the binary `{}` is not in this node's store", image.file_name);
-                return Err(
-                    Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`")
-                );
-            }
-        }
-        if self.cluster.services.get(&spec.name).is_none() && self.cluster.services.iter().count() >= SERVICES_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many services: the limit is {SERVICES_MAX}")));
-        }
-        if acks == 0 || acks as usize > self.cluster.nodes.members().len() {
-            let members = self.cluster.nodes.members().len();
-            return Err(invalid(format!("cannot wait for {acks} nodes to acknowledge: the cluster has {members}")));
-        }
-        if spec.confinement.reach.is_some() {
-            self.cluster.all_know("`reach`", Feature::Reach)?;
-        }
-        spec.resolve_local(&self.cluster.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
-        new.iter().try_for_each(|new| self.cluster.check_file(new, dry_run))?;
-        let files = self.cluster.pinned(spec, new)?;
-        self.cluster.check_secrets(spec)?;
-        self.cluster.check_certificates(spec)?;
-        self.check_backups(spec)?;
-        self.check_volumes(spec)?;
-        self.cluster.check_fields_known(spec)?;
-        if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {
-            self.cluster.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
-        }
-        if spec.selects_node() {
-            self.cluster.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
-        }
-        if spec.on_change.is_live() {
-            self.cluster.all_know("this `onChange`", Feature::Reload)?;
-        }
-        let len = Revision::desired_len(spec, images, &files);
-        if len > DESIRED_LEN_MAX {
-            let text = format!("`{}` takes {len} bytes in the catalog; the limit is {DESIRED_LEN_MAX}", spec.name);
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads"));
-        }
-        // Each node checks for a host program itself.
-        if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
-            return Ok(files);
-        }
-        self.cluster.check_places(spec, images)?;
-        Ok(files)
-    }
-
     pub(crate) fn delete(&mut self, name: &ServiceName, keep_data: bool, out: &mut Out) -> Response {
         let key = DocKey::service(name);
         if let Some(service) = self.cluster.services.get(name).filter(|_| keep_data) {
@@ -361,13 +346,11 @@ impl Engine {
             let draft = Draft { stopped: true, keep_data, ..Draft::like(service, DELETE) };
             self.revise(&spec, draft, false, out);
         }
-        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
+        if !self.edit_document(&key, Edit::Delete, out) {
             return Response::Deleted { existed: false };
-        };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+        }
         self.forget_unused_files(name, out);
-        self.forget_maintenance(name, out);
+        forget_maintenance(&self.cluster, name, out);
         Response::Deleted { existed: true }
     }
 
@@ -433,16 +416,6 @@ impl Engine {
         let generation = generation(service) + u32::from(paused);
         let (spec, draft) = (service.current.spec.clone(), Draft { generation, ..Draft::like(service, "start") });
         Ok(self.revise(&spec, Draft { stopped: false, ..draft }, false, out).0)
-    }
-
-    /// Whether the service's `preDeploy` or all its instances have failed.
-    pub(crate) fn is_stuck(&self, service: &Service) -> bool {
-        if self.has_pre_deploy_failed(service) {
-            return true;
-        }
-        let mut instances =
-            self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
-        service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(is_given_up)
     }
 
     fn reload(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
@@ -545,7 +518,7 @@ impl Engine {
         let parent = alive.and_then(|entry| entry.content().current);
         let observed = self.cluster.services.get(&spec.name).map(|service| Observed {
             outcomes: self.cluster.new_outcomes(service),
-            pre_deployed: self.newly_pre_deployed(service, draft.like),
+            pre_deployed: self.cluster.newly_pre_deployed(service, draft.like),
             failure: self.cluster.new_failure(service),
             claimed: self.cluster.traffic.claimed(spec, self.cluster.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
@@ -556,7 +529,8 @@ impl Engine {
             by: self.cluster.requester.clone(),
             ..self.cluster.revision(spec, draft, parent)
         };
-        let revision = Revision { places: places.or_else(|| self.places_for(&revision)), ..revision }.within_limit();
+        let revision =
+            Revision { places: places.or_else(|| self.cluster.places_for(&revision)), ..revision }.within_limit();
         let in_use = self
             .cluster
             .services
@@ -588,6 +562,91 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// Whether the service's `preDeploy` or all its instances have failed.
+    pub(crate) fn is_stuck(&self, service: &Service) -> bool {
+        if self.has_pre_deploy_failed(service) {
+            return true;
+        }
+        let mut instances = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
+        service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(is_given_up)
+    }
+
+    /// Validates a deploy. Returns the files that it mounts.
+    pub(crate) fn check_deploy(
+        &self,
+        spec: &mut ServiceSpec,
+        images: &[Image],
+        new: &[NewFile],
+        acks: u32,
+        dry_run: bool,
+    ) -> Result<Vec<Pinned>, Refusal> {
+        let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+        self.admit_program(spec, images)?;
+        self.check_not_sender(&spec.name)?;
+        self.check_release(spec, images, dry_run)?;
+        match programs::of_host(spec, images) {
+            Some(program) => self.check_program(program)?,
+            None if images.is_empty() => {
+                return Err(invalid(format!("`{}` has no binary", spec.name)).hint(
+                    "deploy a binary or a folder, or name a host program by its absolute path: `command: /usr/bin/...`",
+                ));
+            }
+            None => {}
+        }
+        for (at, image) in images.iter().enumerate() {
+            if let Some(other) = images[..at].iter().find(|other| other.platform == image.platform) {
+                let (one, two) = (&other.file_name, &image.file_name);
+                return Err(invalid(format!("`{one}` and `{two}` are both for {}", image.platform))
+                    .hint("deploy one binary for each platform"));
+            }
+            // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
+            if !dry_run && !image.blobs().all(|blob| self.copies.holds(&blob.hash)) {
+                let text = format!("the binary `{}` is not in this node's store", image.file_name);
+                return Err(
+                    Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`")
+                );
+            }
+        }
+        if self.services.get(&spec.name).is_none() && self.services.iter().count() >= SERVICES_MAX {
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many services: the limit is {SERVICES_MAX}")));
+        }
+        if acks == 0 || acks as usize > self.nodes.members().len() {
+            let members = self.nodes.members().len();
+            return Err(invalid(format!("cannot wait for {acks} nodes to acknowledge: the cluster has {members}")));
+        }
+        if spec.confinement.reach.is_some() {
+            self.all_know("`reach`", Feature::Reach)?;
+        }
+        spec.resolve_local(&self.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
+        new.iter().try_for_each(|new| self.check_file(new, dry_run))?;
+        let files = self.pinned(spec, new)?;
+        self.check_secrets(spec)?;
+        self.check_certificates(spec)?;
+        self.check_backups(spec)?;
+        self.check_volumes(spec)?;
+        self.check_fields_known(spec)?;
+        if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {
+            self.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
+        }
+        if spec.selects_node() {
+            self.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
+        }
+        if spec.on_change.is_live() {
+            self.all_know("this `onChange`", Feature::Reload)?;
+        }
+        let len = Revision::desired_len(spec, images, &files);
+        if len > DESIRED_LEN_MAX {
+            let text = format!("`{}` takes {len} bytes in the catalog; the limit is {DESIRED_LEN_MAX}", spec.name);
+            return Err(Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads"));
+        }
+        // Each node checks for a host program itself.
+        if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
+            return Ok(files);
+        }
+        self.check_places(spec, images)?;
+        Ok(files)
+    }
+
     /// What the ledger must report before a request can be executed.
     fn survey_scope(&self, request: &Request) -> Option<SurveyScope> {
         let unstarted = SurveyScope { node: None, with_unstarted: true };

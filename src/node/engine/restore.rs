@@ -8,6 +8,7 @@ use rand_chacha::ChaCha8Rng;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::{Now, Wall};
+use narun_core::version::Version;
 use narun_crdt::admission::{Founding, Signed, Welcome};
 use narun_crdt::catalog::{Catalog, DocKey, RowError};
 use narun_crdt::roster::{Facts, Record, Roster, Subject, Taken, parse_record_key, record_key};
@@ -26,17 +27,13 @@ use crate::catalog::workflows::Workflows;
 use crate::cluster::Nodes;
 use crate::cluster::absence::Absence;
 use crate::cluster::addresses::ReachedAddresses;
-use crate::cluster::handover::Handover;
-use crate::cluster::links::LinkWatch;
 use crate::cluster::node_settings::NodeSettingsTable;
 use crate::cluster::reports::Reports;
-use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::tickets::Tickets;
 use crate::cluster::trust::{GONE, TrustState, gone_row};
+use crate::components::Components;
 use crate::data::files::Files;
-use crate::data::leftovers::Leftovers;
 use crate::data::secrets::Secrets;
-use crate::data::volumes::Volumes;
 use crate::effect::{Change, Table};
 use crate::input::HostState;
 use crate::instances::Instances;
@@ -44,11 +41,10 @@ use crate::readmodel::ReadModel;
 use crate::runs::Runs;
 use crate::runs::leases::Leases;
 use crate::services::Services;
-use crate::services::dry_runs::DryRuns;
-use crate::services::pre_deploy::PreDeploys;
 use crate::services::programs::Programs;
-use crate::services::singletons::Singletons;
 use crate::settle::HEARS_FIRST;
+use crate::upgrades::Upgrades;
+use crate::upgrades::task::Boot;
 use crate::view::Me;
 use crate::{ClusterState, Dirty, Engine, EngineConfig};
 
@@ -202,11 +198,26 @@ impl Engine {
             tokens: Tokens::default(),
             token_rules: Default::default(),
             workflows: Workflows::default(),
+            shutdown_drain: Default::default(),
+            node_drain: Default::default(),
+            volumes: Default::default(),
+            names: Default::default(),
+            peers: Default::default(),
+            certificates: Default::default(),
+            states: Default::default(),
+            targets: Default::default(),
+            snapshots: Default::default(),
+            transfers: Default::default(),
+            upgrades: Default::default(),
+            proxy: Default::default(),
+            departures: Default::default(),
+            pre_deploys: Default::default(),
             read_model: ReadModel::new(Arc::new(view_of_me)),
             config,
         };
         let mut engine = Engine {
             cluster,
+            components: Components::default(),
             boot_before,
             rng,
             stamped: 0,
@@ -214,40 +225,16 @@ impl Engine {
             dissemination: Dissemination::new(me),
             rounds: Rounds::new(now.mono),
             hears_first: Some(now.mono + HEARS_FIRST),
-            links: LinkWatch::default(),
             availabilities: Vec::new(),
-            peers: Vec::new(),
             welcomed,
             reached_addresses: ReachedAddresses::default(),
-            certificates: Default::default(),
-            targets: Default::default(),
-            snapshots: Default::default(),
-            notifications: Default::default(),
-            states: Default::default(),
             overfull: None,
             reports_overfull: false,
             holdings_in_parts: false,
-            leftovers: Leftovers::default(),
-            volumes: Volumes::default(),
-            transfers: Default::default(),
-            names: Default::default(),
-            proxies: Default::default(),
-            node_drain: Default::default(),
-            singletons: Singletons::default(),
-            handover: Handover::default(),
             calls: Default::default(),
-            starts: Default::default(),
-            resealing: Default::default(),
-            checkup: Default::default(),
-            failures: Default::default(),
-            pre_deploys: PreDeploys::default(),
-            shutdown_drain: ShutdownDrain::No,
-            upgrades: Default::default(),
-            dry_runs: DryRuns::default(),
             deadlines: BTreeMap::new(),
             tickets: Tickets::default(),
             acks: Acks::default(),
-            unsynced: Default::default(),
             housekeeping: Housekeeping::new(now.mono),
             absence: Absence::default(),
             refused: BTreeMap::new(),
@@ -258,12 +245,19 @@ impl Engine {
         Ok(engine)
     }
 
+    /// Tells a restored engine which version it is, and how its process came to run it.
+    pub fn booted(&mut self, version: &Version, boot: Boot) {
+        self.cluster.version = version.to_string();
+        self.components.upgrades = Upgrades::new(boot, self.cluster.now.mono);
+        self.read_document(&DocKey::upgrade());
+    }
+
     fn read_rows(&mut self, stored: &Stored) -> Result<(), RestoreError> {
         for ((table, key), row) in stored {
             match table {
                 Table::Meta => {
                     self.reached_addresses.restore(key, row);
-                    self.leftovers.restore(key, row);
+                    self.components.leftovers.restore(key, row);
                     self.cluster.config.token_users.restore(key);
                 }
                 Table::Catalog => self.cluster.catalog.restore(key, row)?,
@@ -272,68 +266,19 @@ impl Engine {
                 Table::Tickets => self.tickets.restore(key, row),
             }
         }
-        // Files and secrets first, because reading a service needs them.
-        let files: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_file()).collect();
-        for file in files {
-            self.file_changed(&file);
-        }
-        let secrets: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_secret()).collect();
-        for secret in secrets {
-            self.secret_changed(&secret);
-        }
-        let names: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_service()).collect();
-        for name in names {
-            self.service_changed(&name);
-        }
-        let apps: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_app()).collect();
-        for app in apps {
-            self.app_changed(&app);
-        }
-        let keys = self.cluster.catalog.iter().map(|(key, _)| key);
-        for key in keys.filter(|key| key.is_traffic_setting()).cloned().collect::<Vec<_>>() {
-            self.traffic_setting_changed(&key);
-        }
-        let nodes: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_node()).collect();
-        for node in nodes {
-            self.node_settings_changed(node);
-        }
-        let images: Vec<_> =
-            self.cluster.catalog.iter().map(|(key, _)| key).filter(|key| key.is_image()).cloned().collect();
-        for image in images {
-            self.image_changed(&image);
-        }
-        self.restore_certificates();
-        self.restore_snapshots();
-        self.restore_transfers();
-        self.restore_settings();
-        self.restore_states();
-        let rules: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_token_rule()).collect();
-        for rule in rules {
-            self.token_rule_changed(&rule);
-        }
-        let tokens: Vec<String> =
-            self.cluster.catalog.iter().filter_map(|(key, _)| key.as_token().map(str::to_owned)).collect();
-        for token in tokens {
-            self.token_changed(&token);
-        }
-        let workflows: Vec<_> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_workflow()).collect();
-        for workflow in workflows {
-            self.workflow_changed(&workflow);
-        }
+        let mut keys: Vec<DocKey> = self.cluster.catalog.iter().map(|(key, _)| key.clone()).collect();
+        keys.sort_by(|a, b| a.kind().cmp(&b.kind()));
+        keys.iter().for_each(|key| self.read_document(key));
+        self.components.snapshots.restore(&self.cluster);
         // Recheck the reports from this node's previous boot, which may be stale.
         let mine = self.cluster.roster.subjects().filter(|(node, _)| **node == self.cluster.me);
         self.dirty.services.extend(
             mine.filter_map(|(_, subject)| Subject::as_service(subject).or(subject.as_failure())).collect::<Vec<_>>(),
         );
         self.read_welcome();
-        let statements = |key: &&DocKey| key.as_admission().is_some() || key.as_removal().is_some();
-        let documents: Vec<DocKey> =
-            self.cluster.catalog.iter().map(|(key, _)| key).filter(statements).cloned().collect();
-        for key in documents {
-            self.read_statements(&key);
-        }
+        keys.iter().filter(|key| key.kind().is_statement()).for_each(|key| self.read_statements(key));
         self.refresh_restored();
-        self.look_back_at_last_boot();
+        self.absence.look_back_at_last_boot(&self.cluster);
         Ok(())
     }
 
@@ -345,6 +290,8 @@ impl Engine {
             && record.node == node
         {
             self.cluster.reports.take(&record);
+            self.cluster.snapshots.take(&record);
+            self.cluster.upgrades.take(&record);
         }
     }
 }

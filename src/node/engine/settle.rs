@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rand::RngExt;
+
 use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
+use narun_core::proxy::proxy_instance;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::roster::{Facts, HashPart, Report, Subject};
 use narun_crdt::shared_file::{Content, Pinned};
@@ -15,6 +18,8 @@ use narun_spec::{Placement, RunMode};
 
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
+use crate::components::Components;
+use crate::effect::{Effect, Response};
 use crate::instances::drain::{DrainRules, NodeDrain};
 use crate::instances::launch::{LocalResources, Program};
 use crate::instances::{Concerns, SettleContext};
@@ -22,7 +27,7 @@ use crate::out::Out;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service, failures};
-use crate::{ClusterState, Engine};
+use crate::{ClusterState, Dirty, Engine, ShutdownDrain, components};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
 /// node's own report. A handful suffices; more means that the rules contradict each other.
@@ -37,14 +42,18 @@ const RUNS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
-        self.settle_token_users(out);
+        // This must precede the launches of a turn.
+        if self.dirty.tickets || self.dirty.files {
+            self.cluster.config.token_users.update(&self.cluster.tokens, &self.cluster.workflows, out);
+        }
         self.settle_network(out);
         self.look_at_store();
-        self.look_at_proxy();
-        self.look_at_disk();
+        self.components.proxies.look_at_proxy(&self.cluster, out);
+        self.components.unsynced.look_at_disk(&self.cluster, out);
+        self.apply_mutations(out);
         self.settle_cluster(out);
         self.settle_time();
-        self.look_at_singletons();
+        self.components.singletons.look_at_singletons(&self.cluster, out);
         self.settle_services(out);
         if self.settle_apps(out) {
             self.settle_services(out);
@@ -53,39 +62,24 @@ impl Engine {
             self.settle_services(out);
         }
         self.settle_runs(out);
-        if self.look_at_attempts() {
+        if self.cluster.runs.update_health(self.cluster.now.mono, self.cluster.caught_up) {
+            self.dirty.cluster = true;
             self.settle_cluster(out);
-            self.settle_services(out);
         }
-        if self.dirty.has_blobs() {
-            // Attempts may wait for binaries that nothing else here needs.
-            self.settle_services(out);
+        if self.cluster.certificates.update_hosts(&self.cluster.traffic, &mut self.dirty) {
+            self.components.certificates.mark_dirty();
         }
-        if self.settle_transfers(out) {
-            self.settle_services(out);
+        if self.dirty.traffic {
+            self.components.certificates.proxy_answers(self.components.proxies.challenges());
         }
-        self.settle_cluster_backups(out);
-        self.settle_snapshots(out);
-        self.settle_singletons(out);
-        self.settle_certificates(out);
-        self.settle_states(out);
-        self.settle_secrets(out);
-        if self.settle_handover(out) {
-            // A departure changes which nodes hold blobs and secrets.
-            self.settle_cluster(out);
-            self.settle_services(out);
-            self.settle_secrets(out);
+        for index in 0..Components::COUNT - 1 {
+            self.settle_component(index, out);
         }
-        self.settle_starts(out);
-        self.settle_checkup(out);
-        self.settle_dry_runs(out);
-        self.settle_programs(out);
-        self.settle_leftovers(out);
+        out.act_all(self.cluster.programs.look(self.cluster.now.mono).map(Effect::LookFor));
         self.settle_volumes(out);
         self.settle_node_drain(out);
-        self.settle_proxy(out);
+        self.settle_traffic(out);
         self.tell_ledger(out);
-        self.settle_upgrades(out);
         self.settle_housekeeping(out);
         self.tell_overtaken(out);
         for (to, id) in self.acks.ask_again(self.cluster.now.mono, self.cluster.nodes.connected()) {
@@ -97,22 +91,68 @@ impl Engine {
             out.reply(request, Err(refusal));
         }
         self.update_view();
-        self.settle_notifications(out);
+        self.settle_component(Components::COUNT - 1, out);
+        self.update_view();
         self.settle_connections(out);
+    }
+
+    /// Settles a component, and then whatever it has changed, until it changes nothing.
+    fn settle_component(&mut self, index: usize, out: &mut Out) {
+        self.settle_changes(out);
+        for _ in 0..components::ROUNDS_MAX {
+            std::mem::swap(&mut self.dirty, &mut out.dirty);
+            self.components.all_mut()[index].settle(&self.cluster, out);
+            std::mem::swap(&mut self.dirty, &mut out.dirty);
+            if !out.has_mutations() && !self.dirty.has_services() {
+                return;
+            }
+            self.settle_changes(out);
+        }
+    }
+
+    /// Applies the mutations, and settles the members and services that are dirty.
+    fn settle_changes(&mut self, out: &mut Out) {
+        self.apply_mutations(out);
+        // A removed node reports nothing and starts nothing.
+        if self.cluster.is_over() {
+            return;
+        }
+        if self.dirty.cluster {
+            self.settle_cluster(out);
+        }
+        if self.dirty.has_services() {
+            self.settle_services(out);
+        }
+    }
+
+    fn settle_traffic(&mut self, out: &mut Out) {
+        let is_dirty = std::mem::take(&mut self.dirty.traffic);
+        if let Some(listens) = self.components.proxies.settle_proxy(&self.cluster, is_dirty, out) {
+            self.cluster.instances.listens(&proxy_instance().service, listens);
+        }
+        self.components.proxies.send_keys(&self.components.certificates, out);
+        self.cluster.instances.tell_listening(out);
+        self.cluster.proxy = self.components.proxies.health();
+        self.apply_mutations(out);
     }
 
     /// Settles everything, regardless of the dirty flags, right after a normal settle. It should find nothing to do. If
     /// it does, a dirty flag is missing somewhere: the miss is counted, reported and corrected.
     pub(crate) fn settle_everything(&mut self, out: &mut Out) {
-        let mut found = Out::default();
+        let mut found = Out::new(self.rng.random());
         // What the normal settle has left to the next turn is not a miss.
-        let dirty = &mut self.dirty;
-        let is_pending = !dirty.services.is_empty() || dirty.cluster || dirty.traffic || dirty.has_blobs();
-        (dirty.cluster, dirty.copies, dirty.view) = (true, true, true);
-        self.mark_all_services();
+        let Dirty { cluster, traffic, secrets, secret_readers, .. } = &self.dirty;
+        let is_pending = self.dirty.has_services() || *cluster || *traffic || *secrets || !secret_readers.is_empty();
+        for component in self.components.all_mut() {
+            component.recompute(&self.cluster, &mut found);
+        }
+        self.apply_mutations(&mut found);
+        (self.dirty.cluster, self.dirty.copies, self.dirty.view) = (true, true, true);
+        self.dirty.services.extend(self.cluster.all_service_names());
         self.settle_cluster(&mut found);
         self.settle_services(&mut found);
-        self.settle_proxy(&mut found);
+        self.settle_traffic(&mut found);
+
         let shows_other = self.update_view();
         if !is_pending && (shows_other || !found.is_empty()) {
             self.overlooked += 1;
@@ -143,12 +183,12 @@ impl Engine {
             self.dirty.instances = true;
             self.dirty.traffic = true;
             self.dirty.holders.extend(HashPart::all());
-            self.links.look();
+            self.components.links.mark_dirty();
         }
-        self.settle_links(out);
+
         if std::mem::take(&mut self.dirty.cluster) {
             self.settle_member_leases();
-            self.members_changed_for_plans();
+
             self.dirty.copies = true;
             self.dirty.secrets = true;
             self.dirty.view = true;
@@ -162,12 +202,12 @@ impl Engine {
         Facts {
             addresses: self.cluster.config.addresses.clone(),
             platform: self.cluster.config.platform.clone(),
-            version: self.upgrades.reported_version(&self.cluster.version),
+            version: self.components.upgrades.reported_version(&self.cluster.version),
             labels: self.cluster.node_settings.over(&self.cluster.me, &self.cluster.config.labels),
             started_at: self.cluster.started_at,
             capacity: Some(self.cluster.config.capacity.clone()),
             zones: Some(Zone::database_release().to_owned()),
-            departing: self.handover.announced(),
+            departing: self.cluster.departures.announced(),
             clock_ahead_ms: self.cluster.runs.clock_ahead(),
             host_problems: self
                 .cluster
@@ -177,13 +217,13 @@ impl Engine {
                 .cloned()
                 .chain(self.store_problem())
                 .chain(self.cluster.keeper_problems())
-                .chain(self.proxies.problem())
+                .chain(self.components.proxies.problem())
                 .chain(self.cluster.runs.health.problems())
-                .chain(self.unsynced.problem().filter(|_| self.cluster.host.unwritable.is_none()))
+                .chain(self.components.unsynced.problem().filter(|_| self.cluster.host.unwritable.is_none()))
                 .collect(),
             programs: self.cluster.programs.told().clone(),
             recipient: Some(self.cluster.config.recipient.clone()),
-            stopping: self.is_stopping(&self.cluster.me),
+            stopping: self.cluster.is_stopping(&self.cluster.me),
             http: self.cluster.config.http.map(|address| address.port()),
             http_ip: self.cluster.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
             is_disk_full: self.cluster.host.is_disk_full,
@@ -192,14 +232,6 @@ impl Engine {
             leftover_runs: self.cluster.runs.health.leftovers.clone(),
             decided_ahead: self.cluster.runs.decided_ahead(),
         }
-    }
-
-    /// Marks every service, including deleted ones that still have instances or reports.
-    pub(crate) fn mark_all_services(&mut self) {
-        let names = self.cluster.services.iter().map(|service| &service.name);
-        self.dirty.services.extend(
-            names.chain(self.cluster.reports.reported_services()).chain(self.cluster.instances.services()).cloned(),
-        );
     }
 
     /// Marks the services whose deadline has passed.
@@ -215,16 +247,18 @@ impl Engine {
         // Remove them even if they cannot be settled now, so that a past deadline is not waited for again.
         let due = self.deadlines.extract_if(.., |_, due| *due <= now).map(|(name, _)| name);
         self.dirty.services.extend(due);
-        self.dirty.services.extend(self.pre_deploys.take_due(now));
+        self.dirty.services.extend(self.cluster.pre_deploys.take_due(now));
         self.dirty.services.extend(self.cluster.placer.take_due(now));
-        self.dirty.services.extend(self.failures.due(now));
+        self.dirty.services.extend(self.components.failures.due(now));
         if self.cluster.copies.take_due(now) {
             self.dirty.mark_blobs([]);
         }
     }
 
     pub(crate) fn settle_services(&mut self, out: &mut Out) {
-        self.settle_names(out);
+        self.apply_mutations(out);
+        let ClusterState { names, services, config, .. } = &mut self.cluster;
+        self.dirty.traffic |= names.settle(services, config.proxy.names_port, out);
         let mut rounds: BTreeMap<ServiceName, usize> = BTreeMap::new();
         self.settle_drains();
         while !self.dirty.services.is_empty() || self.dirty.has_blobs() {
@@ -239,13 +273,14 @@ impl Engine {
             dirty.extend(self.settle_floating());
             self.dirty.traffic |= !dirty.is_empty();
             for name in &dirty {
-                self.settle_failure(name, out);
+                self.components.failures.settle_failure(&self.cluster, name, out);
                 self.settle_demand(name);
                 // Other nodes may now have to run the service and read its secrets.
                 let secrets =
                     self.cluster.services.get(name).into_iter().flat_map(|service| service.current.spec.secrets());
                 self.dirty.secret_readers.extend(secrets.cloned());
             }
+            self.apply_mutations(out);
             self.settle_holds(&dirty);
             if self.dirty.has_blobs() {
                 self.settle_copies(out);
@@ -255,9 +290,23 @@ impl Engine {
                     self.settle_instances(name, out);
                 }
             }
+            self.apply_mutations(out);
             self.settle_drains();
         }
-        self.settle_shutdown_drain(out);
+        if let Some(request) = self.cluster.completed_shutdown_drain() {
+            self.cluster.shutdown_drain = ShutdownDrain::Done;
+            out.reply(request, Ok(Response::NodeSet { changed: true }));
+        }
+    }
+
+    /// Marks all services if the progress of a drain has changed, because instances that are bound to a node follow it.
+    fn settle_drains(&mut self) {
+        let drains = self.cluster.current_drains();
+        if drains != self.cluster.drains {
+            self.cluster.drains = drains;
+            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
+            self.dirty.view = true;
+        }
     }
 
     /// Updates which blobs a service's retained revisions refer to, and which of them run on this node.
@@ -266,7 +315,7 @@ impl Engine {
             let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
             assignments.into_iter().any(|assignment| assignment.is_of(&self.cluster.me))
                 || self.cluster.leases.is_ready(&service.name, &self.cluster.me)
-                || self.is_arriving(&service.name)
+                || self.cluster.is_arriving(&service.name)
         };
         let uses = |service: &Service| -> Vec<Use> {
             let is_mine = is_mine(service);
@@ -311,11 +360,11 @@ impl Engine {
         let waits = (may_be_stale && wants)
             || has_runs
             || (!self.cluster.caught_up && self.cluster.may_be_elsewhere(name))
-            || self.waits_for_sync(name)
-            || self.leftovers.is_removing(name)
-            || self.is_paused_for_snapshot(name)
-            || self.volumes.is_removing(name);
-        if !waits && !self.cluster.is_ending && self.node_drain == NodeDrain::No {
+            || self.components.unsynced.waits_for_sync(&self.cluster, name)
+            || self.components.leftovers.is_removing(name)
+            || self.components.snapshots.is_paused_for_snapshot(&self.cluster, name)
+            || self.cluster.volumes.is_removing(name);
+        if !waits && !self.cluster.is_ending && self.cluster.node_drain == NodeDrain::No {
             self.settle_pre_deploy(name, out);
             self.settle_processes(name, out);
             self.undo_failed_update(name, out);
@@ -335,11 +384,11 @@ impl Engine {
     fn settle_processes(&mut self, name: &ServiceName, out: &mut Out) {
         let now = self.cluster.now.mono;
         let empty = Vec::new();
-        let (cluster, secrets, pre_deploys) = (&self.cluster.nodes, &self.cluster.secrets, &self.pre_deploys);
+        let (cluster, secrets, pre_deploys) = (&self.cluster.nodes, &self.cluster.secrets, &self.cluster.pre_deploys);
         let resources = LocalResources { copies: &self.cluster.copies, programs: &self.cluster.programs, secrets };
         let (apps, service) = (&self.cluster.apps, self.cluster.services.get(name));
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
-        let lingering = &self.lingering(name) | &self.last_ready(name);
+        let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
         let around = SettleContext {
             now: self.cluster.now,
             me: self.cluster.me,
@@ -350,9 +399,9 @@ impl Engine {
             lingering: &lingering,
             lease: self.cluster.lease_of(name),
             drain: DrainRules {
-                within: self.drain_time(name),
+                within: self.cluster.drain_time(name),
                 lease: self.cluster.lease_drain_time(name),
-                proxies: &self.proxies,
+                proxies: &self.components.proxies,
             },
             is_executable: &|rev: &Rev, program: &Program<'_>| program.is_here(rev, resources) && held(rev).is_none(),
             trouble: &|rev: &Rev, program: &Program<'_>| {
@@ -368,64 +417,29 @@ impl Engine {
         }
     }
 
-    /// The indices that belong on other nodes but keep running here until they are ready there. This applies when this
-    /// node is drained or no longer eligible, and to the indices that the revision moves: the instances are healthy,
-    /// and the service should not lose them.
-    pub(crate) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
-        // A singleton must never run twice.
-        let is_movable = |service: &&Service| service.is_movable() && !service.current.spec.singleton;
-        let Some(service) = self.cluster.services.get(name).filter(is_movable) else { return BTreeSet::new() };
-        let all_leave = self.cluster.drain_of(&self.cluster.me) != Drain::No
-            || matches!(self.fit(service, &self.cluster.me), Fit::Unfit(_));
-        let leaving = self.cluster.leaving(service);
-        let hash = service.current.launch_hash;
-        let is_there = |node: &NodeKey, index| {
-            let boot_of = |key: &NodeKey| self.cluster.nodes.boot(key);
-            let stands = self.cluster.nodes.availability(self.cluster.now.mono, node) == Availability::Good;
-            stands && self.cluster.reports.is_ready(name, node, index, hash, boot_of)
-        };
-        let elsewhere = |assignment: &&Assignment| {
-            let Assignment { index, node, .. } = assignment;
-            let is_needed = || {
-                node.map_or(self.cluster.placer.is_waiting(name), |node| {
-                    node != self.cluster.me && !is_there(&node, *index)
-                })
-            };
-            (all_leave || leaving.get(index) == Some(&self.cluster.me)) && is_needed()
-        };
-        self.cluster
-            .assignments
-            .get(name)
-            .into_iter()
-            .flatten()
-            .filter(elsewhere)
-            .map(|assignment| assignment.index)
-            .collect()
-    }
-
     pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
-        let Some(event) = self.apply_proxy_process(event, out) else { return };
-        let Some(event) = self.apply_snapshot_process(event, out) else { return };
+        let Some(event) = self.components.proxies.apply_proxy_process(&self.cluster, event, out) else { return };
+        let Some(event) = self.components.snapshots.apply_snapshot_process(&self.cluster, event, out) else { return };
         let ending = failures::ending(&event);
         if let Some((run, Some(error))) = &ending
             && let Some(command) = self.cluster.pre_deploy_process(run).filter(|_| !self.cluster.is_ending)
         {
-            self.note_failure(command, None, error.clone(), out);
+            self.components.failures.note_failure(&self.cluster, command, None, error.clone(), out);
         }
         let Some(event) = self.apply_attempt(event, out) else { return };
-        let Some(event) = self.apply_dry_run(event, out) else { return };
+        let Some(event) = self.components.dry_runs.apply_dry_run(&self.cluster, event, out) else { return };
         let is_failed_launch = matches!(event, ProcessEvent::LaunchFailed { .. });
         let is_launched = matches!(event, ProcessEvent::Launched { .. });
         let drain_times = self.drain_times(&event);
         let (known, me) = (&self.cluster.reports, self.cluster.me);
         let before = |name: &ServiceName| known.report(name, &me).cloned();
         match self.cluster.instances.apply(self.cluster.now, event, before, &drain_times, out) {
-            Concerns::All => self.mark_all_services(),
+            Concerns::All => self.dirty.services.extend(self.cluster.all_service_names()),
             Concerns::One(name) => {
                 if is_launched
                     && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.has_volumes())
                 {
-                    self.volumes.look();
+                    self.cluster.volumes.look();
                 }
                 if let Some(service) = self.cluster.services.get(&name).filter(|_| is_failed_launch) {
                     let executables = service.current.revision.images.iter().flat_map(Image::executables);
@@ -435,7 +449,7 @@ impl Engine {
                 }
                 if let Some((instance, error)) = ending.and_then(|(run, _)| self.cluster.instances.failed(run)) {
                     let index = Some(instance.log.index);
-                    self.note_failure(instance, index, error, out);
+                    self.components.failures.note_failure(&self.cluster, instance, index, error, out);
                 }
                 self.dirty.services.insert(name);
             }
@@ -453,7 +467,7 @@ impl Engine {
                 for blob in stored.iter().flatten() {
                     self.apply_blob(BlobEvent::Uploaded(blob.hash, blob.size));
                 }
-                return self.build_stored(attempt, stored);
+                return self.cluster.runs.build_stored(attempt, stored);
             }
             BlobEvent::FetchFailed(hash, error) => {
                 // The store knows nodes only by their keys.
@@ -492,6 +506,36 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// Every service, including deleted ones that still have instances or reports.
+    pub(crate) fn all_service_names(&self) -> impl Iterator<Item = ServiceName> {
+        let names = self.services.iter().map(|service| &service.name);
+        names.chain(self.reports.reported_services()).chain(self.instances.services()).cloned()
+    }
+
+    /// The indices that belong on other nodes but keep running here until they are ready there. This applies when this
+    /// node is drained or no longer eligible, and to the indices that the revision moves: the instances are healthy,
+    /// and the service should not lose them.
+    pub(crate) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
+        // A singleton must never run twice.
+        let is_movable = |service: &&Service| service.is_movable() && !service.current.spec.singleton;
+        let Some(service) = self.services.get(name).filter(is_movable) else { return BTreeSet::new() };
+        let all_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
+        let leaving = self.leaving(service);
+        let hash = service.current.launch_hash;
+        let is_there = |node: &NodeKey, index| {
+            let boot_of = |key: &NodeKey| self.nodes.boot(key);
+            let stands = self.nodes.availability(self.now.mono, node) == Availability::Good;
+            stands && self.reports.is_ready(name, node, index, hash, boot_of)
+        };
+        let elsewhere = |assignment: &&Assignment| {
+            let Assignment { index, node, .. } = assignment;
+            let is_needed =
+                || node.map_or(self.placer.is_waiting(name), |node| node != self.me && !is_there(&node, *index));
+            (all_leave || leaving.get(index) == Some(&self.me)) && is_needed()
+        };
+        self.assignments.get(name).into_iter().flatten().filter(elsewhere).map(|assignment| assignment.index).collect()
+    }
+
     /// Whether other nodes may have taken over a service's instances while this node was down. A stopped or deleted
     /// service runs nowhere.
     fn may_be_elsewhere(&self, name: &ServiceName) -> bool {

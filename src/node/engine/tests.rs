@@ -70,6 +70,12 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
 }
 
 impl Node {
+    /// Searches for problems now.
+    pub(crate) fn problems(&mut self) -> Vec<crate::view::Problem> {
+        let Ok(Response::Problems(problems)) = self.request(Request::Problems) else { panic!("no list of problems") };
+        problems
+    }
+
     pub(crate) fn start(node: u8, welcome: Option<Welcome>, stored: Stored, mono: u64) -> Self {
         Self::start_with(node, welcome, stored, mono, vec![])
     }
@@ -734,7 +740,7 @@ fn a_member_is_dialled_where_it_was_reached_and_where_people_say() {
     let (mut a, b) = two_nodes();
     let two = b.engine.cluster.me;
     let dialled = |node: &Node| {
-        let peer = node.engine.peers.iter().find(|peer| peer.key == two).expect("a member");
+        let peer = node.engine.cluster.peers.iter().find(|peer| peer.key == two).expect("a member");
         peer.addresses.clone()
     };
     assert_eq!(dialled(&a), ["10.0.0.2:7000"]);

@@ -242,11 +242,15 @@ impl Runner {
         self.releases.contains_key(lease)
     }
 
-    /// Releases the lease of a singleton that is not running here. `None` if the release is under way or done, or if
-    /// this node does not hold the lease.
-    pub fn release(&mut self, lease: &LeaseKey) -> Option<Act> {
+    /// Whether this node holds a lease whose release is neither under way nor done.
+    pub fn can_release(&self, lease: &LeaseKey) -> bool {
         let is_due = self.releases.get(lease).is_none_or(|release| *release == Release::Due);
-        let session = self.session.id().filter(|_| is_due && self.singletons.contains_key(lease))?;
+        is_due && self.session.id().is_some() && self.singletons.contains_key(lease)
+    }
+
+    /// Releases the lease of a singleton that is not running here, if it [can](Self::can_release).
+    pub fn release(&mut self, lease: &LeaseKey) -> Option<Act> {
+        let session = self.session.id().filter(|_| self.can_release(lease))?;
         self.releases.insert(lease.clone(), Release::Sent);
         let mut acts = Vec::new();
         let command = Command::Release { lease: lease.clone(), session };

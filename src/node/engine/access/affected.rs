@@ -14,6 +14,7 @@ use narun_spec::workflow::{self, Workflow};
 use narun_spec::{QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use super::{Affected, Intent, Object};
+use crate::ClusterState;
 use crate::apps::{AppRollback, Up};
 use crate::blobs::containers::ImageRequest;
 use crate::blobs::names::can_select;
@@ -21,19 +22,16 @@ use crate::impact::Operation;
 use crate::input::{NewFile, NewSecret, Request};
 use crate::services::{Rev, Service, Used};
 use crate::view::RevisionHealth;
-use crate::{ClusterState, Engine};
 
-impl Engine {
+impl ClusterState {
     /// Everything that a request of the token `token_id` affects. `survey` has the unstarted work, if the request
     /// [changes a secret](Request::changes_secret).
     pub(crate) fn affected_by(&self, request: &Request, token_id: &str, survey: &Survey) -> Vec<Affected> {
-        let mut list = List { engine: self, token_id, survey, items: Vec::new() };
+        let mut list = List { cluster: self, token_id, survey, items: Vec::new() };
         list.request(request);
         list.items
     }
-}
 
-impl ClusterState {
     /// A workflow's name, and those of all workflows that include it.
     pub(super) fn workflows_including<'a>(&'a self, name: &'a ServiceName) -> BTreeSet<&'a ServiceName> {
         let (mut found, mut open) = (BTreeSet::from([name]), vec![name]);
@@ -91,7 +89,7 @@ impl ClusterState {
 }
 
 struct List<'a> {
-    engine: &'a Engine,
+    cluster: &'a ClusterState,
     token_id: &'a str,
     survey: &'a Survey,
     items: Vec<Affected>,
@@ -99,7 +97,7 @@ struct List<'a> {
 
 impl List<'_> {
     fn request(&mut self, request: &Request) {
-        let engine = self.engine;
+        let cluster = self.cluster;
         match request {
             Request::Deploy(deploy) => {
                 self.revision(&deploy.spec, &deploy.images, &deploy.files);
@@ -107,13 +105,13 @@ impl List<'_> {
             }
             Request::RollBack { service, revision } => {
                 self.name("service", service);
-                let target = engine.cluster.services.get(service).and_then(|it| engine.cluster.rollback_target(it, *revision).ok());
+                let target = cluster.services.get(service).and_then(|it| cluster.rollback_target(it, *revision).ok());
                 target.into_iter().for_each(|rev| self.earlier_revision(&rev.spec, &rev.revision.images));
             }
             Request::Restore { service, revision } => {
                 self.name("service", service);
                 self.deleted_service(service, true);
-                if let Some((spec, revision)) = engine.cluster.revision_to_restore(service, *revision) {
+                if let Some((spec, revision)) = cluster.revision_to_restore(service, *revision) {
                     self.earlier_revision(&spec, &revision.images);
                     self.deleted_data(&spec, Some(revision.origin));
                 }
@@ -123,14 +121,14 @@ impl List<'_> {
             Request::RollBackApp(rollback) => self.app_rollback(rollback),
             Request::DeleteApp { app, .. } => {
                 self.name("app", app);
-                self.removed_parts(&engine.cluster.live_parts(app));
+                self.removed_parts(&cluster.live_parts(app));
             }
             Request::Authorize(Intent::UseVolume(id)) => self.volume(id),
             Request::Transfer(request) => {
                 if let crate::transfers::TransferRequest::Restore { snapshot: Some(id), .. } = &**request {
-                    engine.snapshots.with_id(*id).for_each(|it| self.volume(&it.volume));
+                    cluster.snapshots.with_id(*id).for_each(|it| self.volume(&it.volume));
                 }
-                for service in engine.services_of_transfer(request) {
+                for service in cluster.services_of_transfer(request) {
                     self.name("service", &service);
                     self.service(&service, None);
                     self.deleted_service(&service, true);
@@ -146,10 +144,10 @@ impl List<'_> {
             // A snapshot runs only the commands that the service's deployer declared.
             Request::Snapshots(crate::snapshots::Request::Take(take)) => {
                 self.name("service", &take.which.service);
-                self.items.extend(engine.cluster.actions_of_snapshot(take).into_iter().map(Affected::Action));
+                self.items.extend(cluster.actions_of_snapshot(take).into_iter().map(Affected::Action));
             }
             Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
-                for volume in engine.snapshots.with_id(*id).map(|it| &it.volume) {
+                for volume in cluster.snapshots.with_id(*id).map(|it| &it.volume) {
                     let service = &volume.instance.service;
                     self.volume(volume);
                     self.service(service, None);
@@ -171,7 +169,7 @@ impl List<'_> {
             Request::PutFile(new) => self.new_file(new),
             Request::DeleteFile { name, .. } => {
                 self.name("shared file", name);
-                if engine.cluster.files.get(name).is_some() {
+                if cluster.files.get(name).is_some() {
                     self.file(name);
                 }
             }
@@ -179,7 +177,7 @@ impl List<'_> {
             Request::PutSecret(sealed) => self.new_secret(&sealed.new),
             Request::DeleteSecret { name, .. } => {
                 self.name("secret", name);
-                if engine.cluster.secrets.all().contains_key(name) {
+                if cluster.secrets.all().contains_key(name) {
                     self.secret(name);
                 }
             }
@@ -191,7 +189,7 @@ impl List<'_> {
                 let (name, text) = (&before.new.workflow, &before.new.text);
                 self.name("workflow", name);
                 // A retry runs the file of its first run, so it undoes a deletion or a later deploy.
-                if engine.cluster.workflows.get(name).is_none_or(|known| known.file.text != *text) {
+                if cluster.workflows.get(name).is_none_or(|known| known.file.text != *text) {
                     let what = "retrying a run of a workflow that has since been changed or deleted";
                     self.items.push(Affected::Reserved(what.to_owned()));
                 }
@@ -221,7 +219,7 @@ impl List<'_> {
             Request::Rebalance { services, .. } => services.iter().for_each(|name| self.name("service", name)),
             Request::RestartInstance(instance) => self.name("service", &instance.service),
             Request::RenewSecret { name } => self.name("secret", name),
-            Request::RenewCertificate { host } => match engine.services_of_certificate(host) {
+            Request::RenewCertificate { host } => match cluster.services_of_certificate(host) {
                 [] => self.items.push(Affected::Reserved("renewing a certificate that no service uses".to_owned())),
                 services => services.iter().for_each(|service| self.name("service", service)),
             },
@@ -267,7 +265,7 @@ impl List<'_> {
 
     /// The token of a step reaches exactly the step's state. The API removes what is out of scope from a list.
     fn state_request(&mut self, request: &crate::states::StateRequest) {
-        match (request, request.name(), self.engine.cluster.state_step(self.token_id)) {
+        match (request, request.name(), self.cluster.state_step(self.token_id)) {
             (_, name, Some((_, own))) if name == Some(own) => {}
             (_, _, Some(_)) => self.items.push(Affected::Reserved("using the state of another step".to_owned())),
             (crate::states::StateRequest::List(_), name, None) => {
@@ -280,11 +278,11 @@ impl List<'_> {
     /// A state holds the secrets of the steps that use it, and selects the providers that they run. In `pattern`, `*`
     /// stands for the rest of a name.
     fn state(&mut self, pattern: &str) {
-        let (engine, through) = (self.engine, Object::new("state", pattern));
+        let (cluster, through) = (self.cluster, Object::new("state", pattern));
         self.name("state", pattern);
         self.items.push(Affected::Data(through.to_string()));
         let overlaps = |other: &String| workflow::tools::states_overlap(pattern, other);
-        for (name, known) in &engine.cluster.workflows {
+        for (name, known) in &cluster.workflows {
             if known.outline.as_ref().is_none_or(|outline| outline.states.iter().any(overlaps)) {
                 self.workflow(name, Some(&through));
             }
@@ -297,8 +295,8 @@ impl List<'_> {
             ImageRequest::Platforms => self.items.push(Affected::Data("container images".to_owned())),
             ImageRequest::Find { user, .. } => user.iter().for_each(|user| self.name("service", user)),
             ImageRequest::Login { secret, user } => {
-                let Some(known) = self.engine.cluster.secrets.all().get(secret) else { return };
-                match user.as_ref().and_then(|user| self.engine.cluster.login_user(secret, user)) {
+                let Some(known) = self.cluster.secrets.all().get(secret) else { return };
+                match user.as_ref().and_then(|user| self.cluster.login_user(secret, user)) {
                     Some(user) => {
                         self.name("service", user);
                         self.named_user(user, &Object::new("secret", secret));
@@ -317,7 +315,7 @@ impl List<'_> {
     fn deletion(&mut self, service: &ServiceName) {
         self.name("service", service);
         self.service(service, None);
-        for rev in self.engine.cluster.services.get(service).into_iter().flat_map(Service::kept) {
+        for rev in self.cluster.services.get(service).into_iter().flat_map(Service::kept) {
             self.users_of_programs(&rev.spec, &rev.revision.images);
         }
     }
@@ -326,7 +324,7 @@ impl List<'_> {
     fn up(&mut self, up: &Up) {
         self.name("app", &up.app);
         // If the request is invalid, every part counts, so that the refusal reveals nothing outside the scope.
-        let plan = self.engine.plan_up(up).ok();
+        let plan = self.cluster.plan_up(up).ok();
         for (at, part) in up.parts.iter().enumerate() {
             if plan.as_ref().is_none_or(|plan| plan.parts[at].draft.is_some()) {
                 self.revision(&part.spec, &part.images, &part.files);
@@ -341,7 +339,7 @@ impl List<'_> {
 
     fn app_rollback(&mut self, rollback: &AppRollback) {
         self.name("app", &rollback.app);
-        let Ok(plan) = self.engine.cluster.plan_app_rollback(rollback) else { return };
+        let Ok(plan) = self.cluster.plan_app_rollback(rollback) else { return };
         for planned in &plan.parts {
             let Some(draft) = &planned.draft else { continue };
             self.deleted_service(&planned.spec.name, true);
@@ -386,7 +384,7 @@ impl List<'_> {
 
     /// A program that the request defines, and what the program can read. `own` are the files that come with it.
     fn new_program(&mut self, spec: &ServiceSpec, step: Option<&str>, own: &[NewFile]) {
-        let engine = self.engine;
+        let cluster = self.cluster;
         match &spec.mode {
             RunMode::Job(job) => {
                 self.name("job", &spec.name);
@@ -398,17 +396,13 @@ impl List<'_> {
         }
         self.items.push(Affected::NewProgram { step: step.map(str::to_owned), privileges: spec.privileges() });
         for name in spec.secrets() {
-            let users = engine.cluster.secrets.all().get(name).map(|secret| &secret.services);
+            let users = cluster.secrets.all().get(name).map(|secret| &secret.services);
             self.read(Object::new("secret", name), users, &spec.name);
         }
         // With `onChange`, a program gets the shared file of the same name instead of its own.
         let is_own = |name: &&FileName| !spec.on_change.is_followed() && own.iter().any(|file| file.name == **name);
         for name in spec.files().filter(|name| !is_own(name)) {
-            self.read(
-                Object::new("shared file", name),
-                engine.cluster.files.get(name).map(|file| &file.services),
-                &spec.name,
-            );
+            self.read(Object::new("shared file", name), cluster.files.get(name).map(|file| &file.services), &spec.name);
         }
     }
 
@@ -434,15 +428,15 @@ impl List<'_> {
         self.deleted_service(&spec.name, false);
         self.users_of_programs(spec, images);
         self.traffic(spec);
-        self.mounted_volumes(spec, self.engine.cluster.origin_of(&spec.name));
+        self.mounted_volumes(spec, self.cluster.origin_of(&spec.name));
     }
 
     /// The last program of each volume that a new revision mounts, even if the service was deleted since.
     fn mounted_volumes(&mut self, spec: &ServiceSpec, origin: u32) {
-        let engine = self.engine;
+        let cluster = self.cluster;
         for name in spec.volumes.iter().map(|volume| &volume.name) {
-            let mut held = engine.cluster.reports.volumes_of(&spec.name).map(|(_, held)| &held.id);
-            if let Some(last) = engine.cluster.last_to_mount(&spec.name, origin, name) {
+            let mut held = cluster.reports.volumes_of(&spec.name).map(|(_, held)| &held.id);
+            if let Some(last) = cluster.last_to_mount(&spec.name, origin, name) {
                 self.program(Object::new("service", &spec.name), Some(&Object::new("volume", name)), &last);
             } else if let Some(id) = held.find(|id| id.origin == origin && id.name == *name) {
                 self.volume(id);
@@ -453,23 +447,23 @@ impl List<'_> {
     /// The services that a new revision shares a host with or connects to, and the secrets of its certificates. What
     /// the service already has does not count, because its deployer has accepted that.
     fn traffic(&mut self, spec: &ServiceSpec) {
-        let (engine, name) = (self.engine, &spec.name);
-        let routes = spec.traffic.routes.iter().filter(|route| !engine.cluster.traffic.serves(name, route));
+        let (cluster, name) = (self.cluster, &spec.name);
+        let routes = spec.traffic.routes.iter().filter(|route| !cluster.traffic.serves(name, route));
         for (host, tls) in routes.map(|route| (&route.host, &route.tls)).collect::<BTreeMap<_, _>>() {
             // A host takes its requests from the wildcard that matches it.
             let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-            for other in [host, &wildcard].into_iter().flat_map(|host| engine.cluster.traffic.host_services(host)) {
+            for other in [host, &wildcard].into_iter().flat_map(|host| cluster.traffic.host_services(host)) {
                 self.service(other, Some(&Object::new("host", host)));
             }
             if let Tls::Secret(secret) = tls {
                 self.read(
                     Object::new("secret", secret),
-                    engine.cluster.secrets.all().get(secret).map(|it| &it.services),
+                    cluster.secrets.all().get(secret).map(|it| &it.services),
                     name,
                 );
             }
         }
-        let before = engine.cluster.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
+        let before = cluster.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
         for entry in spec.traffic.connect.iter().filter(|entry| !before.contains(entry)) {
             self.name("service", &entry.service);
             self.service(&entry.service, None);
@@ -478,12 +472,12 @@ impl List<'_> {
 
     /// The services whose routes use a secret as their certificate.
     fn users_of_certificate(&mut self, name: &SecretName) {
-        let (engine, tls) = (self.engine, Tls::Secret(name.clone()));
-        let users = engine.cluster.traffic.declared().filter(|(_, route)| route.tls == tls).map(|(spec, _)| &spec.name);
+        let (cluster, tls) = (self.cluster, Tls::Secret(name.clone()));
+        let users = cluster.traffic.declared().filter(|(_, route)| route.tls == tls).map(|(spec, _)| &spec.name);
         for user in users.collect::<BTreeSet<_>>() {
             self.service(user, Some(&Object::new("secret", name)));
         }
-        if engine.cluster.traffic.api_tls() == Some(&tls) {
+        if cluster.traffic.api_tls() == Some(&tls) {
             self.items.push(Affected::Reserved("changing the certificate of the API's route".to_owned()));
         }
     }
@@ -492,7 +486,7 @@ impl List<'_> {
     fn earlier_revision(&mut self, spec: &ServiceSpec, images: &[Image]) {
         self.program(Object::new("earlier revision of", &spec.name), None, spec);
         self.revision(spec, images, &[]);
-        for name in spec.files().filter(|name| self.engine.cluster.files.get(name).is_none()) {
+        for name in spec.files().filter(|name| self.cluster.files.get(name).is_none()) {
             self.users_of_file(name);
         }
     }
@@ -501,7 +495,7 @@ impl List<'_> {
     fn volume(&mut self, id: &VolumeId) {
         let name = &id.instance.service;
         self.name("service", name);
-        match self.engine.cluster.last_to_mount(name, id.origin, &id.name) {
+        match self.cluster.last_to_mount(name, id.origin, &id.name) {
             Some(last) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &last),
             None => self.items.push(Affected::Reserved(format!("using `{id}`, whose program is no longer known,"))),
         }
@@ -509,13 +503,11 @@ impl List<'_> {
 
     /// The programs of an existing service.
     fn service(&mut self, name: &ServiceName, through: Option<&Object>) {
-        let (engine, owner) = (self.engine, || Object::new("service", name));
-        if engine.cluster.services.unreadable().contains(name) {
+        let (cluster, owner) = (self.cluster, || Object::new("service", name));
+        if cluster.services.unreadable().contains(name) {
             self.unknown_program(owner(), through);
         }
-        for rev in
-            engine.cluster.services.get(name).into_iter().flat_map(|service| engine.cluster.live_revisions(service))
-        {
+        for rev in cluster.services.get(name).into_iter().flat_map(|service| cluster.live_revisions(service)) {
             self.program(owner(), through, &rev.spec);
         }
     }
@@ -523,7 +515,7 @@ impl List<'_> {
     /// The last program of a deleted service, if the request needs its data, or that was kept for the next service of
     /// that name.
     fn deleted_service(&mut self, name: &ServiceName, is_needed: bool) {
-        let Some(last) = self.engine.cluster.last_of_deleted(name).filter(|last| is_needed || last.keep_data) else {
+        let Some(last) = self.cluster.last_of_deleted(name).filter(|last| is_needed || last.keep_data) else {
             return;
         };
         let owner = Object::new("deleted service", name);
@@ -536,8 +528,7 @@ impl List<'_> {
     /// The last programs that had the data which a deleted service gets back.
     fn deleted_data(&mut self, spec: &ServiceSpec, origin: Option<u32>) {
         let Some(origin) = origin else { return };
-        if let Some(last) = self.engine.cluster.restorable(&spec.name).iter().rfind(|rev| rev.revision.origin == origin)
-        {
+        if let Some(last) = self.cluster.restorable(&spec.name).iter().rfind(|rev| rev.revision.origin == origin) {
             self.program(Object::new("deleted service", &spec.name), None, &last.spec);
         }
         self.mounted_volumes(spec, origin);
@@ -546,10 +537,10 @@ impl List<'_> {
     /// The programs of an existing workflow and of all workflows that include it. The steps of a run pass outputs and
     /// files to each other, so what reaches one step reaches them all.
     fn workflow(&mut self, name: &ServiceName, through: Option<&Object>) {
-        let engine = self.engine;
-        let found = engine.cluster.workflows_including(name);
+        let cluster = self.cluster;
+        let found = cluster.workflows_including(name);
         let itself = Object::new("workflow", name);
-        for (user, known) in found.into_iter().filter_map(|user| engine.cluster.workflows.get_key_value(user)) {
+        for (user, known) in found.into_iter().filter_map(|user| cluster.workflows.get_key_value(user)) {
             let (owner, through) = (Object::new("workflow", user), through.or((user != name).then_some(&itself)));
             let Some(outline) = &known.outline else {
                 self.unknown_program(owner, through);
@@ -560,22 +551,22 @@ impl List<'_> {
                 self.items.push(Affected::Program { owner, through, privileges });
             }
             // A workflow without programs of its own still decides when those of others run, and with which inputs.
-            let own = engine.cluster.tokens.get(self.token_id).map(|token| token.grant());
+            let own = cluster.tokens.get(self.token_id).map(|token| token.grant());
             if known.file.deployer.as_ref().is_none_or(|deployer| Some(&deployer.grant) != own.as_ref()) {
                 self.foreign_workflow(owner, through, outline);
             }
         }
-        self.items.extend(engine.cluster.deployers_behind(name, through));
+        self.items.extend(cluster.deployers_behind(name, through));
     }
 
     /// A workflow that was deployed with other rights is affected like the workflows that it uses.
     fn foreign_workflow(&mut self, owner: Object, through: Option<&Object>, outline: &workflow::outline::Outline) {
-        let engine = self.engine;
+        let cluster = self.cluster;
         self.items.push(Affected::Within { owner: owner.clone(), through: through.cloned() });
         self.items.push(Affected::Data(owner.to_string()));
         let (mut found, mut open) = (BTreeSet::new(), vec![outline]);
         while let Some(outline) = open.pop() {
-            let used = engine.cluster.outlines().filter(|(name, _)| outline.uses.contains(name.as_str()));
+            let used = cluster.outlines().filter(|(name, _)| outline.uses.contains(name.as_str()));
             for (_, used) in used.filter(|(name, _)| found.insert(*name)) {
                 open.push(used);
                 self.items.extend(used.privileges.iter().map(|privileges| Affected::Program {
@@ -630,22 +621,22 @@ impl List<'_> {
                 let what = "a secret in the webhook of a workflow that runs no program of its own";
                 self.items.push(Affected::Reserved(what.to_owned()));
             }
-            let users = self.engine.cluster.secrets.all().get(name).map(|secret| &secret.services);
+            let users = self.cluster.secrets.all().get(name).map(|secret| &secret.services);
             self.read(Object::new("secret", name), users, &parsed.name);
         }
     }
 
     /// The workflows whose `image` may select one of a revision's binaries.
     fn users_of_programs(&mut self, spec: &ServiceSpec, images: &[Image]) {
-        let (engine, through) = (self.engine, Object::new("program of", &spec.name));
+        let (cluster, through) = (self.cluster, Object::new("program of", &spec.name));
         let selects = |name: &String| images.iter().any(|image| can_select(name, &spec.name, &spec.tag, image));
-        for (workflow, _) in engine.cluster.outlines().filter(|(_, outline)| outline.images.iter().any(selects)) {
+        for (workflow, _) in cluster.outlines().filter(|(_, outline)| outline.images.iter().any(selects)) {
             self.workflow(workflow, Some(&through));
         }
     }
 
     fn new_file(&mut self, new: &NewFile) {
-        let known = self.engine.cluster.files.get(&new.name);
+        let known = self.cluster.files.get(&new.name);
         self.name("shared file", &new.name);
         // A deploy brings its own files. Any other file needs the action.
         let is_own = |service: &ServiceName| {
@@ -662,7 +653,7 @@ impl List<'_> {
     /// A change of a shared file, which may not exist yet.
     fn file(&mut self, name: &FileName) {
         self.users_of_file(name);
-        if let Some(known) = self.engine.cluster.files.get(name) {
+        if let Some(known) = self.cluster.files.get(name) {
             self.stored(Object::new("shared file", name), &known.services);
         }
     }
@@ -675,13 +666,12 @@ impl List<'_> {
     }
 
     fn new_secret(&mut self, new: &NewSecret) {
-        let engine = self.engine;
+        let cluster = self.cluster;
         self.name("secret", &new.name);
         self.secret(&new.name);
         new.services.iter().flatten().for_each(|user| self.name("service", user));
-        let Some((known, names)) = engine.cluster.secrets.all().get(&new.name).zip(new.nodes.as_ref()) else { return };
-        let is_listed =
-            |name| engine.cluster.nodes.by_name(name).is_some_and(|member| known.nodes.contains(&member.key));
+        let Some((known, names)) = cluster.secrets.all().get(&new.name).zip(new.nodes.as_ref()) else { return };
+        let is_listed = |name| cluster.nodes.by_name(name).is_some_and(|member| known.nodes.contains(&member.key));
         if !known.nodes.is_empty() && (names.is_empty() || !names.iter().all(is_listed)) {
             self.items.push(Affected::Reserved(format!("letting more nodes read the secret `{}`", new.name)));
         }
@@ -689,13 +679,13 @@ impl List<'_> {
 
     /// A change of a secret, which may not exist yet.
     fn secret(&mut self, name: &SecretName) {
-        let (engine, through) = (self.engine, Object::new("secret", name));
+        let (cluster, through) = (self.cluster, Object::new("secret", name));
         let used = Used::Secret(name.clone());
         self.users(&through, &used, |spec| spec.uses_secret(name), |outline| outline.secrets.contains_key(name));
         self.users_of_certificate(name);
         // Jobs and steps get the value that a secret has when they start.
         for (work, body) in &self.survey.unstarted {
-            match engine.cluster.rev_of_job(body) {
+            match cluster.rev_of_job(body) {
                 Some(rev) if !rev.spec.uses_secret(name) => continue,
                 Some(rev) => self.program(Object::new("queued job", &rev.spec.name), Some(&through), &rev.spec),
                 None => self.unknown_program(Object::new("queued job", work), Some(&through)),
@@ -704,7 +694,7 @@ impl List<'_> {
                 self.workflow(workflow, Some(&through));
             }
         }
-        if let Some(known) = engine.cluster.secrets.all().get(name) {
+        if let Some(known) = cluster.secrets.all().get(name) {
             self.stored(through, &known.services);
         }
     }
@@ -726,17 +716,16 @@ impl List<'_> {
         service_uses: impl Fn(&ServiceSpec) -> bool,
         steps_use: impl Fn(&workflow::outline::Outline) -> bool,
     ) {
-        let engine = self.engine;
-        for service in engine.cluster.services.users(used) {
-            for rev in engine.cluster.live_revisions(service).filter(|rev| service_uses(&rev.spec)) {
+        let cluster = self.cluster;
+        for service in cluster.services.users(used) {
+            for rev in cluster.live_revisions(service).filter(|rev| service_uses(&rev.spec)) {
                 self.program(Object::new("service", &service.name), Some(through), &rev.spec);
             }
         }
-        for name in engine.cluster.services.unreadable() {
+        for name in cluster.services.unreadable() {
             self.unknown_program(Object::new("service", name), Some(through));
         }
-        for (name, _) in engine.cluster.workflows.iter().filter(|(_, it)| it.outline.as_deref().is_none_or(&steps_use))
-        {
+        for (name, _) in cluster.workflows.iter().filter(|(_, it)| it.outline.as_deref().is_none_or(&steps_use)) {
             self.workflow(name, Some(through));
         }
     }

@@ -310,7 +310,7 @@ mod tests {
         }
 
         fn is_suspended(&mut self) -> bool {
-            self.solo.node.engine.problems_now().iter().any(|problem| problem.code == ProblemCode::DeploySuspended)
+            self.solo.node.problems().iter().any(|problem| problem.code == ProblemCode::DeploySuspended)
         }
     }
 

@@ -8,7 +8,7 @@
 mod affected;
 pub(crate) mod deploy_steps;
 pub mod oidc;
-mod rules;
+pub(crate) mod rules;
 mod scoped;
 mod snapshots;
 mod token_users;

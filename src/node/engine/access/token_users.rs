@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use narun_spec::{Privileges, ServiceSpec};
 
-use crate::Engine;
+use crate::access::tokens::Tokens;
+use crate::catalog::workflows::Workflows;
 use crate::effect::Table;
 use crate::out::Out;
 
@@ -19,6 +20,18 @@ const TOKEN_USER: &[u8] = b"token-user/";
 pub struct TokenUsers(BTreeSet<String>);
 
 impl TokenUsers {
+    /// Adds the users that tokens and their workflows name.
+    pub(crate) fn update(&mut self, tokens: &Tokens, workflows: &Workflows, out: &mut Out) {
+        let deployers = workflows.values().filter_map(|workflow| workflow.file.deployer.as_ref());
+        let users = tokens.values().map(|token| &token.run_as).chain(deployers.map(|it| &it.grant.run_as));
+        // These two spellings are the administrator's.
+        for user in users.flatten().filter(|user| !["root", "0"].contains(&user.as_str())) {
+            if self.0.insert(user.clone()) {
+                out.put(Table::Meta, &[TOKEN_USER, user.as_bytes()].concat(), Vec::new());
+            }
+        }
+    }
+
     /// Loads a stored row if it has this prefix.
     pub(crate) fn restore(&mut self, key: &[u8]) {
         self.0.extend(key.strip_prefix(TOKEN_USER).map(|user| String::from_utf8_lossy(user).into_owned()));
@@ -31,23 +44,6 @@ impl TokenUsers {
         }
         let Privileges { user, owners, settings: _ } = spec.privileges();
         user.into_iter().chain(owners).filter(|user| self.0.contains(user)).collect()
-    }
-}
-
-impl Engine {
-    /// Must precede the launches of a turn.
-    pub(crate) fn settle_token_users(&mut self, out: &mut Out) {
-        if !self.dirty.tickets && !self.dirty.files {
-            return;
-        }
-        let deployers = self.cluster.workflows.values().filter_map(|workflow| workflow.file.deployer.as_ref());
-        let users = self.cluster.tokens.values().map(|token| &token.run_as).chain(deployers.map(|it| &it.grant.run_as));
-        // These two spellings are the administrator's.
-        for user in users.flatten().filter(|user| !["root", "0"].contains(&user.as_str())) {
-            if self.cluster.config.token_users.0.insert(user.clone()) {
-                out.put(Table::Meta, &[TOKEN_USER, user.as_bytes()].concat(), Vec::new());
-            }
-        }
     }
 }
 

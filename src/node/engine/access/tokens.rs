@@ -12,12 +12,12 @@ use narun_crdt::workflow_file::Deployer;
 use narun_ledger_core::survey::{Survey, UNSTARTED_MAX};
 
 use super::authorize;
+use crate::ClusterState;
 use crate::effect::Response;
 use crate::input::{NewToken, Request};
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::TokenView;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of tokens in a cluster: one for each remote user and program.
 const TOKENS_MAX: usize = 1_000;
@@ -37,7 +37,7 @@ const OF_ONE_RULE_MAX: usize = 250;
 /// All tokens, by ID.
 pub(crate) type Tokens = BTreeMap<String, Token>;
 
-impl Engine {
+impl ClusterState {
     /// Checks a token's request before it has any effect. Returns the token, unless it has the role `admin`.
     pub(crate) fn authorize_token(
         &self,
@@ -45,123 +45,77 @@ impl Engine {
         request: &Request,
         survey: Option<&Survey>,
     ) -> Result<Option<Deployer>, Refusal> {
-        let token = self
-            .cluster
-            .tokens
-            .get(id)
-            .filter(|token| self.cluster.is_issued(token) && token.expires > self.cluster.now.wall);
+        let token = self.tokens.get(id).filter(|token| self.is_issued(token) && token.expires > self.now.wall);
         let ended = || Refusal::new(RefusalCode::NoToken, format!("the token `{id}` has expired or was revoked"));
-        let grant = self.cluster.step_grant(id).unwrap_or_else(|| token.map(Token::grant).ok_or_else(ended))?;
+        let grant = self.step_grant(id).unwrap_or_else(|| token.map(Token::grant).ok_or_else(ended))?;
         if grant.right == Right::Admin {
             return Ok(None);
         }
         authorize(
-            &self.cluster.grant_for(&grant, request),
+            &self.grant_for(&grant, request),
             self.affected_by(request, id, survey.unwrap_or(&Survey::default())),
         )?;
         let knows_jobs = survey.is_some_and(|survey| survey.unstarted.len() < UNSTARTED_MAX);
-        if request.changes_secret()
-            && (self.cluster.runs.runner().is_upgraded() || self.cluster.awaits_upgrade())
-            && !knows_jobs
-        {
+        if request.changes_secret() && (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !knows_jobs {
             let why = if survey.is_some() { "too many kinds of jobs are queued" } else { "the ledger is unavailable" };
             let text = format!("cannot check which queued jobs use the secret: {why}");
             return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again, or use the role `admin`"));
         }
         Ok(Some(Deployer { token_id: id.to_owned(), grant }))
     }
+}
 
-    pub(crate) fn create_token(&mut self, new: NewToken, out: &mut Out) -> Answer {
-        let NewToken { holder, grant, rule, ttl, secret } = new;
-        let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
-        if ttl.is_zero() || ttl > TTL_MAX {
-            return invalid("a token must be valid for at least one second and at most ten years".to_owned());
-        }
-        if holder.trim().is_empty() || holder.len() > NAME_LEN_MAX || holder.contains(char::is_control) {
-            let text = format!("the token's holder must be one non-empty line of at most {NAME_LEN_MAX} bytes");
-            return invalid(text);
-        }
-        self.cluster.check_grant(&grant)?;
-        self.forget_old_tokens(out);
-        if let Some((name, _)) = &rule
-            && self
-                .cluster
-                .tokens
-                .values()
-                .filter(|token| token.rule == rule && token.expires > self.cluster.now.wall)
-                .count()
-                >= OF_ONE_RULE_MAX
-        {
-            let text =
-                format!("the rule `{name}` has issued too many tokens: the limit is {OF_ONE_RULE_MAX} at a time");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("give the rule a shorter `--ttl`"));
-        }
-        if self.cluster.tokens.len() >= TOKENS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many tokens: the limit is {TOKENS_MAX}"))
-                .hint("see `narun token list` and revoke unused tokens"));
-        }
-        let now = self.cluster.now.wall;
-        let (Grant { right, run_as, scope, allow }, expires) = (grant, now.plus(ttl));
-        let token = Token {
-            hash: [0; 32],
-            right,
-            holder,
-            run_as,
-            created: now,
-            expires,
-            author: self.cluster.me,
-            scope,
-            allow,
-            rule,
-        };
-        let token = Token { hash: token.hash_of(&secret), ..token };
-        let key = DocKey::token(&ticket_id(&secret));
-        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| token.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(Response::TokenMade { expires })
+pub(crate) fn create_token(cluster: &ClusterState, new: NewToken, out: &mut Out) -> Answer {
+    let NewToken { holder, grant, rule, ttl, secret } = new;
+    let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
+    if ttl.is_zero() || ttl > TTL_MAX {
+        return invalid("a token must be valid for at least one second and at most ten years".to_owned());
     }
+    if holder.trim().is_empty() || holder.len() > NAME_LEN_MAX || holder.contains(char::is_control) {
+        let text = format!("the token's holder must be one non-empty line of at most {NAME_LEN_MAX} bytes");
+        return invalid(text);
+    }
+    cluster.check_grant(&grant)?;
+    let forgotten = forget_old_tokens(cluster, out);
+    if let Some((name, _)) = &rule
+        && cluster.tokens.values().filter(|token| token.rule == rule && token.expires > cluster.now.wall).count()
+            >= OF_ONE_RULE_MAX
+    {
+        let text = format!("the rule `{name}` has issued too many tokens: the limit is {OF_ONE_RULE_MAX} at a time");
+        return Err(Refusal::new(RefusalCode::Limit, text).hint("give the rule a shorter `--ttl`"));
+    }
+    if cluster.tokens.len() - forgotten >= TOKENS_MAX {
+        return Err(Refusal::new(RefusalCode::Limit, format!("too many tokens: the limit is {TOKENS_MAX}"))
+            .hint("see `narun token list` and revoke unused tokens"));
+    }
+    let now = cluster.now.wall;
+    let (Grant { right, run_as, scope, allow }, expires) = (grant, now.plus(ttl));
+    let token =
+        Token { hash: [0; 32], right, holder, run_as, created: now, expires, author: cluster.me, scope, allow, rule };
+    let token = Token { hash: token.hash_of(&secret), ..token };
+    let key = DocKey::token(&ticket_id(&secret));
+    out.put_document(&key, token.encode());
+    Ok(Response::TokenMade { expires })
+}
 
-    pub(crate) fn revoke_token(&mut self, id: &str, out: &mut Out) -> Answer {
-        if !self.cluster.tokens.contains_key(id) || !self.forget_token(id, out) {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token `{id}`"))
-                .hint("`narun token list` shows all tokens"));
-        }
-        Ok(Response::Revoked)
+pub(crate) fn revoke_token(cluster: &ClusterState, id: &str, out: &mut Out) -> Answer {
+    if !cluster.tokens.contains_key(id) || !cluster.delete_document(&DocKey::token(id), out) {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token `{id}`"))
+            .hint("`narun token list` shows all tokens"));
     }
+    Ok(Response::Revoked)
+}
 
-    fn forget_old_tokens(&mut self, out: &mut Out) {
-        // Every web UI session gets a token, so at the limit, drop expired tokens immediately.
-        let remember = if self.cluster.tokens.len() >= TOKENS_MAX { Duration::ZERO } else { REMEMBER };
-        let is_old = |token: &Token| {
-            token.expires.plus(if token.rule.is_some() { Duration::ZERO } else { remember }) <= self.cluster.now.wall
-        };
-        let deploying = self.cluster.deploying_tokens();
-        let old = self.cluster.tokens.iter().filter(|(id, one)| is_old(one) && !deploying.contains(id));
-        let old: Vec<String> = old.map(|(id, _)| id.clone()).collect();
-        for id in old {
-            self.forget_token(&id, out);
-        }
-    }
-
-    fn forget_token(&mut self, id: &str, out: &mut Out) -> bool {
-        let key = DocKey::token(id);
-        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
-            return false;
-        };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        true
-    }
-
-    /// Handles a change of a token's document.
-    pub(crate) fn token_changed(&mut self, id: &str) {
-        match self.cluster.catalog.get(&DocKey::token(id)).and_then(|entry| Token::of(entry.content())) {
-            Some(token) => drop(self.cluster.tokens.insert(id.to_owned(), token)),
-            None => drop(self.cluster.tokens.remove(id)),
-        }
-        self.dirty.tickets = true;
-    }
+/// Returns how many tokens are deleted.
+fn forget_old_tokens(cluster: &ClusterState, out: &mut Out) -> usize {
+    // Every web UI session gets a token, so at the limit, drop expired tokens immediately.
+    let remember = if cluster.tokens.len() >= TOKENS_MAX { Duration::ZERO } else { REMEMBER };
+    let is_old = |token: &Token| {
+        token.expires.plus(if token.rule.is_some() { Duration::ZERO } else { remember }) <= cluster.now.wall
+    };
+    let deploying = cluster.deploying_tokens();
+    let old = cluster.tokens.iter().filter(|(id, one)| is_old(one) && !deploying.contains(id));
+    old.map(|(id, _)| out.delete_document(&DocKey::token(id))).count()
 }
 
 impl ClusterState {

@@ -3,8 +3,6 @@
 //! A hold applies only until the first instance has started with that content, and only while the app's revision is
 //! rolling out. It never keeps an instance from being restarted, and earlier revisions keep running.
 
-use std::collections::BTreeSet;
-
 use narun_core::ids::ServiceName;
 use narun_core::reason::Reason;
 use narun_crdt::app::Part;
@@ -13,8 +11,8 @@ use narun_spec::Restart;
 use narun_spec::app::{Dependencies, needed_by};
 
 use super::{App, Apps, undone};
+use crate::ClusterState;
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
 
 impl Apps {
     /// Why a service may not start its current revision or run its `preDeploy`.
@@ -28,32 +26,10 @@ impl Apps {
     }
 }
 
-impl Engine {
-    /// Recomputes the holds in the apps of the services that are being settled. Other parts whose hold has changed are
-    /// settled in the next round.
-    pub(crate) fn settle_holds(&mut self, settled: &BTreeSet<ServiceName>) {
-        let apps: BTreeSet<ServiceName> =
-            settled.iter().filter_map(|name| Some(self.cluster.apps.part_of(name)?.app.clone())).collect();
-        for app in apps {
-            let hold =
-                |name: &ServiceName| self.find_hold(self.cluster.apps.get(&app), self.cluster.services.get(name)?);
-            let holds: Vec<_> = self.cluster.apps.owned(&app).map(|(name, _)| (name.clone(), hold(name))).collect();
-            for (name, hold) in holds {
-                let before = match hold.clone() {
-                    Some(hold) => self.cluster.apps.holds.insert(name.clone(), hold),
-                    None => self.cluster.apps.holds.remove(&name),
-                };
-                if before != hold && !settled.contains(&name) {
-                    self.dirty.services.insert(name);
-                }
-            }
-            self.cluster.apps.dirty.insert(app);
-        }
-    }
-
-    fn find_hold(&self, app: Option<&App>, service: &Service) -> Option<Reason> {
+impl ClusterState {
+    pub(super) fn find_hold(&self, app: Option<&App>, service: &Service) -> Option<Reason> {
         let part = app.and_then(|app| app.current.revision.part(&service.name));
-        let hold = match app.zip(part.filter(|part| self.cluster.in_line(part).is_some())) {
+        let hold = match app.zip(part.filter(|part| self.in_line(part).is_some())) {
             Some((app, _)) if app.current.is_completed => return None,
             Some((app, part)) => self.awaited_part(&app.current.revision.parts, part, service)?,
             // The app's revision has not arrived, or this one has lost.
@@ -63,19 +39,19 @@ impl Engine {
             let started = service.history.iter().find(|rev| rev.launch_hash == one.launch_hash);
             started.is_some_and(|rev| rev.content_hash == service.current.content_hash)
         };
-        (!self.cluster.started(service).any(has_content)).then_some(hold)
+        (!self.started(service).any(has_content)).then_some(hold)
     }
 
     /// What a part waits for among the others.
     fn awaited_part(&self, all: &[Part], part: &Part, service: &Service) -> Option<Reason> {
-        let is_first = self.cluster.started(service).next().is_none();
+        let is_first = self.started(service).next().is_none();
         let waits_for_all = is_first || !service.current.spec.pre_deploy.is_empty();
-        let is_awaited = |other: &&Part| match self.cluster.services.get(&other.service) {
+        let is_awaited = |other: &&Part| match self.services.get(&other.service) {
             // Such a part prepares something for each revision of its dependents, as a migration does.
             Some(once) if once.current.spec.supervision.restart == Restart::Never => {
-                !self.cluster.is_part_ready(other) || self.cluster.is_running(once)
+                !self.is_part_ready(other) || self.is_running(once)
             }
-            _ => waits_for_all && !self.cluster.is_part_ready(other),
+            _ => waits_for_all && !self.is_part_ready(other),
         };
         if let Some(other) = all.iter().filter(|other| part.depends_on.contains(&other.name)).find(is_awaited) {
             return Some(Reason::PartNotReady { service: other.service.to_string() });
@@ -85,16 +61,14 @@ impl Engine {
             self.is_pre_deployed(runner_service) && undone(runner_service, runner.stamp).is_none()
         };
         // A host program has no new code.
-        if service.current.revision.images.is_empty() || self.cluster.in_line(runner).is_some_and(is_done) {
+        if service.current.revision.images.is_empty() || self.in_line(runner).is_some_and(is_done) {
             return None;
         }
         let dependencies: Dependencies<'_> = all.iter().map(|part| (&part.name, &part.depends_on[..])).collect();
         let is_needed = needed_by(&dependencies, &runner.name).contains(&part.name);
         (!is_needed && !bug!(PartsSkipPreDeploy)).then(|| Reason::AppPreDeploy { service: runner.service.to_string() })
     }
-}
 
-impl ClusterState {
     /// Whether an instance of a service's current revision is ready, but has not finished.
     pub(super) fn is_running(&self, service: &Service) -> bool {
         let is_current = |one: &&InstanceReport| one.launch_hash == service.current.launch_hash;

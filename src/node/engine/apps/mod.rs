@@ -26,11 +26,10 @@ use narun_core::reason::Reason;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
-use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
+use crate::{ClusterState, Dirty};
 pub use plan::{AppRevised, PartChange, PartRevised};
 pub use rollback::AppRollback;
 pub use up::{NewPart, Up};
@@ -148,41 +147,45 @@ fn undone(service: &Service, stamp: Stamp) -> Option<Failure> {
     })
 }
 
-impl Engine {
-    /// Handles a change of an app's document.
-    pub(crate) fn app_changed(&mut self, name: &ServiceName) {
-        match self.cluster.catalog.get(&DocKey::app(name)).and_then(|entry| App::read(name, entry.content())) {
-            Some(app) => drop(self.cluster.apps.all.insert(name.clone(), app)),
-            None => drop(self.cluster.apps.all.remove(name)),
-        }
-        self.dirty.services.extend(self.cluster.apps.owned(name).map(|(service, _)| service.clone()));
-        self.cluster.apps.dirty.insert(name.clone());
+impl Apps {
+    /// Reads an app's document.
+    pub(crate) fn update(&mut self, name: &ServiceName, document: Option<&Content>, dirty: &mut Dirty) {
+        match document.and_then(|content| App::read(name, content)) {
+            Some(app) => self.all.insert(name.clone(), app),
+            None => self.all.remove(name),
+        };
+        dirty.services.extend(self.owned(name).map(|(service, _)| service.clone()));
+        self.dirty.insert(name.clone());
     }
 
     /// Records which app a service belongs to, after its document has changed.
-    pub(crate) fn note_owner(&mut self, name: &ServiceName) {
-        let now = match self.cluster.services.get(name) {
-            Some(service) => service.current.revision.app.clone(),
-            None => self.cluster.last_of_deleted(name).and_then(|last| last.app),
-        };
-        if self.cluster.apps.part_of(name) == now.as_ref() {
+    pub(crate) fn set_owner(&mut self, name: &ServiceName, owner: Option<PartOf>, dirty: &mut Dirty) {
+        if self.part_of(name) == owner.as_ref() {
             return;
         }
-        let owners = Arc::make_mut(&mut Arc::make_mut(&mut self.cluster.apps.view).owners);
-        let before = match now {
-            Some(now) => owners.insert(name.clone(), now),
+        let owners = Arc::make_mut(&mut Arc::make_mut(&mut self.view).owners);
+        let before = match owner {
+            Some(owner) => owners.insert(name.clone(), owner),
             None => owners.remove(name),
         };
-        self.cluster.apps.holds.remove(name);
-        self.dirty.problems = true;
+        self.holds.remove(name);
+        dirty.problems = true;
         if let Some(before) = before {
-            self.dirty.services.extend(self.cluster.apps.owned(&before.app).map(|(service, _)| service.clone()));
-            self.cluster.apps.dirty.insert(before.app);
+            dirty.services.extend(self.owned(&before.app).map(|(service, _)| service.clone()));
+            self.dirty.insert(before.app);
         }
     }
 }
 
 impl ClusterState {
+    /// The app that a service's document names, even if the service was deleted.
+    pub(crate) fn app_of(&self, name: &ServiceName) -> Option<PartOf> {
+        match self.services.get(name) {
+            Some(service) => service.current.revision.app.clone(),
+            None => self.last_of_deleted(name).and_then(|last| last.app),
+        }
+    }
+
     /// What the next revision of a service records about its app. A deleted part that is restored rejoins its app only
     /// if the app still lists it.
     pub(crate) fn next_part_of(&self, name: &ServiceName) -> Option<PartOf> {

@@ -11,8 +11,10 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 use narun_spec::ServiceSpec;
 
+use crate::apps::{AppRollback, Up};
 use crate::effect::Response;
 use crate::input::NewFile;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
 use crate::services::undelete::DELETE;
@@ -111,6 +113,20 @@ impl Plan {
 }
 
 impl Engine {
+    pub(crate) fn up(&mut self, up: &Up, out: &mut Out) -> Answer {
+        let plan = self.cluster.plan_up(up)?;
+        self.submit_plan(plan, &up.remove, up.dry_run, out)
+    }
+
+    pub(crate) fn roll_back_app(&mut self, request: &AppRollback, out: &mut Out) -> Answer {
+        let plan = self.cluster.plan_app_rollback(request)?;
+        let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
+        changed.try_for_each(|planned| {
+            self.cluster.check_named_nodes(&planned.spec).and(self.cluster.check_fields_known(&planned.spec))
+        })?;
+        self.submit_plan(plan, &request.remove, request.dry_run, out)
+    }
+
     /// Carries out a user's request. `confirmed` are the services that the user has agreed to delete.
     pub(super) fn submit_plan(
         &mut self,
@@ -188,8 +204,7 @@ impl Engine {
             .cluster
             .catalog
             .put_revision(&key, self.cluster.actor(), |number| AppRevision { number, ..revision }.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+        self.write_delta(delta, out);
         Ok(id)
     }
 
@@ -231,11 +246,7 @@ impl Engine {
             removed: self.cluster.live_parts(name),
         };
         self.write_plan(plan, out)?;
-        let key = DocKey::app(name);
-        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
+        self.edit_document(&DocKey::app(name), Edit::Delete, out);
         Ok(Response::AppDeleted { existed: true, kept_data: keep_data })
     }
 }

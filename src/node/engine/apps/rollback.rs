@@ -10,13 +10,12 @@ use narun_spec::{Restart, RunMode, ServiceSpec};
 
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, AppRev, stamp_of, undone};
+use crate::ClusterState;
 use crate::data::leftovers::KEPT_FOR;
-use crate::out::Out;
-use crate::requests::{Answer, Draft, reloads};
+use crate::requests::{Draft, reloads};
 use crate::services::rollbacks::ROLLBACK;
 use crate::services::undelete::DELETE;
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
 
 /// A request to roll an app back, or to restore it after its deletion.
 #[derive(Clone, Debug)]
@@ -28,17 +27,6 @@ pub struct AppRollback {
     pub remove: BTreeSet<ServiceName>,
     /// Check everything and store nothing.
     pub dry_run: bool,
-}
-
-impl Engine {
-    pub(crate) fn roll_back_app(&mut self, request: &AppRollback, out: &mut Out) -> Answer {
-        let plan = self.cluster.plan_app_rollback(request)?;
-        let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
-        changed.try_for_each(|planned| {
-            self.cluster.check_named_nodes(&planned.spec).and(self.cluster.check_fields_known(&planned.spec))
-        })?;
-        self.submit_plan(plan, &request.remove, request.dry_run, out)
-    }
 }
 
 impl ClusterState {

@@ -4,6 +4,7 @@
 //! the first member that is up. During a partition each side has such a node. Their revisions then conflict like those
 //! of two users: one wins, and the parts are repaired to match it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use narun_crdt::roster::InstanceReport;
 use super::plan::Plan;
 use super::{App, undone};
 use crate::compat::Feature;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Draft;
 use crate::services::outcomes::shows_failure;
@@ -42,6 +44,29 @@ pub(super) enum Verdict {
 }
 
 impl Engine {
+    /// Recomputes the holds in the apps of the services that are being settled. Other parts whose hold has changed are
+    /// settled in the next round.
+    pub(crate) fn settle_holds(&mut self, settled: &BTreeSet<ServiceName>) {
+        let apps: BTreeSet<ServiceName> =
+            settled.iter().filter_map(|name| Some(self.cluster.apps.part_of(name)?.app.clone())).collect();
+        for app in apps {
+            let hold = |name: &ServiceName| {
+                self.cluster.find_hold(self.cluster.apps.get(&app), self.cluster.services.get(name)?)
+            };
+            let holds: Vec<_> = self.cluster.apps.owned(&app).map(|(name, _)| (name.clone(), hold(name))).collect();
+            for (name, hold) in holds {
+                let before = match hold.clone() {
+                    Some(hold) => self.cluster.apps.holds.insert(name.clone(), hold),
+                    None => self.cluster.apps.holds.remove(&name),
+                };
+                if before != hold && !settled.contains(&name) {
+                    self.dirty.services.insert(name);
+                }
+            }
+            self.cluster.apps.dirty.insert(app);
+        }
+    }
+
     /// Acts on the apps that have changed, and renews their views. Returns true if it has changed a document.
     pub(crate) fn settle_apps(&mut self, out: &mut Out) -> bool {
         let mut names = std::mem::take(&mut self.cluster.apps.dirty);
@@ -86,11 +111,7 @@ impl Engine {
                     self.cluster.apps.steady.insert(name.clone(), (id, at));
                     return false;
                 }
-                let key = DocKey::app(name);
-                let delta = self.cluster.catalog.complete(&key, self.cluster.actor(), id);
-                self.document_changed(&key, out);
-                self.spread_document(delta, out);
-                true
+                self.edit_document(&DocKey::app(name), Edit::Complete(id), out)
             }
         }
     }

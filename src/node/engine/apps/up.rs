@@ -14,14 +14,13 @@ use narun_spec::{OnChange, RunMode, ServiceSpec, Source};
 
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, undone};
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::data::files::same_files;
 use crate::input::NewFile;
-use crate::out::Out;
-use crate::requests::{Answer, Draft, PAUSE, same_images};
+use crate::requests::{Draft, PAUSE, same_images};
 use crate::services::{Rev, Service};
 use crate::view::RevisionHealth;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of apps in a cluster.
 const APPS_MAX: usize = 1_000;
@@ -95,17 +94,12 @@ impl Up {
     }
 }
 
-impl Engine {
-    pub(crate) fn up(&mut self, up: &Up, out: &mut Out) -> Answer {
-        let plan = self.plan_up(up)?;
-        self.submit_plan(plan, &up.remove, up.dry_run, out)
-    }
-
+impl ClusterState {
     pub(crate) fn plan_up(&self, up: &Up) -> Result<Plan, Refusal> {
-        self.cluster.all_know("apps", Feature::Apps)?;
+        self.all_know("apps", Feature::Apps)?;
         up.check().map_err(|text| Refusal::new(RefusalCode::Invalid, text))?;
-        if self.cluster.apps.get(&up.app).is_none() {
-            self.cluster.check_new_app(&up.app)?;
+        if self.apps.get(&up.app).is_none() {
+            self.check_new_app(&up.app)?;
         }
         let plan = |new: &NewPart| {
             let within = |it: Refusal| Refusal { message: format!("service `{}`: {}", new.name, it.message), ..it };
@@ -120,15 +114,15 @@ impl Engine {
             like: None,
             undoes: None,
             keep_data: false,
-            removed: self.cluster.left_out(&up.app, &parts),
+            removed: self.left_out(&up.app, &parts),
             parts,
         })
     }
 
     fn plan_part(&self, up: &Up, new: &NewPart) -> Result<Planned, Refusal> {
         let mut spec = new.spec.clone();
-        self.cluster.check_owner(&up.app, &spec.name)?;
-        let known = self.cluster.services.get(&spec.name);
+        self.check_owner(&up.app, &spec.name)?;
+        let known = self.services.get(&spec.name);
         let mut notes = Vec::new();
         if let Some(known) = known {
             notes.extend(keep_pause(&mut spec, known));
@@ -141,16 +135,15 @@ impl Engine {
             }
         }
         let files = self.check_part(up, new, &mut spec)?;
-        notes.extend(self.cluster.why_stops_first(&spec));
+        notes.extend(self.why_stops_first(&spec));
         notes.extend(crate::runs::overlap_note(&spec));
-        notes.extend(self.cluster.host_network_note(&spec, &new.images, true));
-        notes.extend(self.cluster.freeze_note(&spec, &new.images));
+        notes.extend(self.host_network_note(&spec, &new.images, true));
+        notes.extend(self.freeze_note(&spec, &new.images));
         notes.extend(
             crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
         );
         let own = spec.secrets().into_iter().filter(|name| app::is_secret_of(&up.app, name));
-        let secrets =
-            own.filter_map(|name| Some((name.clone(), self.cluster.secrets.all().get(name)?.version))).collect();
+        let secrets = own.filter_map(|name| Some((name.clone(), self.secrets.all().get(name)?.version))).collect();
         let part = Part {
             name: new.name.clone(),
             service: spec.name.clone(),
@@ -161,15 +154,58 @@ impl Engine {
             secrets,
         };
         let draft = Draft { stopped: new.stopped, ..Draft::of_part(new.images.clone(), files) };
-        let shortage =
-            up.dry_run.then(|| self.memory_note(&self.cluster.revision(&spec, draft.clone(), None))).flatten();
+        let shortage = up.dry_run.then(|| self.memory_note(&self.revision(&spec, draft.clone(), None))).flatten();
         notes.extend(shortage.map(|text| format!("`{}`: {text}", spec.name)));
         let (files, change) = (new.files.clone(), PartChange::New);
         let planned = Planned { part, spec, draft: None, files, change, replaces: false, notes };
         Ok(match known {
             Some(known) => self.plan_update(up, known, planned, draft),
-            None => self.cluster.plan_addition(&up.app, planned, draft),
+            None => self.plan_addition(&up.app, planned, draft),
         })
+    }
+
+    /// Completes the plan for a part that exists.
+    fn plan_update(&self, up: &Up, known: &Service, mut planned: Planned, mut draft: Draft) -> Planned {
+        let (current, spec) = (&known.current, &mut planned.spec);
+        let has_content =
+            |rev: &Rev| same_images(&rev.revision.images, &draft.images) && same_files(&rev.files, &draft.files);
+        // The tag is part of the launch hash, but a new tag alone must not replace instances.
+        let tag = std::mem::replace(&mut spec.tag, current.spec.tag.clone());
+        let is_replaced = !has_content(current) || spec.replaces(&current.spec);
+        if is_replaced {
+            spec.tag = tag;
+        }
+        let listed = self.apps.get(&up.app).and_then(|app| app.current.revision.part(&known.name));
+        let is_new_value = |(name, version): (&SecretName, &u32)| {
+            let rolled_out = listed.and_then(|part| part.secrets.get(name));
+            up.secrets.get(name) == Some(&true) || rolled_out.is_some_and(|rolled_out| rolled_out != version)
+        };
+        // With any other `onChange`, instances get a new value by themselves.
+        let keeps_values = spec.mode == RunMode::Service && spec.on_change == OnChange::Ignore;
+        let is_restarted = (keeps_values && planned.part.secrets.iter().any(is_new_value)) || self.is_stuck(known);
+        // An attempt with the same launch hash would count as failed already, and its `preDeploy` would not run again.
+        let outcomes = self.outcomes(known);
+        let has_failed = |rev: &Rev| {
+            let is_unproven = outcomes.health(rev).is_some_and(|health| health != RevisionHealth::Healthy);
+            is_unproven && has_content(rev) && !spec.replaces(&rev.spec)
+        };
+        let generation = match is_restarted || (is_replaced && known.history.iter().any(has_failed)) {
+            true => known.history.iter().map(|rev| rev.revision.generation).max().unwrap_or_default().saturating_add(1),
+            false => current.revision.generation,
+        };
+        planned.replaces = known.wants_instances() && (is_replaced || is_restarted);
+        let is_same =
+            !is_replaced && !is_restarted && *spec == *current.spec && draft.stopped == current.revision.stopped;
+        match listed.filter(|part| is_same && self.in_line(part).is_some() && undone(known, part.stamp).is_none()) {
+            Some(listed) => {
+                let part = Part { stamp: listed.stamp, revision: listed.revision, ..planned.part };
+                Planned { part, files: Vec::new(), change: PartChange::Unchanged, ..planned }
+            }
+            None => {
+                (draft.generation, draft.reloads) = (generation, current.revision.reloads);
+                Planned { draft: Some(draft), change: PartChange::Changed, ..planned }
+            }
+        }
     }
 
     /// Validates a part like a deploy, and returns the files that it mounts.
@@ -184,54 +220,6 @@ impl Engine {
         Ok(files)
     }
 
-    /// Completes the plan for a part that exists.
-    fn plan_update(&self, up: &Up, known: &Service, mut planned: Planned, mut draft: Draft) -> Planned {
-        let (current, spec) = (&known.current, &mut planned.spec);
-        let has_content =
-            |rev: &Rev| same_images(&rev.revision.images, &draft.images) && same_files(&rev.files, &draft.files);
-        // The tag is part of the launch hash, but a new tag alone must not replace instances.
-        let tag = std::mem::replace(&mut spec.tag, current.spec.tag.clone());
-        let is_replaced = !has_content(current) || spec.replaces(&current.spec);
-        if is_replaced {
-            spec.tag = tag;
-        }
-        let listed = self.cluster.apps.get(&up.app).and_then(|app| app.current.revision.part(&known.name));
-        let is_new_value = |(name, version): (&SecretName, &u32)| {
-            let rolled_out = listed.and_then(|part| part.secrets.get(name));
-            up.secrets.get(name) == Some(&true) || rolled_out.is_some_and(|rolled_out| rolled_out != version)
-        };
-        // With any other `onChange`, instances get a new value by themselves.
-        let keeps_values = spec.mode == RunMode::Service && spec.on_change == OnChange::Ignore;
-        let is_restarted = (keeps_values && planned.part.secrets.iter().any(is_new_value)) || self.is_stuck(known);
-        // An attempt with the same launch hash would count as failed already, and its `preDeploy` would not run again.
-        let outcomes = self.cluster.outcomes(known);
-        let has_failed = |rev: &Rev| {
-            let is_unproven = outcomes.health(rev).is_some_and(|health| health != RevisionHealth::Healthy);
-            is_unproven && has_content(rev) && !spec.replaces(&rev.spec)
-        };
-        let generation = match is_restarted || (is_replaced && known.history.iter().any(has_failed)) {
-            true => known.history.iter().map(|rev| rev.revision.generation).max().unwrap_or_default().saturating_add(1),
-            false => current.revision.generation,
-        };
-        planned.replaces = known.wants_instances() && (is_replaced || is_restarted);
-        let is_same =
-            !is_replaced && !is_restarted && *spec == *current.spec && draft.stopped == current.revision.stopped;
-        match listed
-            .filter(|part| is_same && self.cluster.in_line(part).is_some() && undone(known, part.stamp).is_none())
-        {
-            Some(listed) => {
-                let part = Part { stamp: listed.stamp, revision: listed.revision, ..planned.part };
-                Planned { part, files: Vec::new(), change: PartChange::Unchanged, ..planned }
-            }
-            None => {
-                (draft.generation, draft.reloads) = (generation, current.revision.reloads);
-                Planned { draft: Some(draft), change: PartChange::Changed, ..planned }
-            }
-        }
-    }
-}
-
-impl ClusterState {
     fn check_new_app(&self, name: &ServiceName) -> Result<(), Refusal> {
         if self.apps.view.all.len() >= APPS_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many apps: the limit is {APPS_MAX}")));

@@ -16,17 +16,19 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::Blob;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::named_image::NamedImage;
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::{Work, Workflow};
 
 use super::demand::Use;
 use super::references;
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::data::secrets::ask_for_secret;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::{ClusterState, Engine};
 
 /// The name of the secret with a registry's login is this prefix and the registry.
 pub const LOGIN_PREFIX: &str = "registry:";
@@ -137,88 +139,82 @@ fn invalid(text: String, hint: &str) -> Refusal {
     Refusal::new(RefusalCode::Invalid, text).hint(hint)
 }
 
-impl Engine {
-    pub(crate) fn image_request(&mut self, request: ImageRequest, out: &mut Out) -> Answer {
-        Ok(Response::Images(match request {
-            ImageRequest::Platforms => ImageResponse::Platforms(self.cluster.image_platforms()?),
-            ImageRequest::Find { reference, user, is_workflow, refresh } => {
-                let pinned = user.and_then(|user| self.cluster.pinned_images(&user, is_workflow));
-                ImageResponse::Found(self.cluster.find_image(&reference, pinned, refresh))
-            }
-            ImageRequest::Layers => {
-                let mut layers = BTreeMap::new();
-                self.cluster.for_each_container(|image, _, _| {
-                    layers.extend(image.container.iter().flat_map(|it| &it.layers).map(|it| (it.diff_id, it.blob)));
-                });
-                ImageResponse::Layers(layers)
-            }
-            ImageRequest::Login { secret, user } => ImageResponse::Login(self.login(&secret, user.as_ref(), out)?),
-            ImageRequest::Name { images, is_loaded } => self.name_image(images, is_loaded, out)?,
-            ImageRequest::List => ImageResponse::Listed(self.cluster.listed_images()),
-        }))
-    }
+pub(crate) fn image_request(cluster: &ClusterState, request: ImageRequest, out: &mut Out) -> Answer {
+    Ok(Response::Images(match request {
+        ImageRequest::Platforms => ImageResponse::Platforms(cluster.image_platforms()?),
+        ImageRequest::Find { reference, user, is_workflow, refresh } => {
+            let pinned = user.and_then(|user| cluster.pinned_images(&user, is_workflow));
+            ImageResponse::Found(cluster.find_image(&reference, pinned, refresh))
+        }
+        ImageRequest::Layers => {
+            let mut layers = BTreeMap::new();
+            cluster.for_each_container(|image, _, _| {
+                layers.extend(image.container.iter().flat_map(|it| &it.layers).map(|it| (it.diff_id, it.blob)));
+            });
+            ImageResponse::Layers(layers)
+        }
+        ImageRequest::Login { secret, user } => ImageResponse::Login(login(cluster, &secret, user.as_ref(), out)?),
+        ImageRequest::Name { images, is_loaded } => name_image(cluster, images, is_loaded, out)?,
+        ImageRequest::List => ImageResponse::Listed(cluster.listed_images()),
+    }))
+}
 
-    fn login(&mut self, name: &SecretName, user: Option<&ServiceName>, out: &mut Out) -> Result<Login, Refusal> {
-        let Some(secret) = self.cluster.secrets.all().get(name) else { return Ok(Login::Absent) };
-        if !secret.services.is_empty() && user.is_some_and(|user| self.cluster.login_user(name, user).is_none()) {
-            return Ok(Login::Absent);
-        }
-        if secret.readers.iter().any(|reader| reader.node == self.cluster.me) {
-            return Ok(Login::Sealed { version: secret.version, sealed: secret.sealed.clone() });
-        }
-        if !secret.nodes.is_empty() && !secret.nodes.contains(&self.cluster.me) {
-            let text = format!("this node may not read the login `{name}`");
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("send the request to a node in its `--nodes`"));
-        }
-        self.ask_for_secret(name, out).map(|_| Login::Awaited)
+fn login(
+    cluster: &ClusterState,
+    name: &SecretName,
+    user: Option<&ServiceName>,
+    out: &mut Out,
+) -> Result<Login, Refusal> {
+    let Some(secret) = cluster.secrets.all().get(name) else { return Ok(Login::Absent) };
+    if !secret.services.is_empty() && user.is_some_and(|user| cluster.login_user(name, user).is_none()) {
+        return Ok(Login::Absent);
     }
+    if secret.readers.iter().any(|reader| reader.node == cluster.me) {
+        return Ok(Login::Sealed { version: secret.version, sealed: secret.sealed.clone() });
+    }
+    if !secret.nodes.is_empty() && !secret.nodes.contains(&cluster.me) {
+        let text = format!("this node may not read the login `{name}`");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("send the request to a node in its `--nodes`"));
+    }
+    ask_for_secret(cluster, name, out).map(|_| Login::Awaited)
+}
 
-    fn name_image(&mut self, images: Vec<Image>, is_loaded: bool, out: &mut Out) -> Result<ImageResponse, Refusal> {
-        self.cluster.all_know("container images", Feature::Containers)?;
-        let reference = images.first().and_then(|image| Some(image.container.as_ref()?.reference.clone()));
-        let reference = reference.ok_or_else(|| Refusal::new(RefusalCode::Invalid, "expected a container image"))?;
-        self.cluster.check_stored(&images, PLATFORMS_MAX)?;
-        let key = NamedImage::key(&reference);
-        match self.cluster.named_image(&key) {
-            Some(known) if (&known.images, known.is_loaded) == (&images, is_loaded) => return Ok(ImageResponse::Named),
-            None if self.cluster.named_images().count() >= NAMES_MAX => {
-                let text = format!("too many stored images: the limit is {NAMES_MAX}");
-                return Err(Refusal::new(RefusalCode::Limit, text).hint("`narun image gc --keep N` removes older ones"));
-            }
-            _ => {}
+fn name_image(
+    cluster: &ClusterState,
+    images: Vec<Image>,
+    is_loaded: bool,
+    out: &mut Out,
+) -> Result<ImageResponse, Refusal> {
+    cluster.all_know("container images", Feature::Containers)?;
+    let reference = images.first().and_then(|image| Some(image.container.as_ref()?.reference.clone()));
+    let reference = reference.ok_or_else(|| Refusal::new(RefusalCode::Invalid, "expected a container image"))?;
+    cluster.check_stored(&images, PLATFORMS_MAX)?;
+    let key = NamedImage::key(&reference);
+    match cluster.named_image(&key) {
+        Some(known) if (&known.images, known.is_loaded) == (&images, is_loaded) => return Ok(ImageResponse::Named),
+        None if cluster.named_images().count() >= NAMES_MAX => {
+            let text = format!("too many stored images: the limit is {NAMES_MAX}");
+            return Err(Refusal::new(RefusalCode::Limit, text).hint("`narun image gc --keep N` removes older ones"));
         }
-        let named = NamedImage { reference, images, is_loaded, author: self.cluster.me, at: self.cluster.now.wall };
-        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| named.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(ImageResponse::Named)
+        _ => {}
     }
+    let named = NamedImage { reference, images, is_loaded, author: cluster.me, at: cluster.now.wall };
+    out.put_document(&key, named.encode());
+    Ok(ImageResponse::Named)
+}
 
-    pub(super) fn delete_image_name(&mut self, reference: &Reference, out: &mut Out) {
-        let key = NamedImage::key(reference);
-        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
-    }
-
-    /// Handles a change of a named image's document.
-    pub(crate) fn image_changed(&mut self, key: &DocKey) {
-        let (images, author) =
-            self.cluster.named_image(key).map_or((Vec::new(), self.cluster.me), |it| (it.images, it.author));
-        self.keep_images(key, images.iter().flat_map(|image| Use::of_image(image, author, false)).collect());
-    }
-
-    /// Replaces the references of a document to blobs.
-    pub(crate) fn keep_images(&mut self, key: &DocKey, uses: Vec<Use>) {
-        let changed = self.cluster.demand.set_document(key, uses);
-        if !changed.is_empty() {
-            self.dirty.mark_blobs(changed);
-        }
-    }
+pub(super) fn delete_image_name(reference: &Reference, out: &mut Out) {
+    let key = NamedImage::key(reference);
+    out.delete_document(&key);
 }
 
 impl ClusterState {
+    /// The blobs that a named image's document refers to.
+    pub(crate) fn named_image_uses(&self, key: &DocKey) -> Vec<Use> {
+        let Some(NamedImage { images, author, .. }) = self.named_image(key) else { return Vec::new() };
+        images.iter().flat_map(|image| Use::of_image(image, author, false)).collect()
+    }
+
     fn image_platforms(&self) -> Result<BTreeSet<Platform>, Refusal> {
         self.all_know("container images", Feature::Containers)?;
         let workers = self.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
@@ -266,7 +262,7 @@ impl ClusterState {
     }
 
     pub(super) fn named_images(&self) -> impl Iterator<Item = NamedImage> {
-        let documents = self.catalog.iter().filter(|(key, _)| key.is_image());
+        let documents = self.catalog.iter().filter(|(key, _)| key.kind() == DocKind::Image);
         documents.filter_map(|(_, entry)| NamedImage::of(entry.content()))
     }
 

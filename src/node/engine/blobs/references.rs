@@ -14,12 +14,14 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 use narun_crdt::named_image::NamedImage;
 
+use super::containers::delete_image_name;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
 
 /// One reason why the cluster keeps a blob.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -138,7 +140,39 @@ impl fmt::Display for Reference {
     }
 }
 
-impl Engine {
+/// Releases revisions, and returns the blobs that become unreferenced.
+pub(crate) fn release_revisions(cluster: &ClusterState, which: &Release, dry_run: bool, out: &mut Out) -> Answer {
+    let references = cluster.references();
+    let released = match which {
+        Release::Of(blobs) => releasable(&references, blobs)?,
+        Release::Image(name) => cluster.users_of_image(name)?,
+        Release::AllBut(keep) => {
+            let named = cluster.images_of_workflows().into_iter().map(|(_, image)| image.hash).collect();
+            let revisions = cluster.services.iter().flat_map(|service| cluster.older(service, *keep, &named));
+            revisions.chain(cluster.older_names(*keep)).collect()
+        }
+    };
+    if !released.is_empty() {
+        let known = cluster.all_know("releasing revisions", Feature::ReleasedRevisions);
+        known.map_err(|refusal| refusal.hint("upgrade them first"))?;
+    }
+    let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
+    for reference in released.iter().filter(|_| !dry_run) {
+        match reference {
+            Reference::Revision(name, id, _) => by_service.entry(DocKey::service(name)).or_default().push(*id),
+            Reference::Image(name) => delete_image_name(name, out),
+            Reference::State(_) | Reference::File(_) | Reference::Job | Reference::Workflow(_) | Reference::Upgrade => {
+            }
+        }
+    }
+    for (key, revisions) in by_service {
+        out.edit_document(&key, Edit::Release((&revisions).to_vec()));
+    }
+    let freed = references.iter().filter(|(_, referred)| referred.references.is_subset(&released));
+    Ok(Response::Released { blobs: freed.map(|(hash, _)| *hash).collect(), references: released })
+}
+
+impl ClusterState {
     /// All blobs that the cluster keeps.
     pub(crate) fn references(&self) -> BTreeMap<BlobHash, Referred> {
         let mut all: BTreeMap<BlobHash, Referred> = BTreeMap::new();
@@ -149,12 +183,12 @@ impl Engine {
             referred.files.extend(file.map(FileName::to_string));
             referred.references.insert(reference);
         };
-        self.cluster.for_each_container(|image, reference, _| {
+        self.for_each_container(|image, reference, _| {
             let Some(container) = &image.container else { return };
             let name = format!("{}{}", oci::PREFIX, container.reference);
             container.blobs().for_each(|blob| add(blob.hash, blob.size, Some(name.clone()), None, reference.clone()));
         });
-        self.cluster.for_each_retained(|rev, role| {
+        self.for_each_retained(|rev, role| {
             let reference = || Reference::Revision(rev.spec.name.clone(), rev.id, role);
             for image in &rev.revision.images {
                 let name = image.object_name(&rev.spec.name, &rev.spec.tag);
@@ -164,10 +198,10 @@ impl Engine {
                 add(file.content.hash, file.content.size, None, Some(&file.name), reference());
             }
         });
-        for (name, file) in self.cluster.files.iter() {
+        for (name, file) in self.files.iter() {
             add(file.content.hash, file.content.size, None, Some(name), Reference::File(name.clone()));
         }
-        for (workflow, image) in self.cluster.images_of_workflows() {
+        for (workflow, image) in self.images_of_workflows() {
             add(image.hash, image.size, None, None, Reference::Workflow(workflow.clone()));
         }
         for (name, hash, size) in self.state_blobs() {
@@ -176,52 +210,12 @@ impl Engine {
         for binary in self.upgrades.binaries() {
             add(binary.hash, binary.size, None, None, Reference::Upgrade);
         }
-        for one in self.cluster.demand.of_jobs() {
+        for one in self.demand.of_jobs() {
             add(one.hash, one.size, None, None, Reference::Job);
         }
         all
     }
 
-    /// Releases revisions, and returns the blobs that become unreferenced.
-    pub(crate) fn release_revisions(&mut self, which: &Release, dry_run: bool, out: &mut Out) -> Answer {
-        let references = self.references();
-        let released = match which {
-            Release::Of(blobs) => releasable(&references, blobs)?,
-            Release::Image(name) => self.cluster.users_of_image(name)?,
-            Release::AllBut(keep) => {
-                let named = self.cluster.images_of_workflows().into_iter().map(|(_, image)| image.hash).collect();
-                let revisions =
-                    self.cluster.services.iter().flat_map(|service| self.cluster.older(service, *keep, &named));
-                revisions.chain(self.cluster.older_names(*keep)).collect()
-            }
-        };
-        if !released.is_empty() {
-            let known = self.cluster.all_know("releasing revisions", Feature::ReleasedRevisions);
-            known.map_err(|refusal| refusal.hint("upgrade them first"))?;
-        }
-        let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
-        for reference in released.iter().filter(|_| !dry_run) {
-            match reference {
-                Reference::Revision(name, id, _) => by_service.entry(DocKey::service(name)).or_default().push(*id),
-                Reference::Image(name) => self.delete_image_name(name, out),
-                Reference::State(_)
-                | Reference::File(_)
-                | Reference::Job
-                | Reference::Workflow(_)
-                | Reference::Upgrade => {}
-            }
-        }
-        for (key, revisions) in by_service {
-            let delta = self.cluster.catalog.release(&key, self.cluster.actor(), &revisions);
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
-        let freed = references.iter().filter(|(_, referred)| referred.references.is_subset(&released));
-        Ok(Response::Released { blobs: freed.map(|(hash, _)| *hash).collect(), references: released })
-    }
-}
-
-impl ClusterState {
     /// Visits the revisions that retain blobs.
     fn for_each_retained(&self, mut visit: impl FnMut(&Rev, Role)) {
         for service in self.services.iter() {

@@ -9,45 +9,28 @@ use narun_crdt::roster::{HashPart, Holdings, Subject};
 
 use super::copies::{Need, Peers};
 use super::demand::Uses;
-use crate::Engine;
 use crate::cluster::Availability;
 use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::placement::Drain;
+use crate::{ClusterState, Engine};
 
 /// The number of blobs above which a node publishes its holdings in parts.
 const IN_ONE_RECORD_MAX: usize = 256;
 
 impl Engine {
-    /// The members that can hold replicas.
-    pub(crate) fn blob_holders(&self) -> Holders {
-        let availability =
-            |key: &NodeKey| self.cluster.nodes.availability(self.cluster.now.mono, key) > Availability::Gone;
-        let members = self.cluster.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
-        let departing = self.departing();
-        let is_spared = |node: &NodeKey| self.cluster.drain_of(node) != Drain::No || departing.contains(node);
-        let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
-        Holders { open, spared }
-    }
-
-    /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
-    fn handing_over(&self) -> BTreeSet<NodeKey> {
-        let drained = self.cluster.drains.keys().filter(|node| self.cluster.node_settings.drained(node).is_some());
-        drained.copied().chain(self.departing()).filter(|node| *node != self.cluster.me).collect()
-    }
-
     pub(crate) fn settle_copies(&mut self, out: &mut Out) {
         let (now, me) = (self.cluster.now.mono, self.cluster.me);
         let peers = Peers {
-            holders: self.blob_holders(),
+            holders: self.cluster.blob_holders(),
             connected: self.cluster.nodes.reachable().clone(),
-            handing_over: self.handing_over(),
+            handing_over: self.cluster.handing_over(),
             is_caught_up: self.cluster.caught_up,
         };
         let is_all = self.cluster.copies.set_peers(peers) || self.dirty.copies;
         let mut scope = self.dirty.blobs.take().filter(|_| !is_all);
-        let pins = self.settle_pins(is_all);
+        let pins = self.components.snapshots.settle_pins(&self.cluster, is_all);
         if let Some(scope) = &mut scope {
             scope.extend(pins);
             scope.extend(self.cluster.copies.active().chain(self.cluster.awaited().flat_map(|(_, rev)| rev.blobs())));
@@ -55,10 +38,10 @@ impl Engine {
             let parts = releases.filter_map(|hash| self.cluster.demand.uses(hash)).flat_map(Uses::parts);
             scope.extend(parts.map(|part| part.hash).collect::<Vec<_>>());
         }
-        let mut needs = self.needs_among(scope.as_ref());
-        self.add_pins(scope.as_ref(), &mut needs);
+        let mut needs = self.cluster.needs_among(scope.as_ref());
+        self.components.snapshots.add_pins(&self.cluster, scope.as_ref(), &mut needs);
         let before = self.cluster.copies.awaited_fetches();
-        let snapshots = &self.snapshots;
+        let snapshots = &self.components.snapshots;
         let is_keeper = |hash: &_, nodes: &_| snapshots.pins(hash) || replica_nodes(hash, nodes).contains(&me);
         for effect in self.cluster.copies.settle(now, scope.as_ref(), &needs, is_keeper) {
             match &effect {
@@ -106,6 +89,24 @@ impl Engine {
             self.publish::<Holdings>(Subject::holdings(), None, out);
         }
     }
+}
+
+impl ClusterState {
+    /// The members that can hold replicas.
+    pub(crate) fn blob_holders(&self) -> Holders {
+        let availability = |key: &NodeKey| self.nodes.availability(self.now.mono, key) > Availability::Gone;
+        let members = self.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
+        let departing = self.departing();
+        let is_spared = |node: &NodeKey| self.drain_of(node) != Drain::No || departing.contains(node);
+        let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
+        Holders { open, spared }
+    }
+
+    /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
+    fn handing_over(&self) -> BTreeSet<NodeKey> {
+        let drained = self.drains.keys().filter(|node| self.node_settings.drained(node).is_some());
+        drained.copied().chain(self.departing()).filter(|node| *node != self.me).collect()
+    }
 
     /// All blobs that retained revisions, jobs, waiting attempts and shared files refer to.
     pub(crate) fn needs(&self) -> BTreeMap<BlobHash, Need> {
@@ -119,15 +120,11 @@ impl Engine {
             (*hash, Need { size: uses.size(), to_run: uses.is_to_run(), parts, holders, ..Need::default() })
         };
         let mut needs: BTreeMap<BlobHash, Need> = match scope {
-            Some(scope) => {
-                scope.iter().filter_map(|hash| Some((hash, self.cluster.demand.uses(hash)?))).map(need).collect()
-            }
-            None => self.cluster.demand.blobs().map(need).collect(),
+            Some(scope) => scope.iter().filter_map(|hash| Some((hash, self.demand.uses(hash)?))).map(need).collect(),
+            None => self.demand.blobs().map(need).collect(),
         };
-        for (_, rev) in self.cluster.awaited() {
-            for image in
-                rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.cluster.config.platform))
-            {
+        for (_, rev) in self.awaited() {
+            for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
                 for (blob, parts) in image.executables() {
                     let need = needs.entry(blob.hash).or_default();
                     (need.size, need.to_run, need.parts) = (blob.size, true, parts);
@@ -140,21 +137,21 @@ impl Engine {
             }
         }
         for (_, file) in
-            self.cluster.files.iter().filter(|(_, file)| scope.is_none_or(|scope| scope.contains(&file.content.hash)))
+            self.files.iter().filter(|(_, file)| scope.is_none_or(|scope| scope.contains(&file.content.hash)))
         {
             let need = needs.entry(file.content.hash).or_default();
             need.size = file.content.size;
             need.holders.insert(file.author);
         }
-        let packed = needs.iter().filter(|(hash, _)| !self.cluster.copies.is_executable(hash));
+        let packed = needs.iter().filter(|(hash, _)| !self.copies.is_executable(hash));
         for part in packed.flat_map(|(_, need)| need.parts.clone()).collect::<Vec<_>>() {
             let need = needs.entry(part.hash).or_default();
             (need.size, need.to_unpack) = (part.size, true);
         }
         for (hash, need) in &mut needs {
             need.to_unpack |= self.keeps_state_blob(hash);
-            need.holders.extend(self.cluster.reports.holders(hash));
-            need.holders.retain(|node| self.cluster.nodes.reachable().contains(node));
+            need.holders.extend(self.reports.holders(hash));
+            need.holders.retain(|node| self.nodes.reachable().contains(node));
         }
         needs
     }

@@ -83,7 +83,8 @@ impl Engine {
     }
 
     fn inventory(&self) -> Inventory {
-        let (needs, nodes, running) = (self.needs(), self.blob_holders(), self.cluster.blobs_running_here());
+        let (needs, nodes, running) =
+            (self.cluster.needs(), self.cluster.blob_holders(), self.cluster.blobs_running_here());
         let is_informed = self.cluster.knows_references() && self.cluster.instances.is_known();
         let is_safe_elsewhere = |hash: &BlobHash| {
             let holds = |node: &NodeKey| {
@@ -97,7 +98,7 @@ impl Engine {
         let reason = |hash: &BlobHash| match needs.get(hash) {
             need if running.contains(hash) || need.is_some_and(|need| need.to_run || need.to_unpack) => Reason::InUse,
             _ if !is_informed => Reason::Unknown,
-            _ if self.snapshots.pins(hash) => Reason::Replica,
+            _ if self.components.snapshots.pins(hash) => Reason::Replica,
             Some(_) if !is_safe_elsewhere(hash) => Reason::Replica,
             _ if self.cluster.copies.is_fresh_upload(self.cluster.now.mono, hash) => Reason::Uploaded,
             Some(_) => Reason::Cached,

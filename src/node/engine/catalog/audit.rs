@@ -2,14 +2,12 @@
 
 use narun_crdt::roster::{AuditEntries, AuditEntry, Subject};
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
 
-impl Engine {
-    pub(crate) fn publish_audit(&mut self, audit_entries: Vec<AuditEntry>, out: &mut Out) -> Answer {
-        self.publish(Subject::audit_entries(), Some(&AuditEntries { audit_entries }), out);
-        Ok(Response::Noted)
-    }
+pub(crate) fn publish_audit(cluster: &ClusterState, audit_entries: Vec<AuditEntry>, out: &mut Out) -> Answer {
+    out.publish(cluster, Subject::audit_entries(), Some(&AuditEntries { audit_entries }));
+    Ok(Response::Noted)
 }

@@ -88,7 +88,7 @@ impl Engine {
             return;
         }
         self.housekeeping.next = now + EVERY;
-        self.volumes.look();
+        self.cluster.volumes.look();
         // Tickets expire through time alone; nothing else here needs a check every minute.
         self.dirty.tickets = true;
         self.update_view();
@@ -130,8 +130,7 @@ impl Engine {
             if self.cluster.catalog.history_len(&key) > HISTORY_MAX
                 && let Some(delta) = self.cluster.catalog.compact(&key)
             {
-                self.document_changed(&key, out);
-                self.spread_document(delta, out);
+                self.write_delta(delta, out);
             }
         }
     }

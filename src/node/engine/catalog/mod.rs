@@ -2,6 +2,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod audit;
+mod changes;
 #[cfg(test)]
 mod history_tests;
 pub(crate) mod housekeeping;

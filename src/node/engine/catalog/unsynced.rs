@@ -9,9 +9,11 @@ use std::time::Duration;
 use narun_core::ids::ServiceName;
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::roster::HostProblem;
 
-use crate::Engine;
+use crate::ClusterState;
+use crate::components::Component;
 use crate::effect::Effect;
 use crate::out::Out;
 
@@ -32,10 +34,6 @@ pub(crate) struct Unsynced {
 }
 
 impl Unsynced {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.hung_at.filter(|_| !self.is_hung)
-    }
-
     pub(crate) fn problem(&self) -> Option<HostProblem> {
         self.is_hung.then(|| HostProblem {
             message: format!("the disk does not respond: no write has finished for {} s", HUNG_AFTER.as_secs()),
@@ -44,45 +42,57 @@ impl Unsynced {
     }
 }
 
-impl Engine {
+impl Component for Unsynced {
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.hung_at.filter(|_| !self.is_hung)
+    }
+}
+
+impl Unsynced {
     /// Records a write to a document, and the services that it affects.
-    pub(crate) fn note_unsynced(&mut self, key: &DocKey, services: &BTreeSet<ServiceName>, out: &mut Out) {
-        let is_own_settings = key.as_node() == Some(self.cluster.me);
+    pub(crate) fn note_unsynced(
+        &mut self,
+        cluster: &ClusterState,
+        key: &DocKey,
+        services: &BTreeSet<ServiceName>,
+        out: &mut Out,
+    ) {
+        let is_own_settings = key.kind() == DocKind::Node(cluster.me);
         if services.is_empty() && !is_own_settings {
             return;
         }
-        self.unsynced.last += 1;
-        let write = self.unsynced.last;
-        self.unsynced.hung_at.get_or_insert(self.cluster.now.mono + HUNG_AFTER);
-        self.unsynced.services.extend(services.iter().map(|name| (name.clone(), write)));
+        self.last += 1;
+        let write = self.last;
+        self.hung_at.get_or_insert(cluster.now.mono + HUNG_AFTER);
+        self.services.extend(services.iter().map(|name| (name.clone(), write)));
         if is_own_settings {
-            self.unsynced.own_settings = Some(write);
+            self.own_settings = Some(write);
         }
         out.act_when_durable(Effect::Synced(write));
     }
 
-    pub(crate) fn look_at_disk(&mut self) {
-        if self.unsynced.next_deadline().is_some_and(|at| at <= self.cluster.now.mono) {
-            (self.unsynced.is_hung, self.dirty.cluster) = (true, true);
-            self.mark_all_services();
+    pub(crate) fn look_at_disk(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if self.next_deadline(cluster).is_some_and(|at| at <= cluster.now.mono) {
+            (self.is_hung, out.dirty.cluster) = (true, true);
+            out.dirty.services.extend(cluster.all_service_names());
         }
     }
 
-    pub(crate) fn apply_synced(&mut self, write: u64) {
-        self.unsynced.hung_at = (write < self.unsynced.last).then(|| self.cluster.now.mono + HUNG_AFTER);
-        self.dirty.cluster |= std::mem::take(&mut self.unsynced.is_hung);
-        let synced = self.unsynced.services.extract_if(.., |_, last| *last <= write);
-        self.dirty.services.extend(synced.map(|(name, _)| name));
-        if self.unsynced.own_settings.take_if(|last| *last <= write).is_some() {
-            self.mark_all_services();
+    pub(crate) fn apply_synced(&mut self, cluster: &ClusterState, write: u64, out: &mut Out) {
+        self.hung_at = (write < self.last).then(|| cluster.now.mono + HUNG_AFTER);
+        out.dirty.cluster |= std::mem::take(&mut self.is_hung);
+        let synced = self.services.extract_if(.., |_, last| *last <= write);
+        out.dirty.services.extend(synced.map(|(name, _)| name));
+        if self.own_settings.take_if(|last| *last <= write).is_some() {
+            out.dirty.services.extend(cluster.all_service_names());
         }
     }
 
     /// Whether a service's instances and volumes must be left alone for now. Nothing waits for a full or hung disk:
     /// instances must still be restarted, and a deletion may be what frees the space.
-    pub(crate) fn waits_for_sync(&self, name: &ServiceName) -> bool {
-        let is_unsynced = self.unsynced.own_settings.is_some() || self.unsynced.services.contains_key(name);
-        is_unsynced && self.cluster.host.unwritable.is_none() && !self.unsynced.is_hung
+    pub(crate) fn waits_for_sync(&self, cluster: &ClusterState, name: &ServiceName) -> bool {
+        let is_unsynced = self.own_settings.is_some() || self.services.contains_key(name);
+        is_unsynced && cluster.host.unwritable.is_none() && !self.is_hung
     }
 }
 

@@ -8,6 +8,7 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::document::Content;
 use narun_crdt::document::{REVISIONS_MAX, RevisionId};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_ledger_core::runner::CronPlan;
@@ -18,7 +19,6 @@ use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
 
-use crate::blobs::demand::Use;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
@@ -31,6 +31,16 @@ const WORKFLOWS_MAX: usize = 1_000;
 
 /// All workflows, by name.
 pub(crate) type Workflows = BTreeMap<ServiceName, WorkflowView>;
+
+/// Reads a workflow's document. An unchanged text is not parsed again.
+pub(super) fn read(name: &ServiceName, document: &Content, before: Option<WorkflowView>) -> Option<WorkflowView> {
+    let file = WorkflowFile::of(document)?;
+    let outline = match before.filter(|before| before.file.text == file.text) {
+        Some(before) => before.outline,
+        None => Workflow::parse(&file.text).ok().map(|parsed| Arc::new(Outline::of(&parsed))),
+    };
+    Some(WorkflowView { name: name.clone(), file: Arc::new(file), outline })
+}
 
 impl Engine {
     /// Stores a validated workflow file.
@@ -121,8 +131,7 @@ impl Engine {
                 .encode()
         };
         let (id, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), file);
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+        self.write_delta(delta, out);
         Ok(Response::Revised { revision: id.number, changed: true })
     }
 
@@ -136,37 +145,7 @@ impl Engine {
 
     pub(crate) fn delete_workflow(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let key = DocKey::workflow(name);
-        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
-            return Ok(Response::Deleted { existed: false });
-        };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(Response::Deleted { existed: true })
-    }
-
-    /// Handles a change of a workflow's document.
-    pub(crate) fn workflow_changed(&mut self, name: &ServiceName) {
-        let before = self.cluster.workflows.remove(name);
-        let file =
-            self.cluster.catalog.get(&DocKey::workflow(name)).and_then(|entry| WorkflowFile::of(entry.content()));
-        let workflow = file.map(|file| {
-            let outline = match before.filter(|before| before.file.text == file.text) {
-                Some(before) => before.outline,
-                None => Workflow::parse(&file.text).ok().map(|parsed| Arc::new(Outline::of(&parsed))),
-            };
-            WorkflowView { name: name.clone(), file: Arc::new(file), outline }
-        });
-        let images = workflow.iter().flat_map(|workflow| &workflow.file.images);
-        let uses = images.flat_map(|image| Use::of_image(image, self.cluster.me, false)).collect();
-        self.keep_images(&DocKey::workflow(name), uses);
-        self.cluster
-            .runs
-            .set_workflow(name, workflow.as_ref().and_then(|workflow| plan_of(workflow, self.cluster.now.wall)));
-        let signing = workflow.as_ref().and_then(|it| it.outline.as_ref()?.triggers.webhook.as_ref()?.secret.clone());
-        self.dirty.secret_readers.extend(signing);
-        self.cluster.workflows.extend(workflow.map(|workflow| (name.clone(), workflow)));
-        self.settle_workflow_lease(name);
-        self.dirty.files = true;
+        Ok(Response::Deleted { existed: self.cluster.delete_document(&key, out) })
     }
 }
 
@@ -192,7 +171,7 @@ fn timetables(before: &WorkflowView, is_edited: bool) -> Vec<(Wall, Timetable)> 
 }
 
 /// The plan of a workflow's schedule, if it has one.
-fn plan_of(workflow: &WorkflowView, now: Wall) -> Option<CronPlan> {
+pub(super) fn plan_of(workflow: &WorkflowView, now: Wall) -> Option<CronPlan> {
     let cron = workflow.outline.as_ref()?.triggers.cron.as_ref()?;
     let revision = RevisionId { number: workflow.file.number, hash: [0; 4] };
     let plan = CronPlan::new(workflow.name.as_str(), cron, workflow.file.is_paused, revision)?;

@@ -23,9 +23,11 @@ use narun_crdt::certificate::{Cause, Issued, KEY_AREA, Order, Record, id_of, one
 use narun_crdt::secret::Reader;
 
 use super::{Certificates, timing};
-use crate::Engine;
+use crate::ClusterState;
+use crate::certificates::CertificateTable;
 use crate::cluster::Availability;
 use crate::data::secrets::Readability;
+use crate::data::secrets::put_secret;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
 
@@ -89,7 +91,7 @@ impl Issuer {
     }
 }
 
-impl Certificates {
+impl CertificateTable {
     fn in_force(&self) -> timing::InForce<'_> {
         (&self.settings, self.settings_id)
     }
@@ -123,79 +125,84 @@ impl Certificates {
     }
 }
 
-impl Engine {
-    pub(super) fn settle_issuer(&mut self, out: &mut Out) {
-        self.delete_unused_certificates(out);
-        let (all, now) = (&self.certificates, self.cluster.now.wall);
-        let busy: BTreeSet<&String> = all.issuer.running.values().map(|running| &running.record.host).collect();
+impl Certificates {
+    pub(super) fn settle_issuer(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.delete_unused_certificates(cluster, out);
+        let now = cluster.now.wall;
+        let busy: BTreeSet<&String> = self.issuer.running.values().map(|running| &running.record.host).collect();
         // Open orders come first, and failing hosts last, so that they delay no others.
         let rank = |host: &String| {
-            let record = all.records.get(host);
+            let record = cluster.certificates.records.get(host);
             let failures = record.and_then(|it| it.failure.as_ref()).map(|it| it.rejections.saturating_add(it.outages));
             (record.is_none_or(|record| record.order.is_none()), failures, host.clone())
         };
-        let hosts: BTreeSet<_> = all.ordered().filter(|host| all.has_https && !busy.contains(host)).map(rank).collect();
-        let is_open =
-            |host: &String| all.records.get(host).is_some_and(|it| it.order.is_some() && all.retry_at(it) <= now);
+        let hosts: BTreeSet<_> = cluster
+            .certificates
+            .ordered()
+            .filter(|host| cluster.certificates.has_https && !busy.contains(host))
+            .map(rank)
+            .collect();
+        let is_open = |host: &String| {
+            cluster
+                .certificates
+                .records
+                .get(host)
+                .is_some_and(|it| it.order.is_some() && cluster.certificates.retry_at(it) <= now)
+        };
         let mut open = hosts.iter().filter(|(.., host)| is_open(host)).count() + busy.len();
-        let paused_until = all.paused_until();
+        let paused_until = cluster.certificates.paused_until();
         for (has_no_order, _, host) in hosts {
             let blank = Record { host, ..Record::default() };
-            let record = self.certificates.records.get(&blank.host).unwrap_or(&blank);
-            let has_room = self.certificates.issuer.running.len() < AT_ONCE && (!has_no_order || open < AT_ONCE);
-            match self.next_step(record, paused_until) {
-                Step::Wait(until) => until.into_iter().for_each(|until| self.certificates.wake_at(until)),
-                Step::Write(record) => self.write_record(&record, out),
+            let record = cluster.certificates.records.get(&blank.host).unwrap_or(&blank);
+            let has_room = self.issuer.running.len() < AT_ONCE && (!has_no_order || open < AT_ONCE);
+            match self.next_step(cluster, record, paused_until) {
+                Step::Wait(until) => until.into_iter().for_each(|until| self.wake_at(until)),
+                Step::Write(record) => write_record(&record, out),
                 _ if !has_room => {}
                 step => {
                     open += usize::from(has_no_order);
-                    self.start_step(record.clone(), step, out);
+                    self.start_step(cluster, record.clone(), step, out);
                 }
             }
         }
     }
 
-    /// When a host needs a new certificate.
-    pub(super) fn order_at(&self, record: &Record) -> Wall {
-        let is_usable = |issued: &&Issued| {
-            issued.directory == self.certificates.settings.directory()
-                && !matches!(self.cluster.readability(&Record::secret_of(&issued.key)), Readability::Missing)
-        };
-        let usable = record.issued.as_ref().filter(|_| !record.is_requested).filter(is_usable);
-        usable.map(timing::renew_at).unwrap_or_default()
-    }
-
-    fn next_step(&self, record: &Record, paused_until: Wall) -> Step {
-        let (all, now) = (&self.certificates, self.cluster.now.wall);
-        if let Some(record) = all.with_request(record) {
+    fn next_step(&self, cluster: &ClusterState, record: &Record, paused_until: Wall) -> Step {
+        let now = cluster.now.wall;
+        if let Some(record) = cluster.certificates.with_request(record) {
             return Step::Write(Box::new(record));
         }
-        let order_at = if record.order.is_some() { now } else { self.order_at(record) };
-        let retry_at = all.retry_at(record).max(paused_until);
+        let order_at = if record.order.is_some() { now } else { cluster.order_at(record) };
+        let retry_at = cluster.certificates.retry_at(record).max(paused_until);
         if order_at > now {
-            return self.window_step(record, order_at, paused_until);
+            return self.window_step(cluster, record, order_at, paused_until);
         } else if retry_at > now {
             return Step::Wait(Some(retry_at));
         }
-        let account = match self.cluster.readability(&all.settings.account()) {
-            Readability::Readable(credentials) => Account { settings: all.settings.clone(), credentials },
+        let account = match cluster.readability(&cluster.certificates.settings.account()) {
+            Readability::Readable(credentials) => {
+                Account { settings: cluster.certificates.settings.clone(), credentials }
+            }
             Readability::Coming => return Step::Wait(None),
             Readability::Missing => return Step::Register,
         };
-        let key = record
-            .next_key
-            .as_ref()
-            .map_or(Readability::Missing, |key| self.cluster.readability(&Record::secret_of(key)));
+        let key =
+            record.next_key.as_ref().map_or(Readability::Missing, |key| cluster.readability(&Record::secret_of(key)));
         let host = record.host.clone();
         let task = match (&record.order, key) {
             (_, Readability::Coming) => return Step::Wait(None),
             (None, Readability::Missing) => return Step::CreateKey,
             (None, Readability::Readable(_)) => {
-                let replaced = record.issued.as_ref().filter(|issued| issued.directory == all.settings.directory());
+                let replaced = record
+                    .issued
+                    .as_ref()
+                    .filter(|issued| issued.directory == cluster.certificates.settings.directory());
                 Task::Place { account, host, method: record.method, replaces: replaced.map(|it| it.chain.clone()) }
             }
-            (Some(order), Readability::Readable(key)) if order.directory == all.settings.directory() => {
-                let (ready, unready) = self.readiness(order);
+            (Some(order), Readability::Readable(key))
+                if order.directory == cluster.certificates.settings.directory() =>
+            {
+                let (ready, unready) = cluster.readiness(order);
                 let patient_until = Some(order.at.plus(READY_WITHIN)).filter(|until| *until > now);
                 if ready.is_empty() || (!unready.is_empty() && patient_until.is_some()) {
                     return Step::Wait(patient_until);
@@ -208,102 +215,80 @@ impl Engine {
     }
 
     /// The step for a certificate that is not due before `order_at`.
-    fn window_step(&self, record: &Record, order_at: Wall, paused_until: Wall) -> Step {
-        let all = &self.certificates;
-        let wait = all.issuer.windows_due.get(&record.host).map(|due| due.since(self.cluster.now.mono));
-        let window_at = self.cluster.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
-        if window_at > self.cluster.now.wall {
+    fn window_step(&self, cluster: &ClusterState, record: &Record, order_at: Wall, paused_until: Wall) -> Step {
+        let wait = self.issuer.windows_due.get(&record.host).map(|due| due.since(cluster.now.mono));
+        let window_at = cluster.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
+        if window_at > cluster.now.wall {
             return Step::Wait(Some(order_at.min(window_at)));
         }
-        match (&record.issued, self.cluster.readability(&all.settings.account())) {
+        match (&record.issued, cluster.readability(&cluster.certificates.settings.account())) {
             (Some(issued), Readability::Readable(credentials)) => {
-                let account = Account { settings: all.settings.clone(), credentials };
+                let account = Account { settings: cluster.certificates.settings.clone(), credentials };
                 Step::Run(Box::new(Task::FetchWindow { account, chain: issued.chain.clone() }), Purpose::Window)
             }
             _ => Step::Wait(Some(order_at)),
         }
     }
 
-    /// The reachable ingress nodes that are ready for an order, and those that are not.
-    pub(super) fn readiness(&self, order: &Order) -> (Vec<NodeKey>, Vec<NodeKey>) {
-        let is_ready =
-            |node: &NodeKey| self.cluster.reports.ready_orders(node).is_some_and(|it| it.urls.contains(&order.url));
-        self.reachable_ingress().partition(is_ready)
-    }
-
-    pub(super) fn reachable_ingress(&self) -> impl Iterator<Item = NodeKey> {
-        let is_reachable =
-            |node: &NodeKey| self.cluster.nodes.availability(self.cluster.now.mono, node) == Availability::Good;
-        self.certificates.ingress.iter().copied().filter(is_reachable)
-    }
-
-    fn start_step(&mut self, record: Record, step: Step, out: &mut Out) {
+    fn start_step(&mut self, cluster: &ClusterState, record: Record, step: Step, out: &mut Out) {
         let started = match step {
             Step::Wait(_) | Step::Write(_) => Ok(None),
             Step::Run(task, purpose) => Ok(Some((*task, purpose))),
-            Step::Register => self.registration(),
+            Step::Register => self.registration(cluster),
             Step::CreateKey => {
-                let name = format!("key-{:016x}", self.rng.random::<u64>());
-                let new = self.new_key(Record::secret_of(&name));
+                let name = format!("key-{:016x}", out.rng.random::<u64>());
+                let new = cluster.new_key(Record::secret_of(&name));
                 new.map(|(key, unsealed)| Some((Task::CreateKey(key), Purpose::Key(name, unsealed))))
             }
         };
         match started {
             Ok(Some((task, purpose))) => {
-                let all = &mut self.certificates;
-                let (id, directory) = (all.start(task, out), all.settings.directory().to_owned());
-                all.issuer.running.insert(id, Running { record, directory, purpose });
+                let (id, directory) = (self.start(task, out), cluster.certificates.settings.directory().to_owned());
+                self.issuer.running.insert(id, Running { record, directory, purpose });
             }
             Ok(None) => {}
-            Err(error) => self.order_failed(record, error, out),
+            Err(error) => order_failed(cluster, record, error, out),
         }
     }
 
     /// The task that creates the account. `None` while it waits, or another host's task creates the account.
-    fn registration(&self) -> Result<Option<(Task, Purpose)>, TaskError> {
-        let Certificates { issuer, settings, .. } = &self.certificates;
+    fn registration(&self, cluster: &ClusterState) -> Result<Option<(Task, Purpose)>, TaskError> {
+        let (issuer, settings) = (&self.issuer, &cluster.certificates.settings);
         if issuer.running.values().any(|running| matches!(running.purpose, Purpose::Account(_))) {
             return Ok(None);
         }
         let external_key =
-            match settings.external_account.as_ref().map(|it| (&it.secret, self.cluster.readability(&it.secret))) {
+            match settings.external_account.as_ref().map(|it| (&it.secret, cluster.readability(&it.secret))) {
                 None => None,
                 Some((_, Readability::Readable(sealed))) => Some(sealed),
                 Some((_, Readability::Coming)) => return Ok(None),
                 Some((name, Readability::Missing)) => {
                     let message =
-                        format!("`{}` cannot read the external account's secret `{name}`", self.cluster.config.name);
+                        format!("`{}` cannot read the external account's secret `{name}`", cluster.config.name);
                     return Err(TaskError { cause: Cause::Registration, message, retry_after: None });
                 }
             };
-        let (key, unsealed) = self.new_key(settings.account())?;
+        let (key, unsealed) = cluster.new_key(settings.account())?;
         Ok(Some((Task::Register { settings: settings.clone(), external_key, key }, Purpose::Account(unsealed))))
     }
 
-    fn new_key(&self, name: SecretName) -> Result<(NewKey, Unsealed), TaskError> {
-        let (version, readers) = self.next_sealing(&plain_secret(name.clone())).map_err(unstored)?;
-        let (readers, recipients) = readers.into_iter().unzip();
-        Ok((NewKey { name: name.clone(), version, recipients }, Unsealed { name, version, readers }))
-    }
-
-    pub(super) fn task_finished(&mut self, running: Running, outcome: Outcome, out: &mut Out) {
-        let (Running { mut record, directory, purpose }, at) = (running, self.cluster.now.wall);
-        let all = &self.certificates;
+    pub(super) fn task_finished(&mut self, cluster: &ClusterState, running: Running, outcome: Outcome, out: &mut Out) {
+        let (Running { mut record, directory, purpose }, at) = (running, cluster.now.wall);
         // Another issuer may be at work. It gets the same result from the CA.
-        let is_current = all.records.get(&record.host).is_none_or(|known| *known == record);
-        if !is_current || !self.cluster.holds_issuer_lease() || directory != all.settings.directory() {
+        let is_current = cluster.certificates.records.get(&record.host).is_none_or(|known| *known == record);
+        if !is_current || !cluster.holds_issuer_lease() || directory != cluster.certificates.settings.directory() {
             return;
         }
         match (purpose, outcome) {
-            (Purpose::Window, outcome) => return self.window_fetched(record, outcome, out),
-            (_, Outcome::Failed(error)) => return self.order_failed(record, error, out),
-            (Purpose::Account(key), Outcome::Key(sealed)) => match self.store_key(key, sealed, out) {
+            (Purpose::Window, outcome) => return self.window_fetched(cluster, record, outcome, out),
+            (_, Outcome::Failed(error)) => return order_failed(cluster, record, error, out),
+            (Purpose::Account(key), Outcome::Key(sealed)) => match store_key(cluster, key, sealed, out) {
                 Ok(()) => return,
-                Err(error) => return self.order_failed(record, error, out),
+                Err(error) => return order_failed(cluster, record, error, out),
             },
-            (Purpose::Key(name, key), Outcome::Key(sealed)) => match self.store_key(key, sealed, out) {
+            (Purpose::Key(name, key), Outcome::Key(sealed)) => match store_key(cluster, key, sealed, out) {
                 Ok(()) => record.next_key = Some(name),
-                Err(error) => return self.order_failed(record, error, out),
+                Err(error) => return order_failed(cluster, record, error, out),
             },
             (Purpose::Order, Outcome::Placed { url, challenge }) => {
                 record.method = challenge.as_ref().map_or(record.method, |challenge| challenge.method);
@@ -313,93 +298,116 @@ impl Engine {
                 let Some(key) = record.next_key.take() else { return };
                 let issued = Some(Issued { chain, key, description, directory, at, window: None });
                 record = Record { issued, order: None, failure: None, is_requested: false, ..record };
-                self.certificates.issuer.windows_due.remove(&record.host);
+                self.issuer.windows_due.remove(&record.host);
             }
             (Purpose::Account(_) | Purpose::Key(..) | Purpose::Order, _) => return,
         }
-        self.write_record(&record, out);
+        write_record(&record, out);
     }
 
     /// A failure only delays the next request: the certificate is then renewed by its lifetime.
-    fn window_fetched(&mut self, mut record: Record, outcome: Outcome, out: &mut Out) {
+    fn window_fetched(&mut self, cluster: &ClusterState, mut record: Record, outcome: Outcome, out: &mut Out) {
         let (window, wait) = match outcome {
             Outcome::Window { window, wait } => (window, wait),
             Outcome::Failed(error) => (None, error.retry_after),
             _ => (None, None),
         };
-        let due = self.cluster.now.mono + timing::window_interval(wait);
-        self.certificates.issuer.windows_due.insert(record.host.clone(), due);
+        let due = cluster.now.mono + timing::window_interval(wait);
+        self.issuer.windows_due.insert(record.host.clone(), due);
         if let Some(issued) = record.issued.as_mut().filter(|issued| window.is_some() && window != issued.window) {
             issued.window = window;
-            self.write_record(&record, out);
+            write_record(&record, out);
         }
     }
 
-    fn order_failed(&mut self, mut record: Record, error: TaskError, out: &mut Out) {
-        match error.cause {
-            Cause::Unavailable | Cause::RateLimited | Cause::Registration => {}
-            Cause::Validation => (record.order, record.method) = (None, record.method.other()),
-            Cause::Rejected => record.order = None,
-            Cause::UnknownAccount => {
-                record.order = None;
-                self.delete_certificate_document(&DocKey::secret(&self.certificates.settings.account()), out);
+    /// A host without a route keeps its certificate and its backoff while they last, because the route may come back.
+    fn delete_unused_certificates(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let mut unused = cluster.unused_keys();
+        for record in
+            cluster.certificates.records.values().filter(|record| !cluster.certificates.is_ordered(&record.host))
+        {
+            let expires = record.issued.as_ref().map(|issued| issued.description.not_after);
+            let (until, id) =
+                (cluster.certificates.retry_at(record).max(expires.unwrap_or_default()), id_of(&record.host));
+            unused.extend([(until, DocKey::certificate(&id)), (until, DocKey::renewal(&id))]);
+        }
+        self.issuer.windows_due.retain(|host, _| cluster.certificates.records.contains_key(host));
+        for (until, key) in unused {
+            match until <= cluster.now.wall {
+                true => out.delete_document(&key),
+                false => self.wake_at(until),
             }
         }
-        record.failure = Some(timing::failure(&record, error, self.cluster.now.wall, self.certificates.in_force()));
-        self.write_record(&record, out);
     }
+}
 
-    fn store_key(&mut self, key: Unsealed, sealed: Vec<u8>, out: &mut Out) -> Result<(), TaskError> {
-        let Unsealed { name, version, readers } = key;
-        let stored = self.put_secret(SealedSecret { new: plain_secret(name), version, readers, sealed }, out);
-        stored.map(drop).map_err(unstored)
-    }
-
-    fn write_record(&mut self, record: &Record, out: &mut Out) {
-        self.write_certificate_document(&DocKey::certificate(&id_of(&record.host)), record.encode(), out);
-    }
-
-    pub(super) fn write_certificate_document(&mut self, key: &DocKey, body: Vec<u8>, out: &mut Out) {
-        let (_, delta) = self.cluster.catalog.put_revision(key, self.cluster.actor(), |_| body);
-        self.document_changed(key, out);
-        self.spread_document(delta, out);
-    }
-
-    fn delete_certificate_document(&mut self, key: &DocKey, out: &mut Out) {
-        if let Some(delta) = self.cluster.catalog.delete(key, self.cluster.actor(), self.cluster.now.wall) {
-            self.document_changed(key, out);
-            self.spread_document(delta, out);
+fn order_failed(cluster: &ClusterState, mut record: Record, error: TaskError, out: &mut Out) {
+    match error.cause {
+        Cause::Unavailable | Cause::RateLimited | Cause::Registration => {}
+        Cause::Validation => (record.order, record.method) = (None, record.method.other()),
+        Cause::Rejected => record.order = None,
+        Cause::UnknownAccount => {
+            record.order = None;
+            out.delete_document(&DocKey::secret(&cluster.certificates.settings.account()));
         }
+    }
+    record.failure = Some(timing::failure(&record, error, cluster.now.wall, cluster.certificates.in_force()));
+    write_record(&record, out);
+}
+
+fn store_key(cluster: &ClusterState, key: Unsealed, sealed: Vec<u8>, out: &mut Out) -> Result<(), TaskError> {
+    let Unsealed { name, version, readers } = key;
+    let stored = put_secret(cluster, SealedSecret { new: plain_secret(name), version, readers, sealed }, out);
+    stored.map(drop).map_err(unstored)
+}
+
+fn write_record(record: &Record, out: &mut Out) {
+    out.put_document(&DocKey::certificate(&id_of(&record.host)), record.encode());
+}
+
+impl ClusterState {
+    /// When a host needs a new certificate.
+    pub(super) fn order_at(&self, record: &Record) -> Wall {
+        let is_usable = |issued: &&Issued| {
+            issued.directory == self.certificates.settings.directory()
+                && !matches!(self.readability(&Record::secret_of(&issued.key)), Readability::Missing)
+        };
+        let usable = record.issued.as_ref().filter(|_| !record.is_requested).filter(is_usable);
+        usable.map(timing::renew_at).unwrap_or_default()
+    }
+
+    /// The reachable ingress nodes that are ready for an order, and those that are not.
+    pub(super) fn readiness(&self, order: &Order) -> (Vec<NodeKey>, Vec<NodeKey>) {
+        let is_ready = |node: &NodeKey| self.reports.ready_orders(node).is_some_and(|it| it.urls.contains(&order.url));
+        self.reachable_ingress().partition(is_ready)
+    }
+
+    pub(super) fn reachable_ingress(&self) -> impl Iterator<Item = NodeKey> {
+        let is_reachable = |node: &NodeKey| self.nodes.availability(self.now.mono, node) == Availability::Good;
+        self.certificates.ingress.iter().copied().filter(is_reachable)
+    }
+
+    fn new_key(&self, name: SecretName) -> Result<(NewKey, Unsealed), TaskError> {
+        let (version, readers) = self.next_sealing(&plain_secret(name.clone())).map_err(unstored)?;
+        let (readers, recipients) = readers.into_iter().unzip();
+        Ok((NewKey { name: name.clone(), version, recipients }, Unsealed { name, version, readers }))
     }
 
     /// The keys that neither a record nor the settings need, each with the time of its deletion.
     pub(super) fn unused_keys(&self) -> Vec<(Wall, DocKey)> {
-        let all = &self.certificates;
-        let mut keys = self.cluster.secrets.internal(KEY_AREA).peekable();
+        let mut keys = self.secrets.internal(KEY_AREA).peekable();
         if keys.peek().is_none() {
             return Vec::new();
         }
-        let used: BTreeSet<_> = all.records.values().flat_map(Record::keys).chain([all.settings.account()]).collect();
+        let used: BTreeSet<_> = self
+            .certificates
+            .records
+            .values()
+            .flat_map(Record::keys)
+            .chain([self.certificates.settings.account()])
+            .collect();
         let unused = keys.filter(|(name, _)| !used.contains(name));
         unused.map(|(name, key)| (key.updated.plus(UNUSED_KEY_KEPT), DocKey::secret(name))).collect()
-    }
-
-    /// A host without a route keeps its certificate and its backoff while they last, because the route may come back.
-    fn delete_unused_certificates(&mut self, out: &mut Out) {
-        let mut unused = self.unused_keys();
-        let all = &mut self.certificates;
-        for record in all.records.values().filter(|record| !all.is_ordered(&record.host)) {
-            let expires = record.issued.as_ref().map(|issued| issued.description.not_after);
-            let (until, id) = (all.retry_at(record).max(expires.unwrap_or_default()), id_of(&record.host));
-            unused.extend([(until, DocKey::certificate(&id)), (until, DocKey::renewal(&id))]);
-        }
-        all.issuer.windows_due.retain(|host, _| all.records.contains_key(host));
-        for (until, key) in unused {
-            match until <= self.cluster.now.wall {
-                true => self.delete_certificate_document(&key, out),
-                false => self.certificates.wake_at(until),
-            }
-        }
     }
 }
 

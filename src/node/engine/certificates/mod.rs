@@ -7,7 +7,7 @@
 
 mod issuer;
 mod serving;
-mod settings;
+pub(crate) mod settings;
 mod timing;
 pub mod view;
 
@@ -19,17 +19,23 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
-use narun_core::time::{Mono, Now, Wall};
-use narun_crdt::catalog::DocKey;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::certificate::task::{Outcome, Task};
 use narun_crdt::certificate::{KEY_AREA, LETS_ENCRYPT, Record, Settings, current, id_of};
-use narun_crdt::document::RevisionId;
+use narun_crdt::doc_kind::DocKind;
+use narun_crdt::document::{Content, RevisionId};
 use narun_spec::traffic::Tls;
 
+use crate::cluster::Nodes;
+use crate::cluster::reports::Reports;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::effect::Effect;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::traffic::Traffic;
+use crate::view::Problem;
+use crate::{ClusterState, Dirty};
 
 pub use serving::ForProxy;
 pub use settings::SettingsChange;
@@ -37,14 +43,12 @@ pub use settings::SettingsChange;
 /// The name of the issuer's lease. The ledger treats it as a singleton, so no service may have this name.
 pub(crate) const ISSUER: &str = "narun.certificates";
 
-/// How often a turn settles what its own changes have made dirty. The next turn does the rest.
-const ROUNDS_MAX: usize = 8;
-
 /// Top-level domains that are reserved for private use, and that a public CA therefore refuses.
 const PRIVATE_DOMAINS: [&str; 5] = ["example", "internal", "invalid", "local", "test"];
 
+/// The documents about certificates, and the hosts and nodes that need them.
 #[derive(Debug, Default)]
-pub(crate) struct Certificates {
+pub(crate) struct CertificateTable {
     settings: Settings,
     settings_id: Option<RevisionId>,
     /// The documents, by host.
@@ -59,6 +63,11 @@ pub(crate) struct Certificates {
     ingress: BTreeSet<NodeKey>,
     /// Whether any ingress node accepts TLS.
     has_https: bool,
+}
+
+/// This node's work as the issuer and as an ingress node.
+#[derive(Debug, Default)]
+pub(crate) struct Certificates {
     /// Whether an issuer has anything to order or to delete.
     has_work: bool,
     is_issuer: bool,
@@ -107,18 +116,7 @@ impl Source {
     }
 }
 
-impl Certificates {
-    /// Notes a change of something that certificates depend on.
-    pub(crate) fn look(&mut self) {
-        self.is_dirty = true;
-    }
-
-    pub(crate) fn next_deadline(&self, now: Now) -> Option<Mono> {
-        let is_left = self.is_dirty && !self.hosts.is_empty();
-        let wait = if is_left { Duration::ZERO } else { self.due?.since(now.wall) };
-        Some(now.mono + wait.max(Duration::from_millis(1)))
-    }
-
+impl CertificateTable {
     /// The nodes that need a secret for certificates.
     pub(crate) fn readers_of(&self, name: &SecretName) -> Option<&BTreeSet<NodeKey>> {
         (name.area() == Some(KEY_AREA) || self.secrets.contains(name)).then_some(&self.ingress)
@@ -139,6 +137,96 @@ impl Certificates {
         self.hosts.get(host).is_some_and(|host| host.source == Source::Acme)
     }
 
+    /// Reads the document of the settings, of a renewal or of a certificate.
+    pub(crate) fn update(&mut self, kind: &DocKind<'_>, document: Option<&Content>) {
+        let content = document.filter(|it| it.deleted_at.is_none());
+        let revision = content.and_then(|content| content.current);
+        if let DocKind::Renewal(id) = *kind {
+            match revision {
+                Some(revision) => self.requests.insert(id.to_owned(), revision),
+                None => self.requests.remove(id),
+            };
+        } else if let DocKind::Certificate(id) = *kind {
+            match content.and_then(current::<Record>).filter(|record| id_of(&record.host) == id) {
+                Some(record) => drop(self.records.insert(record.host.clone(), record)),
+                None => self.records.retain(|host, _| id_of(host) != id),
+            }
+        } else {
+            (self.settings, self.settings_id) = (content.and_then(current).unwrap_or_default(), revision);
+            self.generation = None;
+        }
+    }
+
+    /// Derives the hosts if the routes or the settings have changed. Returns whether they have.
+    pub(crate) fn update_hosts(&mut self, traffic: &Traffic, dirty: &mut Dirty) -> bool {
+        if self.generation == Some(traffic.generation()) {
+            return false;
+        }
+        let host = |(name, tls): (&str, &Tls)| {
+            let services = traffic.host_services(name).cloned().collect();
+            (name.to_owned(), Host { id: id_of(name), source: Source::of(name, tls, &self.settings), services })
+        };
+        let hosts: BTreeMap<String, Host> = traffic.tls_hosts().into_iter().map(host).collect();
+        let own = hosts.values().filter_map(|host| match &host.source {
+            Source::Secret(name) => Some(name),
+            Source::Acme | Source::Impossible(_) => None,
+        });
+        let external = self.settings.external_account.iter().map(|external| &external.secret);
+        let secrets: BTreeSet<SecretName> = own.chain(external).cloned().collect();
+        dirty.secret_readers.extend(secrets.difference(&self.secrets).cloned());
+        (self.hosts, self.secrets, self.generation) = (hosts, secrets, Some(traffic.generation()));
+        true
+    }
+
+    /// Derives the ingress nodes, after the members have changed.
+    pub(crate) fn update_ingress(&mut self, nodes: &Nodes, reports: &Reports) {
+        let members = nodes.members().values().filter(|member| member.role.carries_work());
+        let proxies = members.filter_map(|member| Some((member.key, reports.facts(&member.key)?.proxy?)));
+        let ingress: Vec<_> = proxies.filter(|(_, proxy)| proxy.is_ingress()).collect();
+        self.has_https = ingress.iter().any(|(_, proxy)| proxy.https.is_some());
+        self.ingress = ingress.into_iter().map(|(node, _)| node).collect();
+    }
+}
+
+impl Component for Certificates {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_issuer = self.has_work && cluster.holds_issuer_lease();
+        let is_changed = std::mem::replace(&mut self.is_issuer, is_issuer) != is_issuer;
+        if !std::mem::take(&mut self.is_dirty) && !is_changed && self.due.is_none_or(|due| due > cluster.now.wall) {
+            return;
+        }
+        self.due = None;
+        self.settle_serving(cluster, out);
+        if is_issuer {
+            self.settle_issuer(cluster, out);
+        }
+        self.settle_issuer_lease(cluster, out);
+        self.update_view(cluster, out);
+    }
+
+    fn recompute(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if !std::mem::replace(&mut self.is_dirty, true) {
+            self.settle(cluster, out);
+        }
+    }
+
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        let is_left = self.is_dirty && !cluster.certificates.hosts.is_empty();
+        let wait = if is_left { Duration::ZERO } else { self.due?.since(cluster.now.wall) };
+        Some(cluster.now.mono + wait.max(Duration::from_millis(1)))
+    }
+
+    fn problems(&self) -> &[Problem] {
+        &self.shown.problems
+    }
+}
+
+impl Certificates {
+    /// Notes a change of something that this component depends on.
+    pub(crate) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
+    }
+
     fn wake_at(&mut self, at: Wall) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
@@ -156,115 +244,31 @@ fn issuer_lease() -> ServiceName {
     ServiceName::new(ISSUER).expect("the constant is a valid name")
 }
 
-impl Engine {
-    /// Reads a document if it is about certificates.
-    pub(crate) fn certificate_changed(&mut self, key: &DocKey) {
-        let content = self.cluster.catalog.get(key).map(|entry| entry.content()).filter(|it| it.deleted_at.is_none());
-        let (all, revision) = (&mut self.certificates, content.and_then(|content| content.current));
-        if *key == DocKey::acme_settings() {
-            (all.settings, all.settings_id) = (content.and_then(current).unwrap_or_default(), revision);
-            all.generation = None;
-        } else if let Some(id) = key.as_renewal() {
-            match revision {
-                Some(revision) => all.requests.insert(id.to_owned(), revision),
-                None => all.requests.remove(id),
-            };
-        } else if let Some(id) = key.as_certificate() {
-            match content.and_then(current::<Record>).filter(|record| id_of(&record.host) == id) {
-                Some(record) => drop(all.records.insert(record.host.clone(), record)),
-                None => all.records.retain(|host, _| id_of(host) != id),
-            }
-        } else {
-            return;
-        }
-        all.look();
-    }
-
-    /// Reads the documents after a restart.
-    pub(crate) fn restore_certificates(&mut self) {
-        let is_ours = |key: &&DocKey| key.as_certificate().is_some() || key.as_renewal().is_some();
-        let keys: Vec<DocKey> = self.cluster.catalog.iter().map(|(key, _)| key).filter(is_ours).cloned().collect();
-        for key in keys.iter().chain([&DocKey::acme_settings()]) {
-            self.certificate_changed(key);
+impl Certificates {
+    pub(crate) fn apply_certified(&mut self, cluster: &ClusterState, id: u64, outcome: Outcome, out: &mut Out) {
+        self.mark_dirty();
+        match self.issuer.take(id) {
+            Some(running) => self.task_finished(cluster, running, outcome, out),
+            None => self.serving.inspected(id, outcome),
         }
     }
 
-    pub(crate) fn apply_certified(&mut self, id: u64, outcome: Outcome, out: &mut Out) {
-        self.certificates.look();
-        match self.certificates.issuer.take(id) {
-            Some(running) => self.task_finished(running, outcome, out),
-            None => self.certificates.serving.inspected(id, outcome),
-        }
-    }
-
-    pub(crate) fn settle_certificates(&mut self, out: &mut Out) {
-        if self.certificates.generation != Some(self.cluster.traffic.generation()) {
-            self.derive_hosts();
-        }
-        let is_issuer = self.certificates.has_work && self.cluster.holds_issuer_lease();
-        let all = &mut self.certificates;
-        all.is_dirty |= is_issuer != all.is_issuer || all.due.is_some_and(|due| due <= self.cluster.now.wall);
-        all.is_issuer = is_issuer;
-        for _ in 0..ROUNDS_MAX {
-            if !std::mem::take(&mut self.certificates.is_dirty) {
-                return;
-            }
-            self.certificates.due = None;
-            self.settle_issuer_lease();
-            self.settle_serving(out);
-            if is_issuer {
-                self.settle_issuer(out);
-            }
-            self.show_certificates();
-        }
-    }
-
-    fn derive_hosts(&mut self) {
-        let settings = &self.certificates.settings;
-        let host = |(name, tls): (&str, &Tls)| {
-            let services = self.cluster.traffic.host_services(name).cloned().collect();
-            (name.to_owned(), Host { id: id_of(name), source: Source::of(name, tls, settings), services })
-        };
-        let hosts: BTreeMap<String, Host> = self.cluster.traffic.tls_hosts().into_iter().map(host).collect();
-        let own = hosts.values().filter_map(|host| match &host.source {
-            Source::Secret(name) => Some(name),
-            Source::Acme | Source::Impossible(_) => None,
-        });
-        let external = settings.external_account.iter().map(|external| &external.secret);
-        let secrets: BTreeSet<SecretName> = own.chain(external).cloned().collect();
-        let all = &mut self.certificates;
-        self.dirty.secret_readers.extend(secrets.difference(&all.secrets).cloned());
-        (all.hosts, all.secrets, all.generation) = (hosts, secrets, Some(self.cluster.traffic.generation()));
-        all.look();
-    }
-
-    /// Notes the ingress nodes, after the members have changed.
-    pub(crate) fn members_changed_for_certificates(&mut self) {
-        let members = self.cluster.nodes.members().values().filter(|member| member.role.carries_work());
-        let proxies = members.filter_map(|member| Some((member.key, self.cluster.reports.facts(&member.key)?.proxy?)));
-        let ingress: Vec<_> = proxies.filter(|(_, proxy)| proxy.is_ingress()).collect();
-        self.certificates.has_https = ingress.iter().any(|(_, proxy)| proxy.https.is_some());
-        self.certificates.ingress = ingress.into_iter().map(|(node, _)| node).collect();
-        self.certificates.look();
-    }
-
-    fn settle_issuer_lease(&mut self) {
-        let all = &self.certificates;
-        let has_orders = all.has_https && all.ordered().next().is_some();
-        let has_work = has_orders || !all.records.is_empty() || !self.unused_keys().is_empty();
-        if std::mem::replace(&mut self.certificates.has_work, has_work) || has_work {
-            self.settle_leases(&issuer_lease());
+    fn settle_issuer_lease(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let has_orders = cluster.certificates.has_https && cluster.certificates.ordered().next().is_some();
+        let has_work = has_orders || !cluster.certificates.records.is_empty() || !cluster.unused_keys().is_empty();
+        if std::mem::replace(&mut self.has_work, has_work) || has_work {
+            out.mutate(Mutation::UpdateLease(issuer_lease()));
         }
     }
 
     /// The nodes that may be the issuer. Without ingress there is only something to delete, which any node can do.
-    pub(crate) fn issuer_candidates(&self) -> Vec<NodeKey> {
-        let Certificates { ingress, has_work, .. } = &self.certificates;
-        let members = self.cluster.nodes.members().values().filter(|member| *has_work && member.role.carries_work());
+    pub(crate) fn issuer_candidates(&self, cluster: &ClusterState) -> Vec<NodeKey> {
+        let ingress = &cluster.certificates.ingress;
+        let members = cluster.nodes.members().values().filter(|member| self.has_work && member.role.carries_work());
         let is_fit = |node: &NodeKey| ingress.contains(node) || ingress.is_empty();
         members
             .map(|member| member.key)
-            .filter(|node| is_fit(node) && self.cluster.supports(node, Feature::Traffic))
+            .filter(|node| is_fit(node) && cluster.supports(node, Feature::Traffic))
             .collect()
     }
 }

@@ -13,9 +13,9 @@ use narun_crdt::certificate::{Description, OwnCertificate, OwnCertificates, Read
 use narun_crdt::roster::Subject;
 
 use super::{Certificates, Host, Source};
+use crate::ClusterState;
 use crate::data::secrets::Readability;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// How many hosts with their own certificate a node reports, so that its record stays below the roster's size limit.
 /// Further hosts are served all the same.
@@ -97,15 +97,15 @@ impl Certificates {
     }
 }
 
-impl Engine {
-    pub(super) fn settle_serving(&mut self, out: &mut Out) {
-        let is_ingress = self.certificates.ingress.contains(&self.cluster.me);
-        let has_https = is_ingress && self.cluster.config.proxy.facts.https.is_some();
-        self.start_inspections(has_https, out);
-        let own = self.load_certificates(has_https);
-        let (challenges, ready) = if is_ingress { self.open_orders() } else { Default::default() };
+impl Certificates {
+    pub(super) fn settle_serving(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_ingress = cluster.certificates.ingress.contains(&cluster.me);
+        let has_https = is_ingress && cluster.config.proxy.facts.https.is_some();
+        self.start_inspections(cluster, has_https, out);
+        let own = self.load_certificates(cluster, has_https);
+        let (challenges, ready) = if is_ingress { self.open_orders(cluster) } else { Default::default() };
 
-        let serving = &mut self.certificates.serving;
+        let serving = &mut self.serving;
         serving.is_loaded |= serving.inspections.values().all(|inspection| inspection.result.is_some());
         let mut by_key: BTreeMap<&[u8], Served> = BTreeMap::new();
         for (host, loaded) in &serving.by_host {
@@ -116,42 +116,43 @@ impl Engine {
         if *serving.for_proxy != for_proxy {
             serving.for_proxy = Arc::new(for_proxy);
         }
-        self.publish(Subject::ready_orders(), Some(&ready).filter(|ready| !ready.urls.is_empty()), out);
-        self.publish(Subject::own_certificates(), Some(&own).filter(|own| !own.by_host.is_empty()), out);
+        out.publish(cluster, Subject::ready_orders(), Some(&ready).filter(|ready| !ready.urls.is_empty()));
+        out.publish(cluster, Subject::own_certificates(), Some(&own).filter(|own| !own.by_host.is_empty()));
     }
 
-    fn start_inspections(&mut self, has_https: bool, out: &mut Out) {
-        let all = &self.certificates;
-        let names = all.hosts.values().filter(|_| has_https).filter_map(|host| match &host.source {
-            Source::Secret(name) if self.cluster.secrets.all().contains_key(name) => Some(name.clone()),
+    fn start_inspections(&mut self, cluster: &ClusterState, has_https: bool, out: &mut Out) {
+        let names = cluster.certificates.hosts.values().filter(|_| has_https).filter_map(|host| match &host.source {
+            Source::Secret(name) if cluster.secrets.all().contains_key(name) => Some(name.clone()),
             _ => None,
         });
         let names: BTreeSet<SecretName> = names.collect();
-        self.certificates.serving.inspections.retain(|name, _| names.contains(name));
+        self.serving.inspections.retain(|name, _| names.contains(name));
         for name in names {
-            let Readability::Readable(sealed) = self.cluster.readability(&name) else { continue };
-            let (all, version) = (&mut self.certificates, sealed.version);
-            if all.serving.inspections.get(&name).is_none_or(|inspection| inspection.version != version) {
-                let task = all.start(Task::Inspect(sealed), out);
-                all.serving.inspections.insert(name, Inspection { version, task, result: None });
+            let Readability::Readable(sealed) = cluster.readability(&name) else { continue };
+            let version = sealed.version;
+            if self.serving.inspections.get(&name).is_none_or(|inspection| inspection.version != version) {
+                let task = self.start(Task::Inspect(sealed), out);
+                self.serving.inspections.insert(name, Inspection { version, task, result: None });
             }
         }
     }
 
     /// Chooses each host's certificate, and returns the report on those from secrets.
-    fn load_certificates(&mut self, has_https: bool) -> OwnCertificates {
-        let mut before = std::mem::take(&mut self.certificates.serving.by_host);
+    fn load_certificates(&mut self, cluster: &ClusterState, has_https: bool) -> OwnCertificates {
+        let mut before = std::mem::take(&mut self.serving.by_host);
         let (mut by_host, mut own) = (BTreeMap::new(), OwnCertificates::default());
-        let all = &self.certificates;
-        for (name, host) in all.hosts.iter().filter(|_| has_https) {
+        for (name, host) in cluster.certificates.hosts.iter().filter(|_| has_https) {
             let last = before.remove(name);
             let loaded = match &host.source {
                 Source::Impossible(_) => None,
-                Source::Acme => {
-                    all.records.get(name).and_then(|it| self.cluster.load_issued(it, last.as_ref())).or(last)
-                }
+                Source::Acme => cluster
+                    .certificates
+                    .records
+                    .get(name)
+                    .and_then(|it| cluster.load_issued(it, last.as_ref()))
+                    .or(last),
                 Source::Secret(secret) => {
-                    let (loaded, error) = match self.judge(name, host, secret, last.as_deref()) {
+                    let (loaded, error) = match self.judge(cluster, name, host, secret, last.as_deref()) {
                         Verdict::Use(loaded) => (Some(loaded), None),
                         Verdict::Keep(error) => (last, error),
                         Verdict::Withdraw(error) => (None, Some(error)),
@@ -165,31 +166,38 @@ impl Engine {
             };
             by_host.extend(loaded.map(|loaded| (name.clone(), loaded)));
         }
-        let inspected = all.serving.inspections.values().filter_map(|it| it.result.as_ref()?.as_ref().ok());
+        let inspected = self.serving.inspections.values().filter_map(|it| it.result.as_ref()?.as_ref().ok());
         let starts =
-            inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > self.cluster.now.wall).min();
-        starts.into_iter().for_each(|at| self.certificates.wake_at(at));
-        self.certificates.serving.by_host = by_host;
+            inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > cluster.now.wall).min();
+        starts.into_iter().for_each(|at| self.wake_at(at));
+        self.serving.by_host = by_host;
         own
     }
 
-    fn judge(&self, name: &str, host: &Host, secret: &SecretName, last: Option<&Loaded>) -> Verdict {
-        let Some(stored) = self.cluster.secrets.all().get(secret) else {
+    fn judge(
+        &self,
+        cluster: &ClusterState,
+        name: &str,
+        host: &Host,
+        secret: &SecretName,
+        last: Option<&Loaded>,
+    ) -> Verdict {
+        let Some(stored) = cluster.secrets.all().get(secret) else {
             return Verdict::Withdraw("it does not exist".to_owned());
         };
         if !host.services.is_empty() && !host.services.iter().any(|service| stored.is_for(service)) {
             return Verdict::Withdraw("it is restricted to other services".to_owned());
         }
-        if !stored.nodes.is_empty() && !stored.nodes.contains(&self.cluster.me) {
-            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", self.cluster.config.name));
+        if !stored.nodes.is_empty() && !stored.nodes.contains(&cluster.me) {
+            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", cluster.config.name));
         }
-        let inspection = self.certificates.serving.inspections.get(secret);
+        let inspection = self.serving.inspections.get(secret);
         let (loaded, names) = match inspection.and_then(|inspection| inspection.result.as_ref()) {
             None => return Verdict::Keep(None),
             Some(Err(error)) => return Verdict::Keep(Some(error.clone())),
             Some(Ok(inspected)) => inspected,
         };
-        let (Description { not_before, not_after, .. }, now) = (&loaded.description, self.cluster.now.wall);
+        let (Description { not_before, not_after, .. }, now) = (&loaded.description, cluster.now.wall);
         if !covers(names, name) {
             Verdict::Keep(Some("the host is not among the certificate's subject alternative names".to_owned()))
         } else if *not_before > now {
@@ -202,14 +210,13 @@ impl Engine {
     }
 
     /// The challenges of the open orders, and the orders that this node is ready for.
-    fn open_orders(&self) -> (Vec<Challenge>, ReadyOrders) {
-        let all = &self.certificates;
+    fn open_orders(&self, cluster: &ClusterState) -> (Vec<Challenge>, ReadyOrders) {
         let (mut challenges, mut ready) = (Vec::new(), ReadyOrders::default());
-        for record in all.ordered().filter_map(|host| all.records.get(host)) {
+        for record in cluster.certificates.ordered().filter_map(|host| cluster.certificates.records.get(host)) {
             let Some((order, key)) = record.order.as_ref().zip(record.next_key.as_ref()) else { continue };
             let authorization = order.challenge.as_ref().map(|challenge| &challenge.key_authorization);
-            let has_key = matches!(self.cluster.readability(&Record::secret_of(key)), Readability::Readable(_));
-            if has_key && authorization.is_none_or(|it| all.serving.answered.contains(it)) {
+            let has_key = matches!(cluster.readability(&Record::secret_of(key)), Readability::Readable(_));
+            if has_key && authorization.is_none_or(|it| self.serving.answered.contains(it)) {
                 ready.urls.insert(order.url.clone());
             }
             let challenge = |it: &String| Challenge { host: record.host.clone(), key_authorization: it.clone() };

@@ -8,11 +8,11 @@ use narun_spec::ServiceSpec;
 use narun_spec::traffic::Tls;
 
 use super::{ISSUER, Source};
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::{ClusterState, Engine};
 
 /// The maximum length of a URL, an address, a profile or an ID, in bytes. Real ones have less than 100.
 const WORD_LEN_MAX: usize = 320;
@@ -76,51 +76,49 @@ impl SettingsChange {
     }
 }
 
-impl Engine {
-    pub(crate) fn change_acme(&mut self, change: SettingsChange, out: &mut Out) -> Answer {
-        self.cluster.all_know("certificates", Feature::Traffic)?;
-        let old = &self.certificates.settings;
-        let new = change.applied_to(old.clone())?;
-        if let Some(external) = new.external_account.as_ref().filter(|_| new.external_account != old.external_account)
-            && !self.cluster.secrets.all().contains_key(&external.secret)
-        {
-            // A user may have passed the key itself, so the name is not repeated.
-            return Err(invalid("the external account's secret does not exist")
-                .hint("store the MAC key with `narun secret set NAME`, and give that name"));
-        }
-        if new != *old {
-            self.write_certificate_document(&DocKey::acme_settings(), new.encode(), out);
-        }
-        Ok(Response::AcmeSettings(Box::new(new)))
+pub(crate) fn change_acme(cluster: &ClusterState, change: SettingsChange, out: &mut Out) -> Answer {
+    cluster.all_know("certificates", Feature::Traffic)?;
+    let old = &cluster.certificates.settings;
+    let new = change.applied_to(old.clone())?;
+    if let Some(external) = new.external_account.as_ref().filter(|_| new.external_account != old.external_account)
+        && !cluster.secrets.all().contains_key(&external.secret)
+    {
+        // A user may have passed the key itself, so the name is not repeated.
+        return Err(invalid("the external account's secret does not exist")
+            .hint("store the MAC key with `narun secret set NAME`, and give that name"));
     }
-
-    pub(crate) fn renew_certificate(&mut self, host: &str, out: &mut Out) -> Answer {
-        let Some(known) = self.certificates.hosts.get(host) else {
-            let text = format!("no route serves `{}` over TLS", one_line(host));
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("see `narun certificate list`"));
-        };
-        match &known.source {
-            Source::Secret(name) => Err(invalid(format!("the certificate of `{host}` is from the secret `{name}`"))
-                .hint(format!("`narun secret set '{name}' --from-file FILE` replaces it"))),
-            Source::Impossible(what) => Err(invalid(super::view::impossible(what)).hint(super::view::OWN_HINT)),
-            Source::Acme if !self.certificates.has_https => {
-                Err(Refusal::new(RefusalCode::Conflict, super::view::NO_INGRESS).hint("start a node with `--ingress`"))
-            }
-            Source::Acme => {
-                let key = DocKey::renewal(&known.id);
-                self.write_certificate_document(&key, self.cluster.now.wall.0.to_be_bytes().to_vec(), out);
-                Ok(Response::RenewalRequested)
-            }
-        }
+    if new != *old {
+        out.put_document(&DocKey::acme_settings(), new.encode());
     }
+    Ok(Response::AcmeSettings(Box::new(new)))
+}
 
-    /// The services with a route on a host that has TLS.
-    pub(crate) fn services_of_certificate(&self, host: &str) -> &[ServiceName] {
-        self.certificates.hosts.get(host).map_or(&[], |host| &host.services)
+pub(crate) fn renew_certificate(cluster: &ClusterState, host: &str, out: &mut Out) -> Answer {
+    let Some(known) = cluster.certificates.hosts.get(host) else {
+        let text = format!("no route serves `{}` over TLS", one_line(host));
+        return Err(Refusal::new(RefusalCode::NotFound, text).hint("see `narun certificate list`"));
+    };
+    match &known.source {
+        Source::Secret(name) => Err(invalid(format!("the certificate of `{host}` is from the secret `{name}`"))
+            .hint(format!("`narun secret set '{name}' --from-file FILE` replaces it"))),
+        Source::Impossible(what) => Err(invalid(super::view::impossible(what)).hint(super::view::OWN_HINT)),
+        Source::Acme if !cluster.certificates.has_https => {
+            Err(Refusal::new(RefusalCode::Conflict, super::view::NO_INGRESS).hint("start a node with `--ingress`"))
+        }
+        Source::Acme => {
+            let key = DocKey::renewal(&known.id);
+            out.put_document(&key, cluster.now.wall.0.to_be_bytes().to_vec());
+            Ok(Response::RenewalRequested)
+        }
     }
 }
 
 impl ClusterState {
+    /// The services with a route on a host that has TLS.
+    pub(crate) fn services_of_certificate(&self, host: &str) -> &[ServiceName] {
+        self.certificates.hosts.get(host).map_or(&[], |host| &host.services)
+    }
+
     /// Refuses a specification whose certificates are in secrets that do not exist or are not for this service.
     pub(crate) fn check_certificates(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.name.as_str() == ISSUER {

@@ -39,7 +39,7 @@ impl World {
 
     fn set_secret(&mut self, value: &str) {
         let new = NewSecret { name: SecretName::new("own").unwrap(), description: None, services: None, nodes: None };
-        let (version, readers) = self.node().engine.next_sealing(&new).unwrap();
+        let (version, readers) = self.node().engine.cluster.next_sealing(&new).unwrap();
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         let sealed = SealedSecret { new, version, readers, sealed: value.into() };
         self.node().request(Request::PutSecret(Box::new(sealed))).unwrap();
@@ -268,7 +268,7 @@ fn an_unused_certificate_is_kept_until_it_expires() {
     world.node().request(delete()).unwrap();
     world.skip(90 * DAY);
     world.until(|world| world.wants.leases.is_empty());
-    assert!(world.node().engine.certificates.records.is_empty());
+    assert!(world.node().engine.cluster.certificates.records.is_empty());
     assert_eq!((world.ca.orders.len(), world.keys()), (1, 1), "only the account is left");
 }
 
@@ -289,14 +289,17 @@ fn an_own_certificate_follows_its_secret_and_outlasts_mistakes() {
     assert_eq!((world.served(HOST), world.problems()), (vec![Some("shop.example.com 600".to_owned())], vec![]));
     world.kill(3);
     world.start(3);
-    assert!(!world.hosts[3].node.engine.certificates.is_loaded(), "a running proxy keeps its keys meanwhile");
-    world.until(|world| world.hosts[3].node.engine.certificates.is_loaded());
+    assert!(
+        !world.hosts[3].node.engine.components.certificates.is_loaded(),
+        "a running proxy keeps its keys meanwhile"
+    );
+    world.until(|world| world.hosts[3].node.engine.components.certificates.is_loaded());
     assert!(world.serves(HOST));
     world.skip(550 * SECOND);
     assert_eq!(world.row().state, CertificateState::Expiring);
     assert_eq!(world.renew().unwrap_err().code, RefusalCode::Invalid);
 
-    let users = world.node().engine.secret_users(&SecretName::new("own").unwrap(), &Default::default());
+    let users = world.node().engine.cluster.secret_users(&SecretName::new("own").unwrap(), &Default::default());
     assert_eq!(users.iter().map(ToString::to_string).collect::<Vec<_>>(), [format!("the route of `{HOST}`")]);
     world.node().request(Request::DeleteSecret { name: SecretName::new("own").unwrap(), force: true }).unwrap();
     world.until(|world| world.served(HOST) == [None]);

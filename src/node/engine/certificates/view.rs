@@ -8,7 +8,8 @@ use narun_crdt::certificate::{Cause, Description, Failure, Record, Settings};
 
 use super::issuer::READY_WITHIN;
 use super::{Certificates, Host, Source, timing};
-use crate::Engine;
+use crate::ClusterState;
+use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
 
 pub(super) const NO_INGRESS: &str = "no node accepts HTTPS from clients";
@@ -72,16 +73,12 @@ impl CertificateState {
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     view: Arc<CertificatesView>,
-    problems: Vec<Problem>,
+    pub(super) problems: Vec<Problem>,
 }
 
 impl Certificates {
     pub(crate) fn view(&self) -> Arc<CertificatesView> {
         self.shown.view.clone()
-    }
-
-    pub(crate) fn problems(&self) -> &[Problem] {
-        &self.shown.problems
     }
 }
 
@@ -107,13 +104,17 @@ impl Row {
     }
 }
 
-impl Engine {
-    pub(super) fn show_certificates(&mut self) {
-        let (all, now) = (&self.certificates, self.cluster.now.wall);
+impl Certificates {
+    pub(super) fn update_view(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.wall;
         let (mut hosts, mut failing, mut expiring, mut changes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let outage = all.general_failures().filter_map(|it| it.failure.as_ref()).find(|it| timing::is_lasting(it));
-        for (name, host) in &all.hosts {
-            let mut row = self.certificate_row(name, host);
+        let outage = cluster
+            .certificates
+            .general_failures()
+            .filter_map(|it| it.failure.as_ref())
+            .find(|it| timing::is_lasting(it));
+        for (name, host) in &cluster.certificates.hosts {
+            let mut row = cluster.certificate_row(name, host);
             // No order is attempted for the other hosts meanwhile, so they have no failure of their own.
             let is_waiting = row.view.state == CertificateState::Pending && row.view.secret.is_none();
             if let Some(failure) = outage.filter(|_| is_waiting) {
@@ -127,15 +128,17 @@ impl Engine {
             hosts.push(row.view);
         }
         let problems = [expiring, failing].into_iter().flat_map(|some| some.into_iter().take(LISTED_MAX)).collect();
-        let view = CertificatesView { settings: all.settings.clone(), hosts };
-        changes.into_iter().for_each(|at| self.certificates.wake_at(at));
-        let shown = &mut self.certificates.shown;
+        let view = CertificatesView { settings: cluster.certificates.settings.clone(), hosts };
+        changes.into_iter().for_each(|at| self.wake_at(at));
+        let shown = &mut self.shown;
         if *shown.view != view || shown.problems != problems {
             *shown = Shown { view: Arc::new(view), problems };
-            self.dirty.problems = true;
+            out.dirty.problems = true;
         }
     }
+}
 
+impl ClusterState {
     fn certificate_row(&self, name: &str, host: &Host) -> Row {
         let view = CertificateView {
             host: name.to_owned(),
@@ -163,7 +166,7 @@ impl Engine {
     }
 
     fn fill_own(&self, row: &mut Row, secret: &SecretName) {
-        let reports = self.reachable_ingress().filter_map(|node| self.cluster.reports.own_certificates(&node));
+        let reports = self.reachable_ingress().filter_map(|node| self.reports.own_certificates(&node));
         let reports = reports.filter_map(|it| it.by_host.get(&row.view.host)).filter(|it| it.secret == *secret);
         let worst = reports.min_by_key(|it| (it.error.is_none(), it.served.as_ref().map(|served| served.not_after)));
         let Some(worst) = worst else { return };
@@ -177,8 +180,8 @@ impl Engine {
     }
 
     fn fill(&self, row: &mut Row, record: &Record) {
-        let (all, now) = (&self.certificates, self.cluster.now.wall);
-        let requested = all.with_request(record);
+        let now = self.now.wall;
+        let requested = self.certificates.with_request(record);
         let record = requested.as_ref().unwrap_or(record);
         if let Some(issued) = &record.issued {
             let renew_at = timing::renew_at(issued);
@@ -190,7 +193,7 @@ impl Engine {
         }
         // A failure is obsolete once no certificate is needed, as after a return to the previous CA.
         if let Some(failure) = record.failure.as_ref().filter(|_| row.view.state != CertificateState::Valid) {
-            let retry_at = all.retry_at(record);
+            let retry_at = self.certificates.retry_at(record);
             let messages: Vec<&str> = failure.other_message.iter().chain([&failure.message]).map(|it| &**it).collect();
             (row.view.error, row.view.retry_at) = (Some(messages.join("; ")), Some(retry_at).filter(|at| *at > now));
             row.changes.push(retry_at);

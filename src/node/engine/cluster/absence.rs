@@ -13,8 +13,8 @@ use narun_core::ids::NodeKey;
 use narun_core::time::{Mono, Wall};
 use narun_gossip_core::sync::Offer;
 
+use crate::ClusterState;
 use crate::view::NodeStatus;
-use crate::{ClusterState, Engine};
 
 /// How long a member must be silent to count as absent. A host under repair is back by then, and all members keep
 /// tombstones for that long.
@@ -40,33 +40,33 @@ impl Absence {
     }
 }
 
-impl Engine {
+impl Absence {
     /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
-    pub(crate) fn look_back_at_last_boot(&mut self) {
-        let spoke = self.cluster.reports.catalog(&self.cluster.me).and_then(|report| report.at);
-        self.absence.was_away = spoke.is_some_and(|at| self.cluster.is_long_ago(at));
+    pub(crate) fn look_back_at_last_boot(&mut self, cluster: &ClusterState) {
+        let spoke = cluster.reports.catalog(&cluster.me).and_then(|report| report.at);
+        self.was_away = spoke.is_some_and(|at| cluster.is_long_ago(at));
     }
 
     /// Called before a connection is established. If it is the only connection, this node may have been partitioned: it
     /// counts as absent if more than half of the members have been silent for long.
-    pub(crate) fn look_back(&mut self) {
-        if !self.cluster.nodes.connected().is_empty() {
+    pub(crate) fn look_back(&mut self, cluster: &ClusterState) {
+        if !cluster.nodes.connected().is_empty() {
             return;
         }
-        let members = self.cluster.nodes.members();
-        let unheard = members.keys().filter(|key| **key != self.cluster.me && self.cluster.is_unheard(key)).count();
-        self.absence.was_away |= 2 * unheard > members.len();
-        if self.absence.was_away {
-            self.absence.over.get_or_insert(self.cluster.now.mono + RETURN);
+        let members = cluster.nodes.members();
+        let unheard = members.keys().filter(|key| **key != cluster.me && cluster.is_unheard(key)).count();
+        self.was_away |= 2 * unheard > members.len();
+        if self.was_away {
+            self.over.get_or_insert(cluster.now.mono + RETURN);
         }
     }
 
     /// Which documents this node offers to its peers.
-    pub(crate) fn offer(&mut self) -> Offer {
-        if self.absence.over.is_some_and(|over| over <= self.cluster.now.mono) {
-            self.absence = Absence::default();
+    pub(crate) fn offer(&mut self, cluster: &ClusterState) -> Offer {
+        if self.over.is_some_and(|over| over <= cluster.now.mono) {
+            *self = Self::default();
         }
-        if self.absence.was_away { Offer::WhatBothHold } else { Offer::Everything }
+        if self.was_away { Offer::WhatBothHold } else { Offer::Everything }
     }
 }
 

@@ -140,7 +140,7 @@ fn what_was_deleted_meanwhile_does_not_come_back_and_what_nobody_has_seen_is_not
     assert!(tags(&a, "old").is_empty() && a.engine.cluster.catalog.get(&key("old")).is_none());
 
     let mut b = come_back(b, &mut a);
-    assert_eq!(b.engine.offer(), Offer::WhatBothHold);
+    assert_eq!(b.engine.absence.offer(&b.engine.cluster), Offer::WhatBothHold);
     assert_eq!(tags(&b, "old"), [""; 0]);
     assert!(b.stored.keys().any(|(table, row)| *table == Table::Forgotten && row == key("old").as_bytes()));
     assert!(!b.stored.keys().any(|(table, row)| *table == Table::Catalog && row == key("old").as_bytes()));
@@ -152,7 +152,7 @@ fn what_was_deleted_meanwhile_does_not_come_back_and_what_nobody_has_seen_is_not
         exchange(&mut a, &mut b);
     }
     assert_eq!(tags(&a, "new"), ["v1"]);
-    assert_eq!(b.engine.offer(), Offer::Everything);
+    assert_eq!(b.engine.absence.offer(&b.engine.cluster), Offer::Everything);
     assert_eq!(a.engine.roots().0, b.engine.roots().0);
     assert_eq!(tags(&a, "old"), [""; 0]);
 }
@@ -163,7 +163,10 @@ fn a_day_away_is_not_long() {
     lose(&mut a, &b);
     a.jump(DAY);
     let mut b = come_back(b, &mut a);
-    assert_eq!((a.engine.offer(), b.engine.offer()), (Offer::Everything, Offer::Everything));
+    assert_eq!(
+        (a.engine.absence.offer(&a.engine.cluster), b.engine.absence.offer(&b.engine.cluster)),
+        (Offer::Everything, Offer::Everything)
+    );
 }
 
 #[test]
@@ -176,7 +179,11 @@ fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
         b.jump(DAY);
     }
     connect(&mut a, &mut b);
-    assert_eq!(b.engine.offer(), Offer::Everything, "of two, each is half: neither can say who was away");
+    assert_eq!(
+        b.engine.absence.offer(&b.engine.cluster),
+        Offer::Everything,
+        "of two, each is half: neither can say who was away"
+    );
     // Repeat with a third member that has never reported.
     let (mut a, b) = two_that_agree();
     let secret = [6; 32];
@@ -197,5 +204,5 @@ fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
         a.jump(DAY);
     }
     a.input(Input::Network(NetworkEvent::Connected(b.engine.cluster.me)));
-    assert_eq!(a.engine.offer(), Offer::WhatBothHold);
+    assert_eq!(a.engine.absence.offer(&a.engine.cluster), Offer::WhatBothHold);
 }

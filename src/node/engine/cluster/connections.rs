@@ -185,6 +185,6 @@ impl Engine {
             connections.kept.clone_from(&kept);
             out.act(Effect::Connections(kept));
         }
-        self.links.look();
+        self.components.links.mark_dirty();
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::{NodeKey, NodeName};
+use narun_core::ids::NodeKey;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_gossip_core::sync;
@@ -22,16 +22,17 @@ use narun_ledger_core::question::{Answer as Answered, LedgerStatus, Question};
 use narun_ledger_core::survey::{Survey, SurveyScope};
 
 use super::votes::PATIENCE;
+use crate::ClusterState;
 use crate::compat::Feature;
-use crate::effect::Response;
+use crate::components::Component;
 use crate::impact::nodes::Absentees;
 use crate::impact::{Consequence, Fate};
 use crate::input::Departing;
 use crate::ledger_calls::Call;
+use crate::mutation::Mutation;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::NodeStatus;
-use crate::{ClusterState, Engine};
 
 /// How often a departure is checked. A change of voters takes a few hundred milliseconds.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -103,23 +104,101 @@ pub(super) enum Verdict {
     Refuse(Refusal),
 }
 
-impl Handover {
+/// The departures that this node carries out, as other features see them.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct OwnDepartures {
+    /// The pending departures, and those that were completed recently.
+    announced: BTreeSet<NodeKey>,
+    pending: BTreeSet<NodeKey>,
+    at_last_check: BTreeSet<NodeKey>,
+    waiting_for_work: BTreeSet<NodeKey>,
+}
+
+impl OwnDepartures {
     /// Members whose departure this node announces.
     pub(crate) fn announced(&self) -> Vec<NodeKey> {
-        self.waiting.keys().chain(self.removed.keys()).copied().collect::<BTreeSet<_>>().into_iter().collect()
+        self.announced.iter().copied().collect()
     }
 
     pub(crate) fn is_departing(&self, node: &NodeKey) -> bool {
-        self.waiting.contains_key(node)
+        self.pending.contains(node)
     }
 
     /// Whether a member's departure is at its last check.
     pub(crate) fn is_final(&self, node: &NodeKey) -> bool {
-        self.waiting.get(node).is_some_and(|departure| !matches!(departure.order, Order::Unknown))
+        self.at_last_check.contains(node)
     }
 
     pub(crate) fn waits_for_work(&self, node: &NodeKey) -> bool {
-        self.waiting.get(node).is_some_and(|departure| departure.waits_for_work)
+        self.waiting_for_work.contains(node)
+    }
+
+    /// Whether the facts of the node `me` differ from those with `before`.
+    pub(crate) fn changes_facts(&self, before: &Self, me: &NodeKey) -> bool {
+        self.announced != before.announced || self.waits_for_work(me) != before.waits_for_work(me)
+    }
+}
+
+impl Component for Handover {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        self.removed.retain(|_, until| *until > now);
+        if std::mem::take(&mut self.has_news) {
+            for node in self.waiting.keys().copied().collect::<Vec<_>>() {
+                match self.judge_departure(cluster, node, out) {
+                    Verdict::Go => out.mutate(Mutation::CompleteDeparture(node)),
+                    Verdict::Wait => {}
+                    Verdict::Refuse(refusal) => self.finish(cluster, node, Some(Err(refusal)), out),
+                }
+            }
+        }
+        if !out.has_mutations() && !self.waiting.is_empty() && !self.is_asking && self.due <= now {
+            self.ask_for_departures(cluster, out);
+        }
+        self.announce(cluster, out);
+    }
+
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        let asks = (!self.waiting.is_empty() && !self.is_asking).then_some(self.due);
+        asks.into_iter().chain(self.removed.values().copied()).min()
+    }
+}
+
+impl Handover {
+    fn announce(&self, cluster: &ClusterState, out: &mut Out) {
+        let with = |test: fn(&Departure) -> bool| {
+            self.waiting.iter().filter(|(_, it)| test(it)).map(|(node, _)| *node).collect()
+        };
+        let departures = OwnDepartures {
+            announced: self.waiting.keys().chain(self.removed.keys()).copied().collect(),
+            pending: with(|_| true),
+            at_last_check: with(|departure| !matches!(departure.order, Order::Unknown)),
+            waiting_for_work: with(|departure| departure.waits_for_work),
+        };
+        if departures != cluster.departures {
+            out.mutate(Mutation::SetDepartures(departures));
+        }
+    }
+
+    /// The ID of the request for a pending departure.
+    pub(crate) fn request_of(&self, node: &NodeKey) -> Option<u64> {
+        self.waiting.get(node).map(|departure| departure.request)
+    }
+
+    /// Ends a departure. `response` is `None` if it follows later.
+    pub(crate) fn finish(&mut self, cluster: &ClusterState, node: NodeKey, response: Option<Answer>, out: &mut Out) {
+        let Some(Departure { request, id, order, .. }) = self.waiting.remove(&node) else { return };
+        if !response.as_ref().is_some_and(Result::is_err) {
+            self.removed.insert(node, cluster.now.mono + ANNOUNCED_FOR);
+        } else if !matches!(order, Order::Unknown) {
+            out.call(Call::Ignored, Question::Propose(Command::Stay(command::Departure { node, id })));
+        }
+        if node == cluster.me {
+            self.catalogs.clear();
+        }
+        if let Some(response) = response {
+            out.reply(request, response);
+        }
     }
 
     /// Cancels the departure of a member, if this node has a request for it.
@@ -127,11 +206,6 @@ impl Handover {
         if let Some(departure) = self.waiting.get_mut(node) {
             (departure.is_cancelled, self.has_news) = (true, true);
         }
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        let asks = (!self.waiting.is_empty() && !self.is_asking).then_some(self.due);
-        asks.into_iter().chain(self.removed.values().copied()).min()
     }
 
     pub(crate) fn voters_answered(&mut self, now: Mono, asked: Mono, answer: Answered) {
@@ -165,45 +239,30 @@ impl Handover {
     }
 }
 
-impl Engine {
-    /// Removes a member once it has handed everything over. Returns `None` if the response is deferred.
-    pub(crate) fn remove_in_order(
+impl Handover {
+    pub(super) fn begin_departure(
         &mut self,
-        id: u64,
-        name: &NodeName,
+        cluster: &ClusterState,
+        request: u64,
+        node: NodeKey,
         how: Departing,
         out: &mut Out,
     ) -> Option<Answer> {
-        match self.cluster.nodes.by_name(name).map(|member| member.key) {
-            Some(key) if key != self.cluster.me && !how.force => self.begin_departure(id, key, how),
-            _ => Some(self.remove(name, out)),
-        }
-    }
-
-    /// Leaves once this node has handed everything over. Returns `None` if the response is deferred.
-    pub(crate) fn leave_in_order(&mut self, id: u64, how: Departing, out: &mut Out) -> Option<Answer> {
-        if how.force || self.cluster.nodes.connected().is_empty() {
-            return self.leave(id, out);
-        }
-        self.begin_departure(id, self.cluster.me, how)
-    }
-
-    fn begin_departure(&mut self, request: u64, node: NodeKey, how: Departing) -> Option<Answer> {
-        if self.handover.waiting.contains_key(&node) {
-            let name = self.cluster.shown(&node);
+        if self.waiting.contains_key(&node) {
+            let name = cluster.shown(&node);
             let refusal = Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"));
             return Some(Err(refusal.hint(format!("`narun node uncordon {name}` cancels that"))));
         }
-        let (earlier, announced) = ([node].into(), self.departing());
+        let (earlier, announced) = ([node].into(), cluster.departing());
         let copies =
-            self.last_copies(&Absentees { node, earlier: &earlier, announced: &announced }, &Survey::default());
-        if let Some(refusal) = self.cluster.refusal_for_loss(&node, &copies) {
+            cluster.last_copies(&Absentees { node, earlier: &earlier, announced: &announced }, &Survey::default());
+        if let Some(refusal) = cluster.refusal_for_loss(&node, &copies) {
             return Some(Err(refusal));
         }
-        let now = self.cluster.now.mono;
+        let now = cluster.now.mono;
         let departure = Departure {
             request,
-            id: self.rng.random(),
+            id: out.rng.random(),
             how,
             since: now,
             is_cancelled: false,
@@ -212,112 +271,59 @@ impl Engine {
             missing: (usize::MAX, now),
             waits_for_work: false,
         };
-        self.handover.waiting.insert(node, departure);
-        self.handover.due = now;
-        self.dirty.cluster = true;
+        self.waiting.insert(node, departure);
+        self.due = now;
+        self.announce(cluster, out);
         None
     }
 
-    /// Members that are about to be removed, as announced by the nodes removing them.
-    pub(crate) fn departing(&self) -> BTreeSet<NodeKey> {
-        let others = self.cluster.nodes.members().keys().filter(|node| {
-            // A node that is down will not complete a removal.
-            **node != self.cluster.me && self.cluster.nodes.status(node).0 != NodeStatus::Down
-        });
-        let others = others.filter_map(|node| self.cluster.reports.facts(node)).flat_map(|facts| &facts.departing);
-        others.copied().chain(self.handover.announced()).collect()
-    }
-
     /// Handles the root of a member's catalog. A leaving node needs a member that has all its changes.
-    pub(crate) fn compare_for_departure(&mut self, from: NodeKey, catalog: [u8; 32], out: &mut Out) {
-        if self.handover.is_departing(&self.cluster.me) {
-            self.handover.catalogs.insert(from, catalog);
-        } else if self.cluster.reports.facts(&from).is_some_and(|facts| facts.departing.contains(&from))
-            && catalog == self.cluster.catalog.tree().root()
+    pub(crate) fn compare_for_departure(
+        &mut self,
+        cluster: &ClusterState,
+        from: NodeKey,
+        catalog: [u8; 32],
+        out: &mut Out,
+    ) {
+        if cluster.departures.is_departing(&cluster.me) {
+            self.catalogs.insert(from, catalog);
+        } else if cluster.reports.facts(&from).is_some_and(|facts| facts.departing.contains(&from))
+            && catalog == cluster.catalog.tree().root()
         {
-            out.send_when_durable(from, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
+            out.send_when_durable(from, &sync::roots(&cluster.catalog, &cluster.roster));
         }
     }
 
-    /// Advances the departures. Returns true if this node's facts have changed.
-    pub(crate) fn settle_handover(&mut self, out: &mut Out) -> bool {
-        let now = self.cluster.now.mono;
-        let facts = |engine: &Self| (engine.handover.announced(), engine.handover.waits_for_work(&engine.cluster.me));
-        let before = facts(self);
-        self.handover.removed.retain(|_, until| *until > now);
-        if std::mem::take(&mut self.handover.has_news) {
-            for node in self.handover.waiting.keys().copied().collect::<Vec<_>>() {
-                self.advance_departure(node, out);
-            }
-        }
-        if !self.handover.waiting.is_empty() && !self.handover.is_asking && self.handover.due <= now {
-            self.ask_for_departures(out);
-        }
-        let is_changed = facts(self) != before;
-        self.dirty.cluster |= is_changed;
-        is_changed && !self.cluster.is_over()
-    }
-
-    fn ask_for_departures(&mut self, out: &mut Out) {
-        let now = self.cluster.now.mono;
-        self.handover.is_asking = true;
-        self.call(Call::Voters(now), Question::Status, out);
-        for node in self.handover.waiting.keys().copied().collect::<Vec<_>>() {
-            if self.cluster.may_survey() {
+    fn ask_for_departures(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        self.is_asking = true;
+        out.call(Call::Voters(now), Question::Status);
+        for node in self.waiting.keys().copied().collect::<Vec<_>>() {
+            if cluster.may_survey() {
                 let scope = SurveyScope { node: Some(node), with_unstarted: false };
-                self.call(Call::Departure(node, now), Question::Survey(scope), out);
+                out.call(Call::Departure(node, now), Question::Survey(scope));
             }
         }
-        let departing = self.departing();
-        let peer = self.cluster.nodes.connected().iter().find(|peer| !departing.contains(peer));
+        let departing = cluster.departing();
+        let peer = cluster.nodes.connected().iter().find(|peer| !departing.contains(peer));
         if let Some(peer) =
-            peer.filter(|_| self.handover.is_departing(&self.cluster.me) && !self.is_catalog_handed_over())
+            peer.filter(|_| cluster.departures.is_departing(&cluster.me) && !self.is_catalog_handed_over(cluster))
         {
-            out.send(*peer, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
+            out.send(*peer, &sync::roots(&cluster.catalog, &cluster.roster));
         }
     }
 
     /// Whether a member that stays has had this node's current catalog, or cannot say so.
-    fn is_catalog_handed_over(&self) -> bool {
-        let (root, departing) = (self.cluster.catalog.tree().root(), self.departing());
-        !self.cluster.all_support(Feature::CatalogHandover)
-            || self.handover.catalogs.iter().any(|(node, theirs)| *theirs == root && !departing.contains(node))
+    fn is_catalog_handed_over(&self, cluster: &ClusterState) -> bool {
+        let (root, departing) = (cluster.catalog.tree().root(), cluster.departing());
+        !cluster.all_support(Feature::CatalogHandover)
+            || self.catalogs.iter().any(|(node, theirs)| *theirs == root && !departing.contains(node))
     }
 
-    fn advance_departure(&mut self, node: NodeKey, out: &mut Out) {
-        let verdict = match self.judge_departure(node, out) {
-            Verdict::Go if node == self.cluster.me && !self.drain_for_departure() => Verdict::Wait,
-            verdict => verdict,
-        };
-        let Some(Departure { request, id, order, .. }) =
-            (!matches!(verdict, Verdict::Wait)).then(|| self.handover.waiting.remove(&node)).flatten()
-        else {
-            return;
-        };
-        let answer = match (verdict, self.cluster.name_of(&node).cloned()) {
-            (Verdict::Refuse(refusal), _) => Some(Err(refusal)),
-            (_, Some(_)) if node == self.cluster.me => self.leave(request, out),
-            (_, Some(name)) => Some(self.remove(&name, out)),
-            // Another node has removed it in the meantime.
-            (_, None) => Some(Ok(Response::Removed { existed: false })),
-        };
-        if !answer.as_ref().is_some_and(Result::is_err) {
-            self.handover.removed.insert(node, self.cluster.now.mono + ANNOUNCED_FOR);
-        } else if !matches!(order, Order::Unknown) {
-            self.call(Call::Ignored, Question::Propose(Command::Stay(command::Departure { node, id })), out);
-        }
-        if node == self.cluster.me {
-            self.handover.catalogs.clear();
-        }
-        if let Some(answer) = answer {
-            out.reply(request, answer);
-        }
-    }
-
-    fn judge_departure(&mut self, node: NodeKey, out: &mut Out) -> Verdict {
-        let (now, name, departure) = (self.cluster.now.mono, self.cluster.shown(&node), &self.handover.waiting[&node]);
+    fn judge_departure(&mut self, cluster: &ClusterState, node: NodeKey, out: &mut Out) -> Verdict {
+        let (now, name, departure) = (cluster.now.mono, cluster.shown(&node), &self.waiting[&node]);
         let (waited, how, id) = (now.since(departure.since), departure.how, departure.id);
-        if !self.cluster.nodes.is_member(&node) {
+        if !cluster.nodes.is_member(&node) {
             return Verdict::Go;
         }
         if departure.is_cancelled {
@@ -327,41 +333,40 @@ impl Engine {
             ));
         }
         // The user has confirmed the loss of the volumes that were there before.
-        if let Some(instance) = self.arrivals(&node).next().filter(|_| self.cluster.is_up(&node)) {
+        if let Some(instance) = cluster.arrivals(&node).next().filter(|_| cluster.is_up(&node)) {
             let text = format!("`{name}` stays a member: the volumes of `{instance}` are on their way there");
             let hint = "wait until they have arrived and move them again, or cancel the move or restore";
             return Verdict::Refuse(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
-        let Some((_, standing)) = self.handover.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
+        let Some((_, standing)) = self.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
             return Verdict::Wait;
         };
         // An election can occur at any time during a departure, and moving the leader's vote causes one.
-        let leaderless_for = self.handover.leaderless_since.map(|since| now.since(since).min(waited));
+        let leaderless_for = self.leaderless_since.map(|since| now.since(since).min(waited));
         let is_electing = leaderless_for.is_some_and(|span| span < PATIENCE);
-        let vote = match self.judge_vote(&node, standing.as_ref(), waited) {
+        let vote = match cluster.judge_vote(&node, standing.as_ref(), waited) {
             Verdict::Refuse(_) if is_electing => Verdict::Wait,
             refused @ Verdict::Refuse(_) => return refused,
             vote => vote,
         };
         // Without a leader, concurrent departures are known only from their announcements.
-        let is_ordered = (self.cluster.runs.runner().is_upgraded()
-            || self.cluster.all_support(Feature::UpgradedLedger))
+        let is_ordered = (cluster.runs.runner().is_upgraded() || cluster.all_support(Feature::UpgradedLedger))
             && (leaderless_for.is_none() || is_electing);
-        let mut pending = match self.pending_for(node, is_ordered) {
+        let mut pending = match self.pending_for(cluster, node, is_ordered) {
             Ok(pending) => pending,
             Err(refusal) => return Verdict::Refuse(refusal),
         };
         if matches!(vote, Verdict::Wait) {
             pending.push("the ledger's leader has not moved its vote".to_owned());
         }
-        let Some(departure) = self.handover.waiting.get_mut(&node) else { return Verdict::Wait };
+        let Some(departure) = self.waiting.get_mut(&node) else { return Verdict::Wait };
         match departure.order {
             Order::Entered { .. } if pending.is_empty() => return Verdict::Go,
             Order::Unknown if pending.is_empty() && !is_ordered => return Verdict::Go,
             Order::Unknown if pending.is_empty() => {
                 departure.order = Order::Asked;
                 let command = Command::Depart(command::Departure { node, id });
-                self.call(Call::Depart(node, id), Question::Propose(command), out);
+                out.call(Call::Depart(node, id), Question::Propose(command));
             }
             Order::Unknown | Order::Asked | Order::Entered { .. } => {}
         }
@@ -376,8 +381,8 @@ impl Engine {
     }
 
     /// What a departure still waits for, apart from the vote. Fails if something would be lost.
-    fn pending_for(&mut self, node: NodeKey, is_ordered: bool) -> Result<Vec<String>, Refusal> {
-        let (now, departure, announced) = (self.cluster.now.mono, &self.handover.waiting[&node], self.departing());
+    fn pending_for(&mut self, cluster: &ClusterState, node: NodeKey, is_ordered: bool) -> Result<Vec<String>, Refusal> {
+        let (now, departure, announced) = (cluster.now.mono, &self.waiting[&node], cluster.departing());
         let (earlier, known_from, asked_from) = match &departure.order {
             Order::Entered { index, at, earlier } if !bug!(DeparturesNotOrdered) => (earlier.clone(), *index, *at),
             _ if is_ordered => ([node].into(), 0, departure.since),
@@ -385,35 +390,35 @@ impl Engine {
         };
         let announced = if bug!(DeparturesNotOrdered) { BTreeSet::new() } else { announced };
         let absentees = Absentees { node, earlier: &earlier, announced: &announced };
-        if self.cluster.nodes.members().keys().all(|member| earlier.contains(member)) {
-            let text = format!("cannot remove `{}`: all other members are leaving", self.cluster.shown(&node));
+        if cluster.nodes.members().keys().all(|member| earlier.contains(member)) {
+            let text = format!("cannot remove `{}`: all other members are leaving", cluster.shown(&node));
             return Err(Refusal::new(RefusalCode::Conflict, text));
         }
         let (none, survey) = (Survey::default(), departure.survey.as_ref().filter(|(asked, _)| *asked >= asked_from));
-        let copies = self.last_copies(&absentees, survey.map_or(&none, |(_, survey)| survey));
-        if let Some(refusal) = self.cluster.refusal_for_loss(&node, &copies) {
+        let copies = cluster.last_copies(&absentees, survey.map_or(&none, |(_, survey)| survey));
+        if let Some(refusal) = cluster.refusal_for_loss(&node, &copies) {
             return Err(refusal);
         }
         let mut pending: Vec<String> =
             copies.iter().map(|one| format!("`{}` has no other copy", one.subject)).collect();
         // The blobs of jobs are known from the renewals.
         let is_informed =
-            survey.is_some() && self.cluster.runs.runner().known() >= known_from && self.cluster.demand.knows_jobs();
-        if !self.cluster.caught_up || !self.cluster.copies.is_known() || (is_ordered && !is_informed) {
+            survey.is_some() && cluster.runs.runner().known() >= known_from && cluster.demand.knows_jobs();
+        if !cluster.caught_up || !cluster.copies.is_known() || (is_ordered && !is_informed) {
             pending.push("this node does not know yet what depends on it".to_owned());
         }
-        if node == self.cluster.me && !self.is_catalog_handed_over() {
+        if node == cluster.me && !self.is_catalog_handed_over(cluster) {
             pending.push("no other member has confirmed its changes to the catalog".to_owned());
         }
         let mut work: Vec<String> = survey.iter().flat_map(|(_, it)| &it.on_node).map(ToString::to_string).collect();
-        if work.is_empty() && node == self.cluster.me && self.cluster.attempted().next().is_some() {
+        if work.is_empty() && node == cluster.me && cluster.attempted().next().is_some() {
             work.push("a job".to_owned());
         }
         let waits_for_work = departure.how.waits_for_work && !work.is_empty();
         pending.extend(work.iter().filter(|_| waits_for_work).map(|work| format!("{work} has not finished")));
         let missing =
-            if self.cluster.is_up(&node) && !bug!(BlobsNotHandedOver) { self.missing_copies(&absentees) } else { 0 };
-        let Some(departure) = self.handover.waiting.get_mut(&node) else { return Ok(pending) };
+            if cluster.is_up(&node) && !bug!(BlobsNotHandedOver) { cluster.missing_copies(&absentees) } else { 0 };
+        let Some(departure) = self.waiting.get_mut(&node) else { return Ok(pending) };
         departure.waits_for_work |= waits_for_work;
         if missing < departure.missing.0 {
             departure.missing = (missing, now);
@@ -427,6 +432,16 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// Members that are about to be removed, as announced by the nodes removing them.
+    pub(crate) fn departing(&self) -> BTreeSet<NodeKey> {
+        let others = self.nodes.members().keys().filter(|node| {
+            // A node that is down will not complete a removal.
+            **node != self.me && self.nodes.status(node).0 != NodeStatus::Down
+        });
+        let others = others.filter_map(|node| self.reports.facts(node)).flat_map(|facts| &facts.departing);
+        others.copied().chain(self.departures.announced()).collect()
+    }
+
     fn refusal_for_loss(&self, node: &NodeKey, consequences: &[Consequence]) -> Option<Refusal> {
         let lost = consequences.iter().filter(|one| one.fate == Fate::Lost);
         let lost: Vec<String> = lost.map(|one| one.message.clone()).collect();

@@ -11,9 +11,10 @@ use narun_core::time::Mono;
 use narun_crdt::roster::{Links, Subject};
 
 use super::Nodes;
+use crate::ClusterState;
+use crate::components::Component;
 use crate::out::Out;
 use crate::view::{NodeStatus, ProblemCode};
-use crate::{ClusterState, Engine};
 
 /// How long a member may be up without a connection before that is reported. It is redialled at least every six
 /// seconds.
@@ -83,13 +84,8 @@ impl LinkWatch {
     }
 
     /// Schedules a check, because a member's status may have changed.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn mark_dirty(&mut self) {
         self.changed = true;
-    }
-
-    /// When the report can next change through time alone.
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.due
     }
 
     /// The current connection problems, or `None` if nothing can have changed.
@@ -133,18 +129,21 @@ fn is_up(cluster: &Nodes, key: &NodeKey) -> bool {
     matches!(cluster.status(key).0, NodeStatus::Alive | NodeStatus::Suspect)
 }
 
-impl Engine {
-    /// Reports this node's connection problems when they change.
-    pub(crate) fn settle_links(&mut self, out: &mut Out) {
-        if !self.cluster.nodes.is_member(&self.cluster.me) {
+impl Component for LinkWatch {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if !cluster.nodes.is_member(&cluster.me) {
             return;
         }
-        let Some(links) = self.links.find(self.cluster.now.mono, &self.cluster.me, &self.cluster.nodes) else { return };
-        let before = self.cluster.reports.links().get(&self.cluster.me).cloned().unwrap_or_default();
+        let Some(links) = self.find(cluster.now.mono, &cluster.me, &cluster.nodes) else { return };
+        let before = cluster.reports.links().get(&cluster.me).cloned().unwrap_or_default();
         if links != before {
             let wrong = Some(&links).filter(|links| **links != Links::default());
-            self.publish(Subject::links(), wrong, out);
+            out.publish(cluster, Subject::links(), wrong);
         }
+    }
+
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.due
     }
 }
 
@@ -224,9 +223,9 @@ mod tests {
     #[test]
     fn a_member_that_is_up_without_a_connection_is_reported_after_a_while() {
         let (mut cluster, mut watch) = (cluster(), LinkWatch::default());
-        watch.look();
+        watch.mark_dirty();
         assert_eq!(watch.find(at(10).mono, &ME, &cluster), Some(Links::default()));
-        assert_eq!(watch.next_deadline(), Some(at(17).mono));
+        assert_eq!(watch.due, Some(at(17).mono));
         assert_eq!(watch.find(at(12).mono, &ME, &cluster), None, "nothing changed");
         let missing = Links { missing: vec![OTHER], failing: Vec::new() };
         assert_eq!(watch.find(at(17).mono, &ME, &cluster), Some(missing));
@@ -247,9 +246,9 @@ mod tests {
         }
         watch.connected(at(36).mono, OTHER);
         watch.find(at(36).mono, &ME, &cluster);
-        assert_eq!(watch.next_deadline(), Some(at(56).mono));
+        assert_eq!(watch.due, Some(at(56).mono));
         assert_eq!(watch.find(at(56).mono, &ME, &cluster), Some(Links::default()));
-        assert_eq!(watch.next_deadline(), None);
+        assert_eq!(watch.due, None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
 use narun_crdt::roster::{HashPart, Subject, Taken, record_key};
@@ -15,9 +15,8 @@ use super::addresses::to_dial;
 use super::reports::About;
 use crate::compat::Feature;
 use crate::effect::{Effect, Table};
-use crate::out::Out;
+use crate::out::{Out, encode};
 use crate::restore::BOOT;
-use crate::services::programs;
 use crate::{ClusterState, Engine};
 
 /// The kinds of rejected messages, which are counted separately.
@@ -50,12 +49,12 @@ impl Engine {
     pub(crate) fn apply_network(&mut self, event: NetworkEvent, out: &mut Out) {
         match event {
             NetworkEvent::Connected(key) => {
-                self.look_back();
+                self.absence.look_back(&self.cluster);
                 self.cluster.nodes.connect(key);
                 // Binaries without a reachable holder may have become available.
                 self.dirty.copies |= self.membership.peers().is_none();
                 if self.cluster.nodes.connected().contains(&key) {
-                    self.links.connected(self.cluster.now.mono, key);
+                    self.components.links.connected(self.cluster.now.mono, key);
                     self.membership.connect(self.cluster.now.mono, key);
                     if self.membership.peers().is_none() {
                         self.start_syncing(key, out);
@@ -66,7 +65,7 @@ impl Engine {
             NetworkEvent::Moved(addresses) => self.moved(addresses),
             NetworkEvent::Broken(key) => {
                 self.cluster.nodes.disconnect(&key);
-                self.links.broken(self.cluster.now.mono, &key, self.cluster.nodes.boot(&key));
+                self.components.links.broken(self.cluster.now.mono, &key, self.cluster.nodes.boot(&key));
                 self.membership.break_off(self.cluster.now.mono, key);
             }
             // If the member stays up and unconnected, this node reports that, and the member dials this node.
@@ -130,7 +129,7 @@ impl Engine {
                 if roster == self.cluster.roster.tree().root() {
                     self.catch_up();
                 }
-                self.compare_for_departure(from, catalog, out);
+                self.components.handover.compare_for_departure(&self.cluster, from, catalog, out);
                 if self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from) {
                     // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });
@@ -147,7 +146,7 @@ impl Engine {
                 answer(from, sync::compare_buckets(&self.cluster.catalog, &self.cluster.roster, which, &hashes), out);
             }
             Message::Documents { buckets, states } => {
-                let offer = self.offer();
+                let offer = self.absence.offer(&self.cluster);
                 if offer == Offer::WhatBothHold {
                     answer(from, sync::withheld(&self.cluster.catalog, &buckets, &states), out);
                 }
@@ -160,7 +159,7 @@ impl Engine {
                 answer(from, sync::compare_records(&self.cluster.roster, &buckets, &states), out);
             }
             Message::Want { documents, records } => {
-                let offer = self.offer();
+                let offer = self.absence.offer(&self.cluster);
                 answer(
                     from,
                     sync::supply(&self.cluster.catalog, &self.cluster.roster, &documents, &records, offer),
@@ -169,8 +168,10 @@ impl Engine {
             }
             Message::Repair { documents, records, more } => self.receive_repair(from, &documents, &records, more, out),
             Message::Forgotten(tombstones) => self.receive_forgotten(from, tombstones, out),
-            Message::Try { id, revision, first_lines } => self.receive_try(from, id, &revision, &first_lines, out),
-            Message::Tried { id, error } => self.receive_tried(from, id, error),
+            Message::Try { id, revision, first_lines } => {
+                self.components.dry_runs.receive_try(&self.cluster, from, id, &revision, &first_lines, out)
+            }
+            Message::Tried { id, error } => self.components.dry_runs.receive_tried(&self.cluster, from, id, error),
         }
     }
 
@@ -340,10 +341,14 @@ impl Engine {
 
     fn record_known(&mut self, record: &narun_crdt::roster::Record) {
         if record.subject == narun_crdt::roster::Subject::notifications() {
-            self.notifications.look();
+            self.components.notifications.mark_dirty();
         }
-        self.snapshot_record_changed(record);
-        self.upgrades.take(record);
+        if self.cluster.snapshots.take(record) {
+            self.components.snapshots.holders_changed(&mut self.dirty);
+        }
+        if self.cluster.upgrades.take(record) {
+            self.components.upgrades.mark_dirty();
+        }
         match self.cluster.reports.take(record) {
             About::Facts => self.dirty.cluster = true,
             About::Holdings(changed) => {
@@ -362,17 +367,17 @@ impl Engine {
             About::Links => {
                 self.dirty.problems = true;
                 if record.node == self.cluster.me {
-                    self.links.look();
+                    self.components.links.mark_dirty();
                 }
             }
             About::AuditEntries => self.dirty.audit_entries = true,
-            About::Certificates => self.certificates.look(),
+            About::Certificates => self.components.certificates.mark_dirty(),
             About::Catalog | About::Unknown => {}
         }
     }
 
     fn receive_forgotten(&mut self, from: NodeKey, tombstones: Vec<Tombstone>, out: &mut Out) {
-        let was_away = self.offer() == Offer::WhatBothHold;
+        let was_away = self.absence.offer(&self.cluster) == Offer::WhatBothHold;
         let mut newer = Vec::new();
         for Tombstone { key, version, mut revisions, epoch } in tombstones {
             revisions.sort_unstable();
@@ -395,8 +400,13 @@ impl Engine {
         content: Option<&T>,
         out: &mut Out,
     ) -> bool {
+        self.publish_encoded(subject, content.map(encode).unwrap_or_default(), out)
+    }
+
+    pub(crate) fn publish_encoded(&mut self, subject: Subject, content: Vec<u8>, out: &mut Out) -> bool {
         let stamp = narun_crdt::roster::Stamp { boot: self.cluster.boot, version: self.stamped + 1 };
-        let Some(signed) = self.cluster.roster.write(&*self.cluster.config.signatures, subject.clone(), stamp, content)
+        let Some(signed) =
+            self.cluster.roster.write_encoded(&*self.cluster.config.signatures, subject.clone(), stamp, content)
         else {
             return false;
         };
@@ -454,94 +464,13 @@ impl Engine {
         }
     }
 
-    /// Stores a changed document and applies its content.
-    pub(crate) fn document_changed(&mut self, key: &DocKey, out: &mut Out) {
-        self.store_document(key, out);
-        if key.as_admission().is_some() || key.as_removal().is_some() {
-            self.statements_changed(key, out);
-        } else {
-            let dirty = std::mem::take(&mut self.dirty.services);
-            self.desired_changed(key);
-            let affected = std::mem::replace(&mut self.dirty.services, dirty);
-            self.note_unsynced(key, &affected, out);
-            self.dirty.services.extend(affected);
-        }
-    }
-
-    /// Replaces a purged document with its purge record.
-    pub(crate) fn document_forgotten(&mut self, key: &DocKey, row: Vec<u8>, out: &mut Out) {
-        out.remove(Table::Catalog, key.as_bytes());
-        out.put(Table::Forgotten, key.as_bytes(), row);
-        self.desired_changed(key);
-    }
-
-    /// Applies a change of the desired state in a document.
-    fn desired_changed(&mut self, key: &DocKey) {
-        self.snapshot_document_changed(key);
-        if let Some(name) = key.as_service() {
-            self.service_changed(&name);
-        } else if key.is_upgrade_or_node_order() {
-            self.upgrade_changed();
-        } else if key.is_traffic_setting() {
-            self.traffic_setting_changed(key);
-        } else if let Some(instance) = key.as_transfer() {
-            self.transfer_changed(instance);
-        } else if let Some(app) = key.as_app() {
-            self.app_changed(&app);
-        } else if let Some(node) = key.as_node() {
-            self.node_settings_changed(node);
-        } else if let Some(file) = key.as_file() {
-            self.file_changed(&file);
-        } else if let Some(secret) = key.as_secret() {
-            self.secret_changed(&secret);
-        } else if let Some(workflow) = key.as_workflow() {
-            self.workflow_changed(&workflow);
-        } else if let Some(token) = key.as_token() {
-            self.token_changed(token);
-        } else if let Some(state) = key.as_state() {
-            self.state_changed(&state);
-        } else if key.is_backups() {
-            self.read_backup_targets();
-        } else if key.is_image() {
-            self.image_changed(key);
-        } else if let Some(rule) = key.as_token_rule() {
-            self.token_rule_changed(&rule);
-        } else {
-            self.certificate_changed(key);
-            self.setting_changed(key);
-        }
-    }
-
-    pub(crate) fn store_document(&mut self, key: &DocKey, out: &mut Out) {
-        let row = self.cluster.catalog.row(key).expect("a document that changed is there");
-        out.put(Table::Catalog, key.as_bytes(), row);
-    }
-
-    pub(crate) fn service_changed(&mut self, name: &ServiceName) {
-        let entry = self.cluster.catalog.get(&DocKey::service(name));
-        self.cluster.services.update(
-            name,
-            entry.map(|entry| entry.content()),
-            &self.cluster.files,
-            &self.cluster.secrets,
-        );
-        self.index_traffic(name);
-        self.note_owner(name);
-        self.cluster.runs.set_spec(self.cluster.now.wall, name, self.cluster.services.get(name));
-        let current = self.cluster.services.get(name).map(|service| &service.current);
-        self.cluster.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
-        self.dirty.services.insert(name.clone());
-        self.dirty.copies = true;
-        self.dirty.rows.insert(name.clone());
-    }
-
     /// Sends the members and their addresses to the transport if they have changed.
     pub(crate) fn settle_peers(&mut self, out: &mut Out) {
         self.review_mesh();
         // Both lists are sorted by key. Unchanged entries are shared, not copied; in a wave of joins that is nearly all
         // of them.
-        let mut before = self.peers.iter().peekable();
-        let mut peers = Vec::with_capacity(self.peers.len() + 1);
+        let mut before = self.cluster.peers.iter().peekable();
+        let mut peers = Vec::with_capacity(self.cluster.peers.len() + 1);
         for (key, addresses) in self.peers_now().filter(|(key, _)| *key != self.cluster.me) {
             while before.next_if(|peer| peer.key < key).is_some() {}
             let same = before.next_if(|peer| peer.key == key);
@@ -550,8 +479,8 @@ impl Engine {
             peers.push(same.cloned().unwrap_or_else(peer));
         }
         let is_same = |(a, b): (&Arc<Peer>, &Arc<Peer>)| Arc::ptr_eq(a, b);
-        if self.peers.len() != peers.len() || !self.peers.iter().zip(&peers).all(is_same) {
-            self.peers.clone_from(&peers);
+        if self.cluster.peers.len() != peers.len() || !self.cluster.peers.iter().zip(&peers).all(is_same) {
+            self.cluster.peers.clone_from(&peers);
             // Wait until a removal has been sent, which happens once it is durable.
             out.act_when_durable(Effect::Members(peers));
         }

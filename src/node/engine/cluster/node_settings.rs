@@ -15,10 +15,11 @@ use narun_crdt::node_settings::{Drained, NodeSettings, is_address};
 use narun_crdt::roster::{HeldVolume, InstanceReport, State};
 use narun_spec::{Placement, check_label};
 
+use crate::ClusterState;
 use crate::effect::Response;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::services::placement::Drain;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of labels per node. They are part of its facts, which every node stores.
 pub(crate) const LABELS_MAX: usize = 64;
@@ -36,7 +37,7 @@ pub(crate) struct NodeSettingsTable {
 
 impl NodeSettingsTable {
     /// Applies a node's current document. Settings from a later version that this one cannot read count as absent.
-    fn update(&mut self, node: NodeKey, content: Option<&Content>) {
+    pub(crate) fn update(&mut self, node: NodeKey, content: Option<&Content>) {
         let body = content.filter(|content| content.deleted_at.is_none());
         let body = body.and_then(|content| content.revisions.get(&content.current?));
         match body.and_then(|body| minicbor::decode::<NodeSettings>(body).ok()) {
@@ -76,137 +77,102 @@ impl NodeSettingsTable {
     }
 }
 
-impl Engine {
-    pub(crate) fn label_node(
-        &mut self,
-        name: &NodeName,
-        set: BTreeMap<String, String>,
-        remove: &BTreeSet<String>,
-        out: &mut Out,
-    ) -> Answer {
-        let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
-        for (key, value) in &set {
-            check_label(key, value).map_err(invalid)?;
-        }
-        if let Some(both) = remove.iter().find(|key| set.contains_key(*key)) {
-            return Err(invalid(format!("the label `{both}` cannot be both set and removed at once")));
-        }
-        let node = self.cluster.member(name)?.key;
-        let reported = match node == self.cluster.me {
-            true => Some(&self.cluster.config.labels),
-            false => self.cluster.reports.facts(&node).map(|facts| &facts.labels),
-        };
-        let mut after = self.cluster.settings_of(&node);
-        let before = after.labels.clone();
-        for key in remove {
-            // No removal needs to be recorded for a label that the node is known not to have.
-            match reported {
-                Some(reported) if !reported.contains_key(key) => drop(after.labels.remove(key)),
-                _ => drop(after.labels.insert(key.clone(), None)),
-            }
-        }
-        after.labels.extend(set.into_iter().map(|(key, value)| (key, Some(value))));
-        let labels = after.over(reported.unwrap_or(&BTreeMap::new()));
-        if labels.len().max(after.labels.len()) > LABELS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("a node can have at most {LABELS_MAX} labels")));
-        }
-        let changed = after.labels != before;
-        if changed {
-            self.write_settings(&node, after, out);
-        }
-        Ok(Response::Labelled { labels, changed })
+pub(crate) fn label_node(
+    cluster: &ClusterState,
+    name: &NodeName,
+    set: BTreeMap<String, String>,
+    remove: &BTreeSet<String>,
+    out: &mut Out,
+) -> Answer {
+    let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+    for (key, value) in &set {
+        check_label(key, value).map_err(invalid)?;
     }
+    if let Some(both) = remove.iter().find(|key| set.contains_key(*key)) {
+        return Err(invalid(format!("the label `{both}` cannot be both set and removed at once")));
+    }
+    let node = cluster.member(name)?.key;
+    let reported = match node == cluster.me {
+        true => Some(&cluster.config.labels),
+        false => cluster.reports.facts(&node).map(|facts| &facts.labels),
+    };
+    let mut after = cluster.settings_of(&node);
+    let before = after.labels.clone();
+    for key in remove {
+        // No removal needs to be recorded for a label that the node is known not to have.
+        match reported {
+            Some(reported) if !reported.contains_key(key) => drop(after.labels.remove(key)),
+            _ => drop(after.labels.insert(key.clone(), None)),
+        }
+    }
+    after.labels.extend(set.into_iter().map(|(key, value)| (key, Some(value))));
+    let labels = after.over(reported.unwrap_or(&BTreeMap::new()));
+    if labels.len().max(after.labels.len()) > LABELS_MAX {
+        return Err(Refusal::new(RefusalCode::Limit, format!("a node can have at most {LABELS_MAX} labels")));
+    }
+    let changed = after.labels != before;
+    if changed {
+        write_settings(cluster, &node, after, out);
+    }
+    Ok(Response::Labelled { labels, changed })
+}
 
-    pub(crate) fn address_node(&mut self, name: &NodeName, addresses: Vec<String>, out: &mut Out) -> Answer {
-        if let Some(wrong) = addresses.iter().find(|address| !is_address(address) || address.ends_with(":0")) {
-            let text = format!("invalid address `{}`: expected HOST:PORT", wrong.escape_debug());
-            return Err(Refusal::new(RefusalCode::Invalid, text));
-        }
-        if addresses.len() > ADDRESSES_SET_MAX {
-            let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
-            return Err(Refusal::new(RefusalCode::Limit, text));
-        }
-        let node = self.cluster.member(name)?.key;
-        let mut settings = self.cluster.settings_of(&node);
-        let changed = settings.addresses != addresses;
-        if changed {
-            settings.addresses = addresses;
-            self.write_settings(&node, settings, out);
-        }
-        Ok(Response::NodeSet { changed })
+pub(crate) fn address_node(cluster: &ClusterState, name: &NodeName, addresses: Vec<String>, out: &mut Out) -> Answer {
+    if let Some(wrong) = addresses.iter().find(|address| !is_address(address) || address.ends_with(":0")) {
+        let text = format!("invalid address `{}`: expected HOST:PORT", wrong.escape_debug());
+        return Err(Refusal::new(RefusalCode::Invalid, text));
     }
+    if addresses.len() > ADDRESSES_SET_MAX {
+        let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
+        return Err(Refusal::new(RefusalCode::Limit, text));
+    }
+    let node = cluster.member(name)?.key;
+    let mut settings = cluster.settings_of(&node);
+    let changed = settings.addresses != addresses;
+    if changed {
+        settings.addresses = addresses;
+        write_settings(cluster, &node, settings, out);
+    }
+    Ok(Response::NodeSet { changed })
+}
 
-    pub(crate) fn drain_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
-        let node = self.cluster.member(name)?.key;
-        let mut settings = self.cluster.settings_of(&node);
-        let changed = settings.drained.is_none();
-        if changed {
-            settings.drained =
-                Some(Drained { since: self.cluster.now.wall, asked_at: self.cluster.config.name.to_string() });
-            self.write_settings(&node, settings, out);
-        }
-        Ok(Response::NodeSet { changed })
+pub(crate) fn drain_node(cluster: &ClusterState, name: &NodeName, out: &mut Out) -> Answer {
+    let node = cluster.member(name)?.key;
+    let mut settings = cluster.settings_of(&node);
+    let changed = settings.drained.is_none();
+    if changed {
+        settings.drained = Some(Drained { since: cluster.now.wall, asked_at: cluster.config.name.to_string() });
+        write_settings(cluster, &node, settings, out);
     }
+    Ok(Response::NodeSet { changed })
+}
 
-    pub(crate) fn uncordon_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
-        let node = self.cluster.member(name)?.key;
-        let mut settings = self.cluster.settings_of(&node);
-        self.handover.cancel(&node);
-        let changed = settings.drained.take().is_some();
-        if changed {
-            self.write_settings(&node, settings, out);
-        }
-        Ok(Response::NodeSet { changed })
-    }
+pub(crate) fn uncordon_node(cluster: &ClusterState, name: &NodeName, out: &mut Out) -> Answer {
+    let node = cluster.member(name)?.key;
+    let mut settings = cluster.settings_of(&node);
 
-    pub(crate) fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
-        let key = DocKey::node(node);
-        let settings = NodeSettings { author: self.cluster.me, at: self.cluster.now.wall, ..settings };
-        let (_, delta) = self
-            .cluster
-            .catalog
-            .put_revision(&key, self.cluster.actor(), |number| NodeSettings { number, ..settings }.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+    let changed = settings.drained.take().is_some();
+    if changed {
+        write_settings(cluster, &node, settings, out);
     }
+    Ok(Response::NodeSet { changed })
+}
 
-    /// Applies a change of a node's document.
-    pub(crate) fn node_settings_changed(&mut self, node: NodeKey) {
-        let entry = self.cluster.catalog.get(&DocKey::node(&node));
-        let was_drained = self.cluster.node_settings.drained(&node).is_some();
-        self.cluster.node_settings.update(node, entry.map(|entry| entry.content()));
-        if was_drained && self.cluster.node_settings.drained(&node).is_none() {
-            self.handover.cancel(&node);
-        }
-        self.dirty.cluster = true;
-    }
-
-    /// Recomputes the progress of each drain. If any changed, marks all services dirty, since node-bound instances are
-    /// affected.
-    pub(crate) fn settle_drains(&mut self) {
-        // This runs every turn, so it must not scan all members.
-        let drained = self
-            .cluster
-            .node_settings
-            .of
-            .iter()
-            .filter(|(_, settings)| settings.drained.is_some())
-            .map(|(node, _)| node);
-        let stopping =
-            self.cluster.reports.stopping().iter().chain([&self.cluster.me]).filter(|node| self.is_stopping(node));
-        let members = drained.chain(stopping).filter(|node| self.cluster.nodes.is_member(node));
-        let drains: BTreeMap<NodeKey, Drain> = members
-            .map(|node| (*node, if self.cluster.has_movable(node) { Drain::Moving } else { Drain::Empty }))
-            .collect();
-        if drains != self.cluster.drains {
-            self.cluster.drains = drains;
-            self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
-            self.dirty.view = true;
-        }
-    }
+pub(crate) fn write_settings(cluster: &ClusterState, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
+    let key = DocKey::node(node);
+    let settings = NodeSettings { author: cluster.me, at: cluster.now.wall, ..settings };
+    out.edit_document(&key, Edit::put(move |number| NodeSettings { number, ..settings }.encode()));
 }
 
 impl ClusterState {
+    /// The progress of each drain. This runs every turn, so it must not scan all members.
+    pub(crate) fn current_drains(&self) -> BTreeMap<NodeKey, Drain> {
+        let drained = self.node_settings.of.iter().filter(|(_, settings)| settings.drained.is_some());
+        let stopping = self.reports.stopping().iter().chain([&self.me]).filter(|node| self.is_stopping(node));
+        let members = drained.map(|(node, _)| node).chain(stopping).filter(|node| self.nodes.is_member(node));
+        members.map(|node| (*node, if self.has_movable(node) { Drain::Moving } else { Drain::Empty })).collect()
+    }
+
     /// Looks up a member by name. The refusal lists the existing names.
     pub(crate) fn member(&self, name: &NodeName) -> Result<&Admission, Refusal> {
         self.nodes.by_name(name).ok_or_else(|| {

@@ -5,11 +5,9 @@
 //!
 //! [`Facts::stopping`]: narun_crdt::roster::Facts::stopping
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::NodeKey;
 
-use crate::Engine;
-use crate::effect::Response;
-use crate::out::Out;
+use crate::ClusterState;
 use crate::view::NodeStatus;
 
 /// Whether this node is about to stop.
@@ -23,29 +21,20 @@ pub(crate) enum ShutdownDrain {
     Done,
 }
 
-impl Engine {
-    /// Starts the shutdown drain. The response is sent when it completes.
-    pub(crate) fn drain_for_shutdown(&mut self, request: u64) {
-        self.shutdown_drain = ShutdownDrain::Until(request);
-        self.dirty.cluster = true;
+impl ClusterState {
+    /// The request to answer, once no local instance is waiting for its successor on another node.
+    pub(crate) fn completed_shutdown_drain(&self) -> Option<u64> {
+        let ShutdownDrain::Until(request) = self.shutdown_drain else { return None };
+        let mut here = self.instances.services();
+        here.all(|name| self.lingering(name).is_empty() && !self.instances.is_leaving(name)).then_some(request)
     }
 
     /// Whether a member is about to stop.
     pub(crate) fn is_stopping(&self, node: &NodeKey) -> bool {
-        if *node == self.cluster.me {
-            return self.shutdown_drain != ShutdownDrain::No || self.handover.waits_for_work(node);
+        if *node == self.me {
+            return self.shutdown_drain != ShutdownDrain::No || self.departures.waits_for_work(node);
         }
-        self.cluster.reports.stopping().contains(node) && self.cluster.nodes.status(node).0 != NodeStatus::Down
-    }
-
-    /// Responds once no local instance is waiting for its successor on another node.
-    pub(crate) fn settle_shutdown_drain(&mut self, out: &mut Out) {
-        let ShutdownDrain::Until(request) = self.shutdown_drain else { return };
-        let here: Vec<&ServiceName> = self.cluster.instances.services().collect();
-        if here.into_iter().all(|name| self.lingering(name).is_empty() && !self.cluster.instances.is_leaving(name)) {
-            self.shutdown_drain = ShutdownDrain::Done;
-            out.reply(request, Ok(Response::NodeSet { changed: true }));
-        }
+        self.reports.stopping().contains(node) && self.nodes.status(node).0 != NodeStatus::Down
     }
 }
 

@@ -18,6 +18,7 @@ use narun_gossip_core::event::Admit;
 use narun_gossip_core::message::{Message, Update, UpdateId};
 
 use crate::effect::{Effect, Response, Table};
+use crate::input::Departing;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::{ClusterState, Engine};
@@ -63,6 +64,45 @@ impl TrustState {
 }
 
 impl Engine {
+    /// Removes a member once it has handed everything over. Returns `None` if the response is deferred.
+    pub(crate) fn remove_in_order(
+        &mut self,
+        id: u64,
+        name: &NodeName,
+        how: Departing,
+        out: &mut Out,
+    ) -> Option<Answer> {
+        match self.cluster.nodes.by_name(name).map(|member| member.key) {
+            Some(key) if key != self.cluster.me && !how.force => {
+                self.components.handover.begin_departure(&self.cluster, id, key, how, out)
+            }
+            _ => Some(self.remove(name, out)),
+        }
+    }
+
+    /// Leaves once this node has handed everything over. Returns `None` if the response is deferred.
+    pub(crate) fn leave_in_order(&mut self, id: u64, how: Departing, out: &mut Out) -> Option<Answer> {
+        if how.force || self.cluster.nodes.connected().is_empty() {
+            return self.leave(id, out);
+        }
+        self.components.handover.begin_departure(&self.cluster, id, self.cluster.me, how, out)
+    }
+
+    /// Removes a member that has handed everything over. This node first drains its own instances.
+    pub(crate) fn complete_departure(&mut self, node: NodeKey, out: &mut Out) {
+        let Some(request) = self.components.handover.request_of(&node) else { return };
+        if node == self.cluster.me && !self.drain_for_departure() {
+            return;
+        }
+        let response = match self.cluster.name_of(&node).cloned() {
+            Some(_) if node == self.cluster.me => self.leave(request, out),
+            Some(name) => Some(self.remove(&name, out)),
+            // Another node has removed it in the meantime.
+            None => Some(Ok(Response::Removed { existed: false })),
+        };
+        self.components.handover.finish(&self.cluster, node, response, out);
+    }
+
     /// Applies a changed admission or removal document.
     pub(crate) fn statements_changed(&mut self, key: &DocKey, out: &mut Out) {
         self.read_statements(key);
@@ -384,7 +424,7 @@ impl ClusterState {
     /// Whether an update of an admission or removal contains an unsigned statement or retracts one. Such an update is
     /// rejected before it is merged, so that only its forger is blamed and not the nodes that would relay it.
     pub(crate) fn is_made_up(&self, delta: &DocDelta) -> bool {
-        if delta.key.as_admission().is_none() && delta.key.as_removal().is_none() {
+        if !delta.key.kind().is_statement() {
             return false;
         }
         let Some(merged) = self.catalog.merged_content(delta) else { return false };

@@ -11,7 +11,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_ledger_core::question::LedgerStatus;
 
 use super::handover::Verdict;
-use crate::Engine;
+use crate::ClusterState;
 use crate::compat::Feature;
 
 /// How long the replacement voter has to catch up and start voting. That takes a second or two, and longer over a slow
@@ -22,10 +22,10 @@ const WITHIN: Duration = Duration::from_secs(30);
 /// a second or two.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-impl Engine {
+impl ClusterState {
     /// Whether the ledger can do without a member's vote. `standing` is `None` if no voter has responded.
     pub(super) fn judge_vote(&self, node: &NodeKey, standing: Option<&LedgerStatus>, waited: Duration) -> Verdict {
-        let name = self.cluster.shown(node);
+        let name = self.shown(node);
         let refuse = |text: String, hint: &str| {
             let hint = format!("{hint}; `--force` removes it anyway");
             Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
@@ -41,7 +41,7 @@ impl Engine {
         if !voters.contains(node) && (!standing.learners.contains(node) || waited >= PATIENCE) {
             return Verdict::Go;
         }
-        let is_up = |voter: &&NodeKey| self.cluster.is_up(voter);
+        let is_up = |voter: &&NodeKey| self.is_up(voter);
         let (total, up) = (voters.len(), voters.iter().filter(is_up).count());
         let rest = voters.iter().filter(|voter| *voter != node).filter(is_up).count();
         let Some(leader) = standing.leader.filter(|_| up > total / 2) else {
@@ -56,14 +56,14 @@ impl Engine {
             return refuse(text, "bring the other voters back first, or see `narun ledger recover --help`");
         };
         // A leader of an earlier version drops a voter only after its removal from the cluster.
-        if !self.cluster.supports(&leader, Feature::VoteHandover) && rest > total / 2 {
+        if !self.supports(&leader, Feature::VoteHandover) && rest > total / 2 {
             return Verdict::Go;
         }
         let departing = self.departing();
         let is_heir = |member: &&NodeKey| {
-            *member != node && is_up(member) && !departing.contains(*member) && self.cluster.can_vote(member)
+            *member != node && is_up(member) && !departing.contains(*member) && self.can_vote(member)
         };
-        let has_heir = self.cluster.nodes.members().keys().any(|member| is_heir(&member));
+        let has_heir = self.nodes.members().keys().any(|member| is_heir(&member));
         if waited >= WITHIN && rest > total / 2 {
             return Verdict::Go;
         }

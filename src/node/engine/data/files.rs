@@ -18,6 +18,7 @@ use narun_spec::{Mount, ServiceSpec, Source};
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::NewFile;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
 use crate::services::Service;
@@ -41,7 +42,7 @@ pub(crate) struct Files {
 
 impl Files {
     /// Updates a file from its document. Unreadable ones, written by a later version, count as missing.
-    fn update(&mut self, name: &FileName, document: Option<&Document>) {
+    pub(crate) fn update(&mut self, name: &FileName, document: Option<&Document>) {
         let body = document.filter(|document| document.deleted_at.is_none());
         let body = body.and_then(|document| document.revisions.get(&document.current?));
         match body.and_then(|body| minicbor::decode::<SharedFile>(body).ok()) {
@@ -123,13 +124,7 @@ impl Engine {
 
     /// Adds a revision to a file's document.
     pub(crate) fn write_file(&mut self, name: &FileName, file: SharedFile, out: &mut Out) {
-        let key = DocKey::file(name);
-        let (_, delta) = self
-            .cluster
-            .catalog
-            .put_revision(&key, self.cluster.actor(), |number| SharedFile { number, ..file }.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+        self.edit_document(&DocKey::file(name), Edit::put(move |number| SharedFile { number, ..file }.encode()), out);
     }
 
     /// Returns a service's own files to the content of the revision that it is rolled back to, so that the next deploy
@@ -166,18 +161,7 @@ impl Engine {
             let draft = Draft { files: service.current.files.clone(), ..Draft::like(&service, "files delete") };
             self.revise(&service.current.spec, draft, false, out);
         }
-        Ok(Response::Deleted { existed: self.forget_file(name, out) })
-    }
-
-    /// Deletes the file's document. Returns false if it did not exist.
-    fn forget_file(&mut self, name: &FileName, out: &mut Out) -> bool {
-        let key = DocKey::file(name);
-        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
-            return false;
-        };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        true
+        Ok(Response::Deleted { existed: self.edit_document(&DocKey::file(name), Edit::Delete, out) })
     }
 
     /// Deletes a service's files that no service mounts. Retained revisions still have their content.
@@ -187,22 +171,8 @@ impl Engine {
         };
         let unused: Vec<FileName> = self.cluster.files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
         for name in unused {
-            self.forget_file(&name, out);
+            self.edit_document(&DocKey::file(&name), Edit::Delete, out);
         }
-    }
-
-    /// Handles a change of a file's document.
-    pub(crate) fn file_changed(&mut self, name: &FileName) {
-        let entry = self.cluster.catalog.get(&DocKey::file(name));
-        self.cluster.files.update(name, entry.map(|entry| entry.content()));
-        let follows = |service: &&Service| service.current.spec.on_change.is_followed();
-        let users: Vec<ServiceName> =
-            self.cluster.users_of(name).filter(follows).map(|service| service.name.clone()).collect();
-        for user in users {
-            self.service_changed(&user);
-        }
-        self.dirty.copies = true;
-        self.dirty.files = true;
     }
 }
 

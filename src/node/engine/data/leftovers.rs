@@ -21,10 +21,11 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::revision::Revision;
 use narun_ledger_core::question::{Answer, Question};
 
+use crate::components::Component;
 use crate::effect::{Effect, Table};
 use crate::input::Data;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::{ClusterState, Proxies};
 
 /// How long data outlives its service: long enough to notice an accidental deletion and restore the service.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -118,10 +119,6 @@ impl Leftovers {
         self.removing.iter().any(|(name, _)| name == service)
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.looked_at.filter(|_| !self.is_asked).map(|at| at + self.look_every())
-    }
-
     fn look_every(&self) -> Duration {
         let has_workspaces = self.has_workspace || !self.workspaces.is_empty();
         if has_workspaces { LOOK_FOR_WORKSPACES_EVERY } else { LOOK_EVERY }
@@ -143,40 +140,54 @@ impl Leftovers {
     }
 }
 
-impl Engine {
-    pub(crate) fn settle_leftovers(&mut self, out: &mut Out) {
-        let is_due = self.leftovers.is_due(self.cluster.now.mono);
+impl Component for Leftovers {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_due = self.is_due(cluster.now.mono);
         // Until the keeper has reported, it is unknown what is running.
-        if is_due && !self.leftovers.is_asked && self.cluster.instances.is_known() {
-            self.leftovers.is_asked = true;
+        if is_due && !self.is_asked && cluster.instances.is_known() {
+            self.is_asked = true;
             out.act(Effect::ListData);
         }
     }
 
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        self.looked_at.filter(|_| !self.is_asked && cluster.instances.is_known()).map(|at| at + self.look_every())
+    }
+}
+
+impl Leftovers {
     /// Handles the result of a scan.
-    pub(crate) fn found_data(&mut self, mut found: BTreeSet<(ServiceName, Data)>, out: &mut Out) {
-        self.cluster.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
+    pub(crate) fn found_data(
+        &mut self,
+        cluster: &ClusterState,
+        mut found: BTreeSet<(ServiceName, Data)>,
+        proxies: &Proxies,
+        out: &mut Out,
+    ) {
+        cluster.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
         let is_asked_for = |name: &ServiceName| job_digits(name).or_else(|| workflow_run_digits(name)).is_some();
         self.found_jobs(found.extract_if(.., |(name, _)| is_asked_for(name)), out);
-        let now = self.cluster.now.mono;
-        let passed = self.leftovers.looked_at.map_or(Duration::ZERO, |at| now.since(at));
+        let now = cluster.now.mono;
+        let passed = self.looked_at.map_or(Duration::ZERO, |at| now.since(at));
         let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
-        self.leftovers.is_asked = false;
-        self.leftovers.looked_at = Some(now);
-        self.look_at_deleted();
-        let orphaned: BTreeSet<_> = found.into_iter().filter(|(name, data)| self.is_orphaned(name, *data)).collect();
-        for (data, _) in self.leftovers.left.extract_if(.., |data, _| !orphaned.contains(data)) {
+        self.is_asked = false;
+        self.looked_at = Some(now);
+        // Their retention may have expired.
+        out.dirty.services.extend(cluster.deleted_services());
+        let orphaned: BTreeSet<_> =
+            found.into_iter().filter(|(name, data)| !proxies.uses(name) && cluster.is_orphaned(name, *data)).collect();
+        for (data, _) in self.left.extract_if(.., |data, _| !orphaned.contains(data)) {
             out.remove(Table::Meta, &row_key(&data));
         }
         for key in &orphaned {
-            let before = self.leftovers.left.get(key).copied();
-            let is_kept = before.is_some_and(|left| left.is_kept) || self.cluster.keeps_data(key);
+            let before = self.left.get(key).copied();
+            let is_kept = before.is_some_and(|left| left.is_kept) || cluster.keeps_data(key);
             let for_ms = before.map_or(0, |left| left.for_ms.saturating_add(if is_kept { 0 } else { passed_ms }));
             let left = Left { for_ms, is_kept };
             if before != Some(left) {
                 let row = minicbor::to_vec(left).expect("encoding into memory cannot fail");
                 out.put(Table::Meta, &row_key(key), row);
-                self.leftovers.left.insert(key.clone(), left);
+                self.left.insert(key.clone(), left);
             }
             let (name, data) = key;
             let of_name = orphaned.range((name.clone(), Data::Files(0))..).take_while(|(other, _)| other == name);
@@ -190,7 +201,7 @@ impl Engine {
                 }
                 _ => u128::from(for_ms) >= KEPT_FOR.as_millis(),
             };
-            if !is_kept && is_over && self.leftovers.removing.insert(key.clone()) {
+            if !is_kept && is_over && self.removing.insert(key.clone()) {
                 out.act(Effect::RemoveData(name.clone(), *data));
             }
         }
@@ -198,41 +209,41 @@ impl Engine {
 
     /// Asks the ledger which of these jobs with logs, and workflow runs with workspaces, it has forgotten.
     fn found_jobs(&mut self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
-        self.leftovers.workspaces.clear();
-        self.leftovers.has_workspace = false;
+        self.workspaces.clear();
+        self.has_workspace = false;
         let start = |(name, _): (ServiceName, Data)| {
             let digits = job_digits(&name).or_else(|| workflow_run_digits(&name))?;
             let start = u64::from_str_radix(digits, 16).ok()?;
             if workflow_run_digits(&name).is_some() {
-                self.leftovers.workspaces.insert(start);
+                self.workspaces.insert(start);
             }
             Some(start)
         };
         let jobs: BTreeSet<u64> = found.filter_map(start).collect();
-        (self.leftovers.jobs_found, self.leftovers.jobs_begun) = (jobs.len(), 0);
+        (self.jobs_found, self.jobs_begun) = (jobs.len(), 0);
         if !jobs.is_empty() {
-            let first = self.leftovers.next_job;
+            let first = self.next_job;
             let mut jobs = jobs.range(first..).chain(jobs.range(..first)).copied();
             let question = Question::Absent(jobs.by_ref().take(JOBS_ASKED_MAX).collect());
-            self.leftovers.next_job = jobs.next().unwrap_or_default();
+            self.next_job = jobs.next().unwrap_or_default();
             out.act(Effect::AskLedger { id: JOBS_QUESTION, question });
         }
     }
 
     /// Removes the output of jobs that the ledger has forgotten.
-    pub(crate) fn jobs_answered(&self, answer: &Answer, out: &mut Out) {
+    pub(crate) fn jobs_answered(&self, cluster: &ClusterState, answer: &Answer, out: &mut Out) {
         let Answer::Absent(jobs) = answer else { return };
         let mut forgotten = BTreeSet::new();
         for job in jobs {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&job.to_be_bytes());
             let workspaces = workflow_run_service(WorkflowRunId(id));
-            if self.leftovers.workspaces.contains(job) && !self.cluster.runs.works_in(&workspaces) {
+            if self.workspaces.contains(job) && !cluster.runs.works_in(&workspaces) {
                 out.act(Effect::RemoveData(workspaces, Data::Files(0)));
                 continue;
             }
             let name = job_service(RunId(id));
-            if !self.cluster.runs.has_attempts(&name) {
+            if !cluster.runs.has_attempts(&name) {
                 forgotten.insert(name);
             }
         }
@@ -241,30 +252,29 @@ impl Engine {
         }
     }
 
-    /// Whether data belongs to no service and is not in use.
-    fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
-        if self.cluster.services.unreadable().contains(name) || self.proxies.uses(name) {
-            return false;
-        }
-        match self.cluster.services.get(name) {
-            Some(service) => matches!(data, Data::Files(origin) if origin != service.current.revision.origin),
-            None => !self.cluster.instances.has(name) && !self.cluster.runs.has_attempts(name),
-        }
-    }
-
     pub(crate) fn removed_data(&mut self, service: &ServiceName, data: Data, out: &mut Out) {
         let key = (service.clone(), data);
-        self.leftovers.removing.remove(&key);
-        if self.leftovers.left.remove(&key).is_some() {
+        self.removing.remove(&key);
+        if self.left.remove(&key).is_some() {
             out.remove(Table::Meta, &row_key(&key));
         }
         // The service may have been deployed again in the meantime.
-        self.dirty.services.insert(service.clone());
-        self.volumes.look();
+        out.dirty.services.insert(service.clone());
     }
 }
 
 impl ClusterState {
+    /// Whether data belongs to no service and is not in use.
+    fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
+        if self.services.unreadable().contains(name) {
+            return false;
+        }
+        match self.services.get(name) {
+            Some(service) => matches!(data, Data::Files(origin) if origin != service.current.revision.origin),
+            None => !self.instances.has(name) && !self.runs.has_attempts(name),
+        }
+    }
+
     /// Removes the working directories of finished attempts. Such a directory remains only if the node crashed.
     fn found_attempts(&self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
         for (name, data) in found.filter(|(_, data)| *data != Data::Logs) {
@@ -418,7 +428,7 @@ mod tests {
         let mut node = Node::founder();
         answer(&mut node);
         let scans_after = |node: &mut Node, jobs: usize| {
-            (0..jobs).for_each(|_| node.engine.leftovers.began_job());
+            (0..jobs).for_each(|_| node.engine.components.leftovers.began_job());
             node.input(Input::Tick);
             node.take(|effect| matches!(effect, Effect::ListData).then_some(())).len()
         };

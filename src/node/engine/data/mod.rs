@@ -4,5 +4,5 @@ pub(crate) mod files;
 pub(crate) mod leftovers;
 pub(crate) mod secrets;
 pub mod transfers;
-mod volume_deletion;
+pub(crate) mod volume_deletion;
 pub(crate) mod volumes;

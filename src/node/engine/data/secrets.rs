@@ -25,16 +25,18 @@ use narun_crdt::secret::{Reader, Sealing, Secret};
 use narun_ledger_core::survey::Survey;
 use narun_spec::{OnChange, ServiceSpec};
 
+use crate::ClusterState;
 use crate::cluster::Availability;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::data::files::USERS_MAX;
 use crate::effect::{Effect, Response};
 use crate::input::{NewSecret, SealedSecret, SecretEvent};
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::Service;
 use crate::view::SecretView;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of secrets in a cluster, equal to the limit on services.
 const SECRETS_MAX: usize = 10_000;
@@ -53,6 +55,11 @@ pub(crate) struct Secrets {
     of: BTreeMap<SecretName, Secret>,
     /// The secrets whose current value shares its version with another value.
     conflicts: BTreeSet<SecretName>,
+}
+
+/// Encrypts secrets for the nodes that must be able to read them.
+#[derive(Debug, Default)]
+pub(crate) struct Sealer {
     /// Encryptions in progress, with their IDs.
     sealing: BTreeMap<SecretName, (u64, SealingJob)>,
     /// The number of encryptions requested so far.
@@ -90,11 +97,11 @@ struct Audience {
 
 impl Secrets {
     pub(crate) fn new(me: Reader) -> Self {
-        Self { me, of: BTreeMap::new(), conflicts: BTreeSet::new(), sealing: BTreeMap::new(), sealings: 0 }
+        Self { me, of: BTreeMap::new(), conflicts: BTreeSet::new() }
     }
 
     /// Updates a secret from its document. Returns false if the change cannot affect services, like a re-encryption.
-    fn update(&mut self, name: &SecretName, document: Option<&Document>) -> bool {
+    pub(crate) fn update(&mut self, name: &SecretName, document: Option<&Document>) -> bool {
         let new = document.and_then(Secret::of);
         match new.as_ref().zip(document).is_some_and(|(secret, document)| secret.has_conflict(document)) {
             true => self.conflicts.insert(name.clone()),
@@ -172,29 +179,227 @@ impl Secrets {
     }
 }
 
-impl Engine {
+impl Component for Sealer {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if !cluster.caught_up {
+            return;
+        }
+        let mut names = std::mem::take(&mut out.dirty.secret_readers);
+        if std::mem::take(&mut out.dirty.secrets) {
+            names.extend(cluster.secrets.of.keys().cloned());
+        }
+        if names.is_empty() {
+            return;
+        }
+        let audience = cluster.audience(|name| names.contains(name));
+        let mut to_seal = Vec::new();
+        for (name, secret) in names.iter().filter_map(|name| cluster.secrets.of.get_key_value(name)) {
+            let mut wanted =
+                cluster.readers(&audience, name, (&secret.author, &secret.asked_by), &secret.nodes, &secret.readers);
+            let is_old = secret.sealing < secret.sealings_asked;
+            let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
+            let resolver = cluster.resolver_of(name, secret);
+            if !is_old && !is_missing && resolver.is_none() {
+                continue;
+            }
+            if !is_old && secret.nodes.is_empty() {
+                // Keep the current readers: nodes may briefly disagree about which nodes need the secret.
+                let others = secret.readers.iter().filter(|reader| !wanted.iter().any(|(one, _)| one == *reader));
+                let still = others.filter_map(|reader| {
+                    let recipient = cluster.reports.facts(&reader.node)?.recipient.clone()?;
+                    let is_same = Reader::new(reader.node, &recipient) == *reader;
+                    (is_same && cluster.nodes.is_member(&reader.node)).then_some((*reader, recipient))
+                });
+                let still: Vec<_> = still.collect();
+                wanted.extend(still);
+                wanted.sort_unstable();
+            }
+            let sealer = resolver.or_else(|| cluster.sealer_of(name, secret, |_| true));
+            if sealer == Some(cluster.me) && !wanted.is_empty() {
+                let job = SealingJob {
+                    version: secret.version,
+                    value_id: secret.value_id(),
+                    new_version: secret.version.saturating_add(u32::from(resolver.is_some())),
+                    sealing: secret.sealings_asked,
+                    readers: wanted.iter().map(|(reader, _)| *reader).collect(),
+                };
+                to_seal.push((name.clone(), job, wanted));
+            }
+        }
+        for (name, job, readers) in to_seal {
+            if self.sealing.get(&name).is_none_or(|(_, open)| *open != job) {
+                self.sealings += 1;
+                let (id, version, new_version) = (self.sealings, job.version, job.new_version);
+                let sealed = cluster.secrets.of[&name].sealed.clone();
+                self.sealing.insert(name.clone(), (id, job));
+                out.act(Effect::Seal(Box::new(Sealing { name, id, version, new_version, sealed, readers })));
+            }
+        }
+    }
+
+    fn recompute(&mut self, cluster: &ClusterState, out: &mut Out) {
+        out.dirty.secrets = true;
+        self.settle(cluster, out);
+    }
+}
+
+impl Sealer {
+    pub(crate) fn apply_secret(&mut self, cluster: &ClusterState, event: SecretEvent, out: &mut Out) {
+        match event {
+            SecretEvent::Sealed { name, id, version, readers, sealed } => {
+                // Ignored if a newer encryption has been started since.
+                if self.sealing.get(&name).is_none_or(|(open, _)| *open != id) {
+                    return;
+                }
+                let Some((_, job)) = self.sealing.remove(&name) else { return };
+                let is_same = |secret: &&Secret| (secret.version, secret.value_id()) == (job.version, job.value_id);
+                let Some(secret) = cluster.secrets.of.get(&name).filter(is_same) else { return };
+                let known_to =
+                    secret.known_to.iter().copied().chain(readers.iter().map(|reader| reader.node)).collect();
+                let secret = Secret { version, sealed, readers, sealing: job.sealing, known_to, ..secret.clone() };
+                write_secret(&name, secret, out);
+            }
+            // Logged by the shell; retried when readers or value change.
+            SecretEvent::Failed { .. } => {}
+        }
+    }
+}
+
+/// Changes description, services and nodes of a secret, but not its value.
+pub(crate) fn change_secret(cluster: &ClusterState, new: NewSecret, out: &mut Out) -> Answer {
+    let Some(secret) = cluster.secrets.of.get(&new.name).cloned() else {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{}`", new.name)));
+    };
+    cluster.check_settings(&new)?;
+    let changed = Secret {
+        nodes: cluster.nodes_of(&new)?,
+        description: new.description.unwrap_or_else(|| secret.description.clone()),
+        services: new.services.unwrap_or_else(|| secret.services.clone()),
+        settings_at: cluster.next_settings_at(&new.name),
+        ..secret.clone()
+    };
+    // Excluded nodes lose access to what is stored from now on.
+    let narrows =
+        !changed.nodes.is_empty() && !secret.readers.iter().all(|reader| changed.nodes.contains(&reader.node));
+    let version = changed.version;
+    let changed = Secret { sealings_asked: secret.sealings_asked + u32::from(narrows), ..changed };
+    write_secret(&new.name, changed, out);
+    Ok(Response::SecretStored { version })
+}
+
+pub(crate) fn put_secret(cluster: &ClusterState, sealed: SealedSecret, out: &mut Out) -> Answer {
+    let SealedSecret { new, version, readers, sealed } = sealed;
+    let nodes = cluster.nodes_of(&new)?;
+    cluster.check_settings(&new)?;
+    if version != cluster.next_version(&new.name) {
+        let text = format!("`{}` was changed concurrently by another client", new.name);
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("try again"));
+    }
+    let before = cluster.secrets.of.get(&new.name).cloned();
+    let (created, sealing) = before.as_ref().map_or((cluster.now.wall, 0), |it| (it.created, it.sealings_asked));
+    let kept = |of: fn(Secret) -> BTreeSet<ServiceName>| before.clone().map(of).unwrap_or_default();
+    let known_to = readers.iter().map(|reader| reader.node).collect();
+    let secret = Secret {
+        number: 0,
+        version,
+        sealed,
+        readers,
+        sealing,
+        sealings_asked: sealing,
+        description: new.description.or(before.clone().map(|it| it.description)).unwrap_or_default(),
+        created,
+        updated: cluster.now.wall,
+        services: new.services.unwrap_or_else(|| kept(|it| it.services)),
+        nodes,
+        author: cluster.me,
+        known_to,
+        settings_at: cluster.next_settings_at(&new.name),
+        asked_by: BTreeSet::new(),
+        resolves_conflicts: true,
+    };
+    write_secret(&new.name, secret, out);
+    Ok(Response::SecretStored { version })
+}
+
+/// Requests a new encryption, for the nodes that need the secret now.
+pub(crate) fn renew_secret(cluster: &ClusterState, name: &SecretName, out: &mut Out) -> Answer {
+    let Some(secret) = cluster.secrets.of.get(name).cloned() else {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+    };
+    let asked = secret.sealings_asked + 1;
+    write_secret(name, Secret { sealings_asked: asked, asked_by: BTreeSet::new(), ..secret }, out);
+    Ok(Response::SecretRenewed { sealing: asked })
+}
+
+/// Asks for this node to be made a reader of a secret.
+pub(crate) fn ask_for_secret(cluster: &ClusterState, name: &SecretName, out: &mut Out) -> Answer {
+    let Some(mut secret) = cluster.secrets.of.get(name).cloned() else {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+    };
+    let version = secret.version;
+    if secret.readers.contains(&cluster.secrets.me) {
+        return Ok(Response::SecretStored { version });
+    }
+    if !secret.nodes.is_empty() && !secret.nodes.contains(&cluster.me) {
+        let nodes = secret.nodes.iter().filter_map(|node| cluster.name_of(node));
+        let nodes: Vec<String> = nodes.map(|node| format!("`{node}`")).collect();
+        let text = format!("this node may not read the secret `{name}`");
+        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(format!(
+            "only {} may read it; to export from this node, omit it: `narun export --without-secret '{name}'`",
+            nodes.join(" and ")
+        )));
+    }
+    cluster.all_know("requests for secrets", Feature::SecretRequests)?;
+    if secret.asked_by.insert(cluster.me) {
+        write_secret(name, secret, out);
+    }
+    Ok(Response::SecretStored { version })
+}
+
+pub(crate) fn delete_secret(
+    cluster: &ClusterState,
+    name: &SecretName,
+    force: bool,
+    survey: &Survey,
+    out: &mut Out,
+) -> Answer {
+    let users: Vec<String> = cluster.secret_users(name, survey).iter().map(ToString::to_string).collect();
+    if cluster.secrets.of.contains_key(name) && !users.is_empty() && !force {
+        let text = format!("`{name}` is used by {}", users.join(", "));
+        let hint = "deploy them without it or cancel them first, or use `--force` to delete it; they then cannot start";
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+    }
+    let key = DocKey::secret(name);
+    Ok(Response::Deleted { existed: cluster.delete_document(&key, out) })
+}
+
+fn write_secret(name: &SecretName, secret: Secret, out: &mut Out) {
+    let key = DocKey::secret(name);
+    out.edit_document(&key, Edit::put(move |number| Secret { number, ..secret }.encode()));
+}
+
+impl ClusterState {
     pub(crate) fn seal_for(&self, new: &NewSecret) -> Answer {
         let (version, readers) = self.next_sealing(new)?;
-        let current =
-            self.cluster.secrets.of.get(&new.name).filter(|secret| secret.readers.contains(&self.cluster.secrets.me));
+        let current = self.secrets.of.get(&new.name).filter(|secret| secret.readers.contains(&self.secrets.me));
         Ok(Response::ToSeal { version, readers, current: current.map(|it| (it.version, it.sealed.clone())) })
     }
 
     /// Returns the version of a new value, and the nodes for which it must be encrypted.
     pub(crate) fn next_sealing(&self, new: &NewSecret) -> Result<(u32, Vec<(Reader, String)>), Refusal> {
-        self.cluster.all_know("secrets", Feature::Secrets)?;
-        if !self.cluster.secrets.of.contains_key(&new.name) && self.cluster.secrets.of.len() >= SECRETS_MAX {
+        self.all_know("secrets", Feature::Secrets)?;
+        if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
         }
-        let nodes = self.cluster.nodes_of(new)?;
+        let nodes = self.nodes_of(new)?;
         self.check_settings(new)?;
-        let before = self.cluster.secrets.of.get(&new.name);
+        let before = self.secrets.of.get(&new.name);
         let present = before.map_or(&[][..], |secret| &secret.readers);
         let audience = self.audience(|name| *name == new.name);
-        let readers = self.readers(&audience, &new.name, (&self.cluster.me, &BTreeSet::new()), &nodes, present);
+        let readers = self.readers(&audience, &new.name, (&self.me, &BTreeSet::new()), &nodes, present);
         if readers.is_empty() {
             let refusal = |text| Err(Refusal::new(RefusalCode::Unavailable, text));
-            return match nodes.iter().any(|node| self.cluster.nodes.is_member(node)) {
+            return match nodes.iter().any(|node| self.nodes.is_member(node)) {
                 false if !nodes.is_empty() => {
                     refusal(format!("`{}` is limited to nodes that have left the cluster", new.name)).map_err(
                         |refusal| refusal.hint("name other nodes with `--nodes`, or lift the limit with `--nodes ''`"),
@@ -206,7 +411,7 @@ impl Engine {
                 )),
             };
         }
-        Ok((self.cluster.next_version(&new.name), readers))
+        Ok((self.next_version(&new.name), readers))
     }
 
     /// Refuses oversized settings, and a list of allowed services that excludes one which uses the secret.
@@ -219,9 +424,8 @@ impl Engine {
             return invalid(format!("`{}` can be restricted to at most {USERS_MAX} services", new.name));
         }
         let Some(services) = new.services.as_ref().filter(|services| !services.is_empty()) else { return Ok(()) };
-        let users = self.cluster.users_of_secret(&new.name).filter(|service| !services.contains(&service.name));
+        let users = self.users_of_secret(&new.name).filter(|service| !services.contains(&service.name));
         let workflows = self
-            .cluster
             .outlines()
             .filter(|(_, outline)| outline.secrets.get(&new.name).is_some_and(|names| !names.is_subset(services)));
         let workflows = workflows.map(|(name, _)| format!("the workflow `{name}`"));
@@ -237,172 +441,32 @@ impl Engine {
             .hint("add them to `--for`, or deploy them without the secret first"))
     }
 
-    /// Changes description, services and nodes of a secret, but not its value.
-    pub(crate) fn change_secret(&mut self, new: NewSecret, out: &mut Out) -> Answer {
-        let Some(secret) = self.cluster.secrets.of.get(&new.name).cloned() else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{}`", new.name)));
-        };
-        self.check_settings(&new)?;
-        let changed = Secret {
-            nodes: self.cluster.nodes_of(&new)?,
-            description: new.description.unwrap_or_else(|| secret.description.clone()),
-            services: new.services.unwrap_or_else(|| secret.services.clone()),
-            settings_at: self.cluster.next_settings_at(&new.name),
-            ..secret.clone()
-        };
-        // Excluded nodes lose access to what is stored from now on.
-        let narrows =
-            !changed.nodes.is_empty() && !secret.readers.iter().all(|reader| changed.nodes.contains(&reader.node));
-        let version = changed.version;
-        let changed = Secret { sealings_asked: secret.sealings_asked + u32::from(narrows), ..changed };
-        self.write_secret(&new.name, changed, out);
-        Ok(Response::SecretStored { version })
-    }
-
-    pub(crate) fn put_secret(&mut self, sealed: SealedSecret, out: &mut Out) -> Answer {
-        let SealedSecret { new, version, readers, sealed } = sealed;
-        let nodes = self.cluster.nodes_of(&new)?;
-        self.check_settings(&new)?;
-        if version != self.cluster.next_version(&new.name) {
-            let text = format!("`{}` was changed concurrently by another client", new.name);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("try again"));
-        }
-        let before = self.cluster.secrets.of.get(&new.name).cloned();
-        let (created, sealing) =
-            before.as_ref().map_or((self.cluster.now.wall, 0), |it| (it.created, it.sealings_asked));
-        let kept = |of: fn(Secret) -> BTreeSet<ServiceName>| before.clone().map(of).unwrap_or_default();
-        let known_to = readers.iter().map(|reader| reader.node).collect();
-        let secret = Secret {
-            number: 0,
-            version,
-            sealed,
-            readers,
-            sealing,
-            sealings_asked: sealing,
-            description: new.description.or(before.clone().map(|it| it.description)).unwrap_or_default(),
-            created,
-            updated: self.cluster.now.wall,
-            services: new.services.unwrap_or_else(|| kept(|it| it.services)),
-            nodes,
-            author: self.cluster.me,
-            known_to,
-            settings_at: self.cluster.next_settings_at(&new.name),
-            asked_by: BTreeSet::new(),
-            resolves_conflicts: true,
-        };
-        self.write_secret(&new.name, secret, out);
-        Ok(Response::SecretStored { version })
-    }
-
-    /// Requests a new encryption, for the nodes that need the secret now.
-    pub(crate) fn renew_secret(&mut self, name: &SecretName, out: &mut Out) -> Answer {
-        let Some(secret) = self.cluster.secrets.of.get(name).cloned() else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
-        };
-        let asked = secret.sealings_asked + 1;
-        self.write_secret(name, Secret { sealings_asked: asked, asked_by: BTreeSet::new(), ..secret }, out);
-        Ok(Response::SecretRenewed { sealing: asked })
-    }
-
-    /// Asks for this node to be made a reader of a secret.
-    pub(crate) fn ask_for_secret(&mut self, name: &SecretName, out: &mut Out) -> Answer {
-        let Some(mut secret) = self.cluster.secrets.of.get(name).cloned() else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
-        };
-        let version = secret.version;
-        if secret.readers.contains(&self.cluster.secrets.me) {
-            return Ok(Response::SecretStored { version });
-        }
-        if !secret.nodes.is_empty() && !secret.nodes.contains(&self.cluster.me) {
-            let nodes = secret.nodes.iter().filter_map(|node| self.cluster.name_of(node));
-            let nodes: Vec<String> = nodes.map(|node| format!("`{node}`")).collect();
-            let text = format!("this node may not read the secret `{name}`");
-            return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(format!(
-                "only {} may read it; to export from this node, omit it: `narun export --without-secret '{name}'`",
-                nodes.join(" and ")
-            )));
-        }
-        self.cluster.all_know("requests for secrets", Feature::SecretRequests)?;
-        if secret.asked_by.insert(self.cluster.me) {
-            self.write_secret(name, secret, out);
-        }
-        Ok(Response::SecretStored { version })
-    }
-
-    pub(crate) fn delete_secret(&mut self, name: &SecretName, force: bool, survey: &Survey, out: &mut Out) -> Answer {
-        let users: Vec<String> = self.secret_users(name, survey).iter().map(ToString::to_string).collect();
-        if self.cluster.secrets.of.contains_key(name) && !users.is_empty() && !force {
-            let text = format!("`{name}` is used by {}", users.join(", "));
-            let hint =
-                "deploy them without it or cancel them first, or use `--force` to delete it; they then cannot start";
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
-        }
-        let key = DocKey::secret(name);
-        let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) else {
-            return Ok(Response::Deleted { existed: false });
-        };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(Response::Deleted { existed: true })
-    }
-
-    fn write_secret(&mut self, name: &SecretName, secret: Secret, out: &mut Out) {
-        let key = DocKey::secret(name);
-        let (_, delta) = self
-            .cluster
-            .catalog
-            .put_revision(&key, self.cluster.actor(), |number| Secret { number, ..secret }.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-    }
-
-    /// Handles a change of a secret's document.
-    pub(crate) fn secret_changed(&mut self, name: &SecretName) {
-        let entry = self.cluster.catalog.get(&DocKey::secret(name));
-        if self.cluster.secrets.update(name, entry.map(|entry| entry.content())) {
-            // These services may be waiting for the secret, or restart when it changes.
-            let users: Vec<ServiceName> =
-                self.cluster.users_of_secret(name).map(|service| service.name.clone()).collect();
-            for user in users {
-                self.service_changed(&user);
-            }
-        }
-        self.dirty.secret_readers.insert(name.clone());
-        self.dirty.secret_rows.extend(name.area().is_none().then(|| name.clone()));
-        self.target_changed(name);
-        self.backup_secret_changed(name);
-        self.secret_setting_changed(name);
-        if self.certificates.readers_of(name).is_some() {
-            self.certificates.look();
-        }
-    }
-
     /// The possible readers of the secrets that `is_relevant` selects.
     fn audience(&self, is_relevant: impl Fn(&SecretName) -> bool) -> Audience {
-        let members = self.cluster.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
-        let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, self.cluster.reader(node)?))).collect();
+        let members = self.nodes.members().iter().filter(|(_, member)| member.role.carries_work());
+        let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, self.reader(node)?))).collect();
         let mut users: BTreeMap<SecretName, BTreeSet<NodeKey>> = BTreeMap::new();
-        for service in self.cluster.services.iter() {
+        for service in self.services.iter() {
             let mut names = service.current.spec.secrets();
             names.retain(|name| is_relevant(name));
             if names.is_empty() {
                 continue;
             }
-            let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
+            let assignments = self.assignments.get(&service.name).into_iter().flatten();
             let seated: BTreeSet<_> = assignments
                 .filter(|assignment| assignment.withheld.is_none())
                 .filter_map(|assignment| assignment.node)
                 .collect();
-            let runs = |node: &&NodeKey| seated.contains(*node) || self.cluster.leases.is_ready(&service.name, node);
+            let runs = |node: &&NodeKey| seated.contains(*node) || self.leases.is_ready(&service.name, node);
             let nodes: Vec<NodeKey> = able.keys().filter(runs).copied().collect();
             for name in names {
                 users.entry(name.clone()).or_default().extend(&nodes);
             }
         }
         // Any node may receive a delivery, and must check its signature.
-        let signing = self.cluster.outlines().filter_map(|(workflow, outline)| {
+        let signing = self.outlines().filter_map(|(workflow, outline)| {
             let name = outline.triggers.webhook.as_ref()?.secret.as_ref()?;
-            self.cluster.secrets.all().get(name).is_none_or(|secret| secret.is_for(workflow)).then_some(name)
+            self.secrets.all().get(name).is_none_or(|secret| secret.is_for(workflow)).then_some(name)
         });
         for name in signing.filter(|name| is_relevant(name)) {
             users.entry(name.clone()).or_default().extend(able.keys());
@@ -420,18 +484,15 @@ impl Engine {
         before: &[Reader],
     ) -> Vec<(Reader, String)> {
         // Earlier versions would neither find an internal secret nor encrypt it for others.
-        let able = audience
-            .able
-            .iter()
-            .filter(|(node, _)| name.area().is_none() || self.cluster.supports(node, Feature::Traffic));
+        let able =
+            audience.able.iter().filter(|(node, _)| name.area().is_none() || self.supports(node, Feature::Traffic));
         let chosen = |is_reader: &dyn Fn(&NodeKey) -> bool| {
             able.clone().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
         };
         // Every node applies the settings, even one that runs nothing.
         if name.area() == Some(crate::settings::SECRET_AREA) {
-            let members =
-                self.cluster.nodes.members().keys().filter(|node| self.cluster.supports(node, Feature::Settings));
-            return members.filter_map(|node| self.cluster.reader(node)).collect();
+            let members = self.nodes.members().keys().filter(|node| self.supports(node, Feature::Settings));
+            return members.filter_map(|node| self.reader(node)).collect();
         }
         // Any node may be the sender of notifications.
         if name.area() == Some(narun_crdt::notification::AREA) {
@@ -440,10 +501,10 @@ impl Engine {
         if !nodes.is_empty() {
             return chosen(&|node| nodes.contains(node));
         }
-        let now = self.cluster.now.mono;
+        let now = self.now.mono;
         // The author first, then current readers, so that a joining node does not displace one.
         let keeper = |(node, (reader, _)): (&NodeKey, &(Reader, String))| {
-            let is_gone = self.cluster.nodes.availability(now, node) == Availability::Gone;
+            let is_gone = self.nodes.availability(now, node) == Availability::Gone;
             (
                 audience.departing.contains(node),
                 node != author,
@@ -470,86 +531,6 @@ impl Engine {
         chosen(&|node| replica_nodes.contains(node) || is_user(node))
     }
 
-    /// Starts new encryptions for secrets that some reader cannot decrypt yet, if this node is the one to do it.
-    pub(crate) fn settle_secrets(&mut self, out: &mut Out) {
-        if !self.cluster.caught_up {
-            return;
-        }
-        let mut names = std::mem::take(&mut self.dirty.secret_readers);
-        if std::mem::take(&mut self.dirty.secrets) {
-            names.extend(self.cluster.secrets.of.keys().cloned());
-        }
-        if names.is_empty() {
-            return;
-        }
-        let audience = self.audience(|name| names.contains(name));
-        let mut to_seal = Vec::new();
-        for (name, secret) in names.iter().filter_map(|name| self.cluster.secrets.of.get_key_value(name)) {
-            let mut wanted =
-                self.readers(&audience, name, (&secret.author, &secret.asked_by), &secret.nodes, &secret.readers);
-            let is_old = secret.sealing < secret.sealings_asked;
-            let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
-            let resolver = self.cluster.resolver_of(name, secret);
-            if !is_old && !is_missing && resolver.is_none() {
-                continue;
-            }
-            if !is_old && secret.nodes.is_empty() {
-                // Keep the current readers: nodes may briefly disagree about which nodes need the secret.
-                let others = secret.readers.iter().filter(|reader| !wanted.iter().any(|(one, _)| one == *reader));
-                let still = others.filter_map(|reader| {
-                    let recipient = self.cluster.reports.facts(&reader.node)?.recipient.clone()?;
-                    let is_same = Reader::new(reader.node, &recipient) == *reader;
-                    (is_same && self.cluster.nodes.is_member(&reader.node)).then_some((*reader, recipient))
-                });
-                let still: Vec<_> = still.collect();
-                wanted.extend(still);
-                wanted.sort_unstable();
-            }
-            let sealer = resolver.or_else(|| self.cluster.sealer_of(name, secret, |_| true));
-            if sealer == Some(self.cluster.me) && !wanted.is_empty() {
-                let job = SealingJob {
-                    version: secret.version,
-                    value_id: secret.value_id(),
-                    new_version: secret.version.saturating_add(u32::from(resolver.is_some())),
-                    sealing: secret.sealings_asked,
-                    readers: wanted.iter().map(|(reader, _)| *reader).collect(),
-                };
-                to_seal.push((name.clone(), job, wanted));
-            }
-        }
-        for (name, job, readers) in to_seal {
-            if self.cluster.secrets.sealing.get(&name).is_none_or(|(_, open)| *open != job) {
-                self.cluster.secrets.sealings += 1;
-                let (id, version, new_version) = (self.cluster.secrets.sealings, job.version, job.new_version);
-                let sealed = self.cluster.secrets.of[&name].sealed.clone();
-                self.cluster.secrets.sealing.insert(name.clone(), (id, job));
-                out.act(Effect::Seal(Box::new(Sealing { name, id, version, new_version, sealed, readers })));
-            }
-        }
-    }
-
-    pub(crate) fn apply_secret(&mut self, event: SecretEvent, out: &mut Out) {
-        match event {
-            SecretEvent::Sealed { name, id, version, readers, sealed } => {
-                // Ignored if a newer encryption has been started since.
-                if self.cluster.secrets.sealing.get(&name).is_none_or(|(open, _)| *open != id) {
-                    return;
-                }
-                let Some((_, job)) = self.cluster.secrets.sealing.remove(&name) else { return };
-                let is_same = |secret: &&Secret| (secret.version, secret.value_id()) == (job.version, job.value_id);
-                let Some(secret) = self.cluster.secrets.of.get(&name).filter(is_same) else { return };
-                let known_to =
-                    secret.known_to.iter().copied().chain(readers.iter().map(|reader| reader.node)).collect();
-                let secret = Secret { version, sealed, readers, sealing: job.sealing, known_to, ..secret.clone() };
-                self.write_secret(&name, secret, out);
-            }
-            // Logged by the shell; retried when readers or value change.
-            SecretEvent::Failed { .. } => {}
-        }
-    }
-}
-
-impl ClusterState {
     pub(crate) fn readability(&self, name: &SecretName) -> Readability {
         match self.secrets.of.get(name).filter(|secret| secret.nodes.is_empty() || secret.nodes.contains(&self.me)) {
             Some(secret) if secret.readers.contains(&self.secrets.me) => Readability::Readable(Sealed {

@@ -9,6 +9,8 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::node_settings::NodeSettings;
 use narun_crdt::roster::HeldVolume;
 
+use crate::ClusterState;
+use crate::cluster::node_settings::write_settings;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::WhichVolumes;
@@ -16,7 +18,6 @@ use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::Service;
 use crate::view::{Problem, ProblemCode, VolumeState, VolumeView};
-use crate::{ClusterState, Engine};
 
 /// The maximum number of volumes with a pending change on one node.
 const PENDING_MAX: usize = 1_000;
@@ -24,10 +25,89 @@ const PENDING_MAX: usize = 1_000;
 /// Volumes with their nodes.
 pub(crate) type Selected = Vec<(NodeKey, HeldVolume)>;
 
-impl Engine {
+pub(crate) fn delete_volumes(cluster: &ClusterState, which: &WhichVolumes, now: bool, out: &mut Out) -> Answer {
+    let meant = cluster.volumes_to_delete(which, now)?;
+    request_changes(cluster, meant, out, |settings, held, is_present| {
+        settings.undeleted.retain(|other| other != held);
+        if is_present && !settings.discarded.contains(held) {
+            settings.discarded.push(held.clone());
+        }
+        if now && !settings.purged.contains(held) {
+            settings.purged.push(held.clone());
+        }
+    })
+}
+
+/// Restores the most recently deleted version of each volume, or withdraws a deletion that is still pending.
+pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out: &mut Out) -> Answer {
+    let found = cluster.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted))?;
+    let mut newest: BTreeMap<(NodeKey, VolumeId), (bool, HeldVolume)> = BTreeMap::new();
+    for (node, held) in found.into_iter().filter(|(node, held)| !cluster.node_settings.purged(node).contains(held)) {
+        let is_pending = cluster.reports.volumes_on(&node).contains(&held);
+        let known = newest.entry((node, held.id.clone())).or_insert_with(|| (is_pending, held.clone()));
+        *known = known.clone().max((is_pending, held));
+    }
+    if newest.is_empty() {
+        let text = format!("`{}` has no such deleted volume", which.service);
+        let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
+        return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
+    }
+    cluster.all_know("`volume undelete`", Feature::VolumeUndelete)?;
+    for ((node, id), (is_pending, _)) in &newest {
+        let (instance, name, shown) = (&id.instance, &id.name, cluster.shown(node));
+        if !is_pending && cluster.reports.volumes_on(node).iter().any(|present| present.id == *id) {
+            let text = format!("`{instance}` has a new volume `{name}` on `{shown}`");
+            let hint = format!(
+                "`narun volume delete {instance}/{name} --node {shown} --now` discards the new one and keeps the \
+                 deleted one; `narun volume list --deleted` shows the folders of both"
+            );
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        }
+    }
+    let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
+    request_changes(cluster, meant, out, |settings, held, is_present| {
+        settings.discarded.retain(|other| other != held);
+        if !is_present && !settings.undeleted.contains(held) {
+            settings.undeleted.push(held.clone());
+        }
+    })
+}
+
+/// Writes the settings of the volumes' nodes. `change` also learns whether the volume has not been set aside.
+fn request_changes(
+    cluster: &ClusterState,
+    volumes: Selected,
+    out: &mut Out,
+    change: impl Fn(&mut NodeSettings, &HeldVolume, bool),
+) -> Answer {
+    let mut changed = Vec::new();
+    for node in volumes.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
+        let (present, deleted) = (cluster.reports.volumes_on(&node), cluster.reports.deleted_volumes_on(&node));
+        let mut settings = cluster.settings_of(&node);
+        // Requests about volumes that the node no longer reports have been carried out.
+        for list in [&mut settings.discarded, &mut settings.purged, &mut settings.undeleted] {
+            list.retain(|held| present.contains(held) || deleted.contains(held));
+        }
+        for (_, held) in volumes.iter().filter(|(at, _)| *at == node) {
+            change(&mut settings, held, present.contains(held));
+        }
+        if settings.discarded.len().max(settings.purged.len()).max(settings.undeleted.len()) > PENDING_MAX {
+            let text = format!("`{}` already has {PENDING_MAX} volumes with pending changes", cluster.shown(&node));
+            return Err(Refusal::new(RefusalCode::Limit, text));
+        }
+        changed.push((node, settings));
+    }
+    for (node, settings) in changed {
+        write_settings(cluster, &node, settings, out);
+    }
+    let named = |(node, held): (NodeKey, HeldVolume)| Some((cluster.name_of(&node)?.clone(), held.id));
+    Ok(Response::VolumesChanged(volumes.into_iter().filter_map(named).collect()))
+}
+
+impl ClusterState {
     /// The volumes that a request names, among those in a state that `is_state` accepts.
     fn select(&self, which: &WhichVolumes, is_state: impl Fn(VolumeState) -> bool) -> Result<Selected, Refusal> {
-        let node = which.node.as_ref().map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
+        let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
         let is_meant = |one: &VolumeView| {
             let VolumeId { instance, name, .. } = &one.id;
             instance.service == which.service
@@ -52,11 +132,10 @@ impl Engine {
             return self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted));
         }
         let is_used = |(node, held): &&(NodeKey, HeldVolume)| {
-            self.cluster.reports.volumes_on(node).contains(held) && self.cluster.is_volume_used(node, &held.id)
+            self.reports.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
         };
         let Some((node, held)) = meant.iter().find(is_used) else { return Ok(meant) };
-        let text =
-            format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.cluster.shown(node), held.id.name);
+        let text = format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.shown(node), held.id.name);
         let hint = match meant.iter().all(|one| is_used(&one)) {
             true => format!("`narun service stop {}` stops it", which.service),
             false => "`--unused` deletes only the unused volumes".to_owned(),
@@ -64,91 +143,6 @@ impl Engine {
         Err(Refusal::new(RefusalCode::Conflict, text).hint(hint))
     }
 
-    pub(crate) fn delete_volumes(&mut self, which: &WhichVolumes, now: bool, out: &mut Out) -> Answer {
-        let meant = self.volumes_to_delete(which, now)?;
-        self.request_changes(meant, out, |settings, held, is_present| {
-            settings.undeleted.retain(|other| other != held);
-            if is_present && !settings.discarded.contains(held) {
-                settings.discarded.push(held.clone());
-            }
-            if now && !settings.purged.contains(held) {
-                settings.purged.push(held.clone());
-            }
-        })
-    }
-
-    /// Restores the most recently deleted version of each volume, or withdraws a deletion that is still pending.
-    pub(crate) fn undelete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
-        let found = self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted))?;
-        let mut newest: BTreeMap<(NodeKey, VolumeId), (bool, HeldVolume)> = BTreeMap::new();
-        for (node, held) in
-            found.into_iter().filter(|(node, held)| !self.cluster.node_settings.purged(node).contains(held))
-        {
-            let is_pending = self.cluster.reports.volumes_on(&node).contains(&held);
-            let known = newest.entry((node, held.id.clone())).or_insert_with(|| (is_pending, held.clone()));
-            *known = known.clone().max((is_pending, held));
-        }
-        if newest.is_empty() {
-            let text = format!("`{}` has no such deleted volume", which.service);
-            let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
-        }
-        self.cluster.all_know("`volume undelete`", Feature::VolumeUndelete)?;
-        for ((node, id), (is_pending, _)) in &newest {
-            let (instance, name, shown) = (&id.instance, &id.name, self.cluster.shown(node));
-            if !is_pending && self.cluster.reports.volumes_on(node).iter().any(|present| present.id == *id) {
-                let text = format!("`{instance}` has a new volume `{name}` on `{shown}`");
-                let hint = format!(
-                    "`narun volume delete {instance}/{name} --node {shown} --now` discards the new one and keeps the \
-                     deleted one; `narun volume list --deleted` shows the folders of both"
-                );
-                return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
-            }
-        }
-        let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
-        self.request_changes(meant, out, |settings, held, is_present| {
-            settings.discarded.retain(|other| other != held);
-            if !is_present && !settings.undeleted.contains(held) {
-                settings.undeleted.push(held.clone());
-            }
-        })
-    }
-
-    /// Writes the settings of the volumes' nodes. `change` also learns whether the volume has not been set aside.
-    fn request_changes(
-        &mut self,
-        volumes: Selected,
-        out: &mut Out,
-        change: impl Fn(&mut NodeSettings, &HeldVolume, bool),
-    ) -> Answer {
-        let mut changed = Vec::new();
-        for node in volumes.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
-            let (present, deleted) =
-                (self.cluster.reports.volumes_on(&node), self.cluster.reports.deleted_volumes_on(&node));
-            let mut settings = self.cluster.settings_of(&node);
-            // Requests about volumes that the node no longer reports have been carried out.
-            for list in [&mut settings.discarded, &mut settings.purged, &mut settings.undeleted] {
-                list.retain(|held| present.contains(held) || deleted.contains(held));
-            }
-            for (_, held) in volumes.iter().filter(|(at, _)| *at == node) {
-                change(&mut settings, held, present.contains(held));
-            }
-            if settings.discarded.len().max(settings.purged.len()).max(settings.undeleted.len()) > PENDING_MAX {
-                let text =
-                    format!("`{}` already has {PENDING_MAX} volumes with pending changes", self.cluster.shown(&node));
-                return Err(Refusal::new(RefusalCode::Limit, text));
-            }
-            changed.push((node, settings));
-        }
-        for (node, settings) in changed {
-            self.write_settings(&node, settings, out);
-        }
-        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.cluster.name_of(&node)?.clone(), held.id));
-        Ok(Response::VolumesChanged(volumes.into_iter().filter_map(named).collect()))
-    }
-}
-
-impl ClusterState {
     /// The problems of deleted volumes that a concurrent start has kept in use.
     pub(crate) fn blocked_deletions(&self, service: &Service) -> impl Iterator<Item = Problem> {
         let is_wanted = |node: &NodeKey, id: &VolumeId| {

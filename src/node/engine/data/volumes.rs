@@ -66,11 +66,11 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
 
 impl Engine {
     pub(crate) fn settle_volumes(&mut self, out: &mut Out) {
-        if self.volumes.is_asked {
+        if self.cluster.volumes.is_asked {
             return;
         }
-        if !self.volumes.is_known || self.volumes.is_due {
-            (self.volumes.is_asked, self.volumes.is_due) = (true, false);
+        if !self.cluster.volumes.is_known || self.cluster.volumes.is_due {
+            (self.cluster.volumes.is_asked, self.cluster.volumes.is_due) = (true, false);
             return out.act(Effect::ListVolumes);
         }
         // A user may have undone a deletion while this node was down.
@@ -80,9 +80,9 @@ impl Engine {
             Vec::new()
         };
         if !changes.is_empty() {
-            self.volumes.is_asked = true;
+            self.cluster.volumes.is_asked = true;
             let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
-            self.volumes.removing = moved.map(|(id, _)| id.clone()).collect();
+            self.cluster.volumes.removing = moved.map(|(id, _)| id.clone()).collect();
             out.act(Effect::ChangeVolumes(changes));
         }
     }
@@ -101,12 +101,13 @@ impl Engine {
             false => (held.id.clone(), VolumeChange::SetAside(self.cluster.now.wall)),
         });
         let replaced = here.iter().filter(|held| !settings.discarded(me).contains(held) && !is_used(&held.id));
-        let replaced =
-            replaced.filter_map(|held| Some((held.id.clone(), VolumeChange::SetAside(self.makes_way(held)?))));
+        let replaced = replaced.filter_map(|held| {
+            Some((held.id.clone(), VolumeChange::SetAside(self.components.transfers.makes_way(&self.cluster, held)?)))
+        });
         let of_deleted = self.cluster.reports.deleted_volumes_on(me).iter().filter_map(|held| {
             let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
             let is_expired =
-                || self.cluster.now.wall.since(held.since) >= DELETED_KEPT && !self.is_kept_aside(me, held);
+                || self.cluster.now.wall.since(held.since) >= DELETED_KEPT && !self.cluster.is_kept_aside(me, held);
             let change = if settings.undeleted(me).contains(held) && is_free() {
                 VolumeChange::Restore(held.since)
             } else if settings.purged(me).contains(held) || is_expired() {
@@ -116,14 +117,17 @@ impl Engine {
             };
             Some((held.id.clone(), change))
         });
-        let changes = deletions.chain(replaced).chain(self.installations()).chain(of_deleted);
-        changes.filter(|(id, _)| !self.waits_for_sync(&id.instance.service)).collect()
+        let changes =
+            deletions.chain(replaced).chain(self.components.transfers.installations(&self.cluster)).chain(of_deleted);
+        changes
+            .filter(|(id, _)| !self.components.unsynced.waits_for_sync(&self.cluster, &id.instance.service))
+            .collect()
     }
 
     /// Handles the result of a scan. Changes that have failed are due again afterwards.
     pub(crate) fn found_volumes(&mut self, present: &BTreeSet<VolumeId>, deleted: BTreeSet<HeldVolume>, out: &mut Out) {
-        (self.volumes.is_asked, self.volumes.is_known) = (false, true);
-        let changed = std::mem::take(&mut self.volumes.removing);
+        (self.cluster.volumes.is_asked, self.cluster.volumes.is_known) = (false, true);
+        let changed = std::mem::take(&mut self.cluster.volumes.removing);
         self.dirty.services.extend(changed.into_iter().map(|id| id.instance.service));
         let before = self.cluster.reports.volumes_on(&self.cluster.me);
         let held = |id: &VolumeId| {
@@ -132,21 +136,23 @@ impl Engine {
         };
         let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
         let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
-        self.volumes_vanished(vanished.collect());
+        self.components.transfers.volumes_vanished(&self.cluster, vanished.collect());
         self.publish(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
     }
+}
 
+impl ClusterState {
     /// A service's current volumes with their nodes, except those that are pending deletion or were replaced.
     pub(crate) fn volumes_of<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
-        let volumes = self.cluster.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
+        let volumes = self.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
         volumes.filter(move |(node, held)| {
             held.id.origin == service.current.revision.origin
                 && spec.volumes.iter().any(|volume| volume.name == held.id.name)
-                && !self.cluster.node_settings.discarded(node).contains(held)
+                && !self.node_settings.discarded(node).contains(held)
                 && self.replaced(node, held).is_none()
         })
     }
@@ -176,21 +182,21 @@ impl Engine {
         }
         // An earlier revision may have had more instances, whose volumes are of no use to this one.
         let holders = self.holders_of(service, 0);
-        let name = self.cluster.name_of(holders.first()?).cloned()?;
+        let name = self.name_of(holders.first()?).cloned()?;
         (!holders.contains(node)).then_some(Obstacle::Volumes(name))
     }
 
     /// Rejects a deploy that would silently leave data behind.
     pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.has_volumes() {
-            self.cluster.all_know("volumes", Feature::Volumes)?;
+            self.all_know("volumes", Feature::Volumes)?;
         }
-        let (Placement::Named(places), Some(service)) = (&spec.placement, self.cluster.services.get(&spec.name)) else {
+        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
             return Ok(());
         };
         let named = |places: &[NamedPlace]| -> BTreeSet<NodeKey> {
             let members = places.iter().filter_map(|place| match &place.node {
-                Place::Node(name) => self.cluster.nodes.by_name(name),
+                Place::Node(name) => self.nodes.by_name(name),
                 Place::Local => None,
             });
             members.map(|member| member.key).collect()
@@ -205,8 +211,7 @@ impl Engine {
         let left = (&used - &wanted).pop_first();
         let new = (&wanted - &used).pop_first().filter(|_| spec.has_volumes());
         let (Some(left), Some(new)) = (left, new) else { return Ok(()) };
-        let [left, to] =
-            [left, new].map(|node| self.cluster.name_of(&node).map(ToString::to_string).unwrap_or_default());
+        let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
@@ -218,18 +223,18 @@ impl Engine {
     pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
         let view = |(node, held): (&NodeKey, &HeldVolume)| {
             let VolumeId { instance, origin, name } = &held.id;
-            let service = self.cluster.services.get(&instance.service);
+            let service = self.services.get(&instance.service);
             let service = service.filter(|service| service.current.revision.origin == *origin);
             let is_wanted = |service: &Service| {
-                let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
+                let assignments = self.assignments.get(&service.name).into_iter().flatten();
                 service.current.spec.volumes.iter().any(|volume| volume.name == *name)
                     // A singleton has no node while nobody holds its lease.
                     && assignments.into_iter().any(|it| it.index == instance.index && it.node.is_none_or(|it| it == *node))
             };
             let state = match service {
-                _ if self.cluster.node_settings.discarded(node).contains(held) => VolumeState::Deleting,
+                _ if self.node_settings.discarded(node).contains(held) => VolumeState::Deleting,
                 None => VolumeState::Orphaned,
-                Some(_) if self.cluster.is_volume_used(node, &held.id) => VolumeState::Used,
+                Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
                 Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
                 Some(service) if is_wanted(service) => VolumeState::Idle,
                 Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
@@ -239,28 +244,26 @@ impl Engine {
             };
             Some(VolumeView {
                 id: held.id.clone(),
-                node: self.cluster.name_of(node)?.clone(),
+                node: self.name_of(node)?.clone(),
                 node_key: *node,
                 since: held.since,
                 state,
             })
         };
         let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
-            let state = match self.cluster.node_settings.purged(node).contains(held) {
+            let state = match self.node_settings.purged(node).contains(held) {
                 true => VolumeState::Deleting,
                 false => VolumeState::Deleted,
             };
             let (id, since) = (held.id.clone(), held.since);
-            Some(VolumeView { id, node: self.cluster.name_of(node)?.clone(), node_key: *node, since, state })
+            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state })
         };
-        let mut views: Vec<VolumeView> = self.cluster.reports.volumes().filter_map(view).collect();
-        views.extend(self.cluster.reports.deleted_volumes().filter_map(deleted));
+        let mut views: Vec<VolumeView> = self.reports.volumes().filter_map(view).collect();
+        views.extend(self.reports.deleted_volumes().filter_map(deleted));
         views.sort_by(|one, other| (&one.id, &one.node).cmp(&(&other.id, &other.node)));
         views
     }
-}
 
-impl ClusterState {
     /// Whether a running instance uses a volume, as far as is known.
     pub(crate) fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
         let has_it = |one: &InstanceReport| {
@@ -389,7 +392,7 @@ mod tests {
         let service = a.engine.cluster.services.get(&db()).unwrap();
         for (node, disk) in [a.engine.cluster.me, b.engine.cluster.me].iter().zip(disks) {
             let has_first = disk.first().unwrap().instance.index == 0;
-            assert_eq!(a.engine.lacks_volumes(service, node).is_none(), has_first);
+            assert_eq!(a.engine.cluster.lacks_volumes(service, node).is_none(), has_first);
         }
     }
 
@@ -484,14 +487,17 @@ mod tests {
         let mut disk = BTreeSet::new();
         a.deploy(&DB.replace("tag: v1", "tag: v1, singleton: true")).unwrap();
         obey(&mut a, &mut disk);
-        let eligible = |node: &Node| node.engine.eligible(node.engine.cluster.services.get(&db()).unwrap());
+        let eligible = |node: &Node| node.engine.cluster.eligible(node.engine.cluster.services.get(&db()).unwrap());
         assert_eq!(eligible(&a).len(), 2);
         let instance = InstanceId { service: db(), index: 0 };
         disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
         a.input(Input::Files(FilesEvent::Volumes { present: disk, deleted: BTreeSet::new() }));
         assert_eq!(eligible(&a), [me]);
         let service = a.engine.cluster.services.get(&db()).unwrap();
-        assert_eq!(a.engine.lacks_volumes(service, &other), Some(Obstacle::Volumes(NodeName::new("n1").unwrap())));
+        assert_eq!(
+            a.engine.cluster.lacks_volumes(service, &other),
+            Some(Obstacle::Volumes(NodeName::new("n1").unwrap()))
+        );
         a.input(Input::Network(NetworkEvent::Broken(other)));
     }
 }

@@ -10,7 +10,7 @@ use narun_core::ids::{FileName, NodeName, SecretName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_ledger_core::survey::{Survey, Work};
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::input::WhichVolumes;
 use nodes::NodeOperation;
 
@@ -124,16 +124,16 @@ impl Consequence {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// The consequences of an operation, worst first.
     pub(crate) fn impact(&self, operation: &Operation, survey: &Survey) -> Result<Vec<Consequence>, Refusal> {
         let mut consequences = match operation {
-            Operation::Drain(name) => self.impact_on_node(self.cluster.member(name)?, NodeOperation::Drain, survey),
-            Operation::Leave(name) => self.impact_on_node(self.cluster.member(name)?, NodeOperation::Leave, survey),
-            Operation::Remove(name) => self.impact_on_node(self.cluster.member(name)?, NodeOperation::Remove, survey),
+            Operation::Drain(name) => self.impact_on_node(self.member(name)?, NodeOperation::Drain, survey),
+            Operation::Leave(name) => self.impact_on_node(self.member(name)?, NodeOperation::Leave, survey),
+            Operation::Remove(name) => self.impact_on_node(self.member(name)?, NodeOperation::Remove, survey),
             Operation::DeleteService(name) => self.impact_of_service(name),
             Operation::DeleteApp(name) => {
-                let parts = self.cluster.live_parts(name);
+                let parts = self.live_parts(name);
                 let of_part = |part: &ServiceName| {
                     let is_other_part =
                         |name: &str| name != part.as_str() && parts.iter().any(|it| it.as_str() == name);
@@ -144,9 +144,9 @@ impl Engine {
                 };
                 parts.iter().flat_map(of_part).collect()
             }
-            Operation::DeleteWorkflow(name) => self.cluster.impact_of_workflow(name),
+            Operation::DeleteWorkflow(name) => self.impact_of_workflow(name),
             Operation::DeleteSecret(name) => self.impact_of_secret(name, survey),
-            Operation::DeleteFile(name) => self.cluster.impact_of_file(name),
+            Operation::DeleteFile(name) => self.impact_of_file(name),
             Operation::DeleteVolumes { which, now } => self.impact_of_volumes(which, *now)?,
         };
         consequences.sort();

@@ -10,10 +10,10 @@ use narun_ledger_core::survey::Survey;
 use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::services::Service;
 use crate::view::{VolumeState, VolumeView};
-use crate::{ClusterState, Engine};
 
 /// What happens to a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,12 +38,12 @@ impl Absentees<'_> {
     }
 }
 
-impl Engine {
+impl ClusterState {
     pub(super) fn impact_on_node(&self, member: &Admission, how: NodeOperation, survey: &Survey) -> Vec<Consequence> {
         let node = member.key;
         let mut consequences = self.instances_on(&node, how);
-        consequences.extend(self.cluster.schedules_only_on(&node));
-        consequences.extend(self.cluster.work_bound_to(&member.name, survey));
+        consequences.extend(self.schedules_only_on(&node));
+        consequences.extend(self.work_bound_to(&member.name, survey));
         let (fate, what) = match how {
             NodeOperation::Drain => (Fate::Finishes, "keeps running there until it has finished"),
             NodeOperation::Leave => {
@@ -60,16 +60,12 @@ impl Engine {
             return consequences;
         }
         consequences.extend(copies);
-        let volumes = self
-            .cluster
-            .reports
-            .volumes_on(&node)
-            .iter()
-            .filter(|held| !self.cluster.node_settings.discarded(&node).contains(held));
+        let volumes =
+            self.reports.volumes_on(&node).iter().filter(|held| !self.node_settings.discarded(&node).contains(held));
         let views = self.volume_views();
         consequences.extend(volumes.map(|held| {
             let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
-            let service = self.cluster.services.get(&held.id.instance.service);
+            let service = self.services.get(&held.id.instance.service);
             let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
                 true => "stays on that disk and is lost to the cluster; no instance uses it",
                 false if self.snapshots.of(&held.id).next().is_some() => {
@@ -88,18 +84,17 @@ impl Engine {
                     "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume"
                 }
             };
-            match service.and_then(|service| self.cluster.earlier_copy(service, &held.id.instance, &node)) {
-                Some(copy) => self.cluster.of_volume(Fate::Lost, (&node, held), &format!("{what}; {copy}")),
-                None => self.cluster.of_volume(Fate::Lost, (&node, held), what),
+            match service.and_then(|service| self.earlier_copy(service, &held.id.instance, &node)) {
+                Some(copy) => self.of_volume(Fate::Lost, (&node, held), &format!("{what}; {copy}")),
+                None => self.of_volume(Fate::Lost, (&node, held), what),
             }
         }));
-        let deleted = self.cluster.reports.deleted_volumes_on(&node).iter();
-        consequences.extend(
-            deleted.map(|held| self.cluster.of_volume(Fate::Lost, (&node, held), "cannot be undeleted any more")),
-        );
-        consequences.extend(self.cluster.records_on(member));
-        consequences.extend(self.cluster.routes_through(member));
-        if self.cluster.runs.voters().contains(&node) {
+        let deleted = self.reports.deleted_volumes_on(&node).iter();
+        consequences
+            .extend(deleted.map(|held| self.of_volume(Fate::Lost, (&node, held), "cannot be undeleted any more")));
+        consequences.extend(self.records_on(member));
+        consequences.extend(self.routes_through(member));
+        if self.runs.voters().contains(&node) {
             let text = format!("the ledger vote of `{}` is handed over or given up", member.name);
             consequences.push(Consequence::new(Fate::Moves, Kind::Vote, &member.name, text));
         }
@@ -108,12 +103,12 @@ impl Engine {
 
     /// Whether a member other than `node` can run a service now.
     fn has_other_node(&self, service: &Service, node: &NodeKey) -> bool {
-        self.eligible(service).iter().any(|other| other != node && self.cluster.is_up(other))
+        self.eligible(service).iter().any(|other| other != node && self.is_up(other))
     }
 
     fn instances_on(&self, node: &NodeKey, how: NodeOperation) -> Vec<Consequence> {
         let mut consequences = Vec::new();
-        for service in self.cluster.reports.services_of(node).filter_map(|name| self.cluster.services.get(name)) {
+        for service in self.reports.services_of(node).filter_map(|name| self.services.get(name)) {
             let (fate, what) = match (service.is_movable(), self.has_other_node(service, node), how) {
                 (true, true, _) => (Fate::Moves, "moves to another node"),
                 (true, false, NodeOperation::Remove) => (Fate::Stops, "stops: no other node can run it"),
@@ -126,8 +121,7 @@ impl Engine {
                 }
                 (false, ..) => (Fate::Stops, "is bound to the node and stops"),
             };
-            let here =
-                self.cluster.reports.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
+            let here = self.reports.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
             for one in here.filter(|one| one.state() != State::Finished) {
                 let instance = format!("{}-{}", service.name, one.index);
                 consequences.push(Consequence::new(fate, Kind::Instance, &instance, format!("`{instance}` {what}")));
@@ -138,8 +132,8 @@ impl Engine {
 
     /// The blobs, secrets and plans that no member that stays has. Each either [moves](Fate::Moves) or would be lost.
     pub(crate) fn last_copies(&self, departing: &Absentees<'_>, survey: &Survey) -> Vec<Consequence> {
-        let heirs = self.cluster.heirs(departing);
-        let shown = self.cluster.shown(&departing.node);
+        let heirs = self.heirs(departing);
+        let shown = self.shown(&departing.node);
         let lost = |kind, subject: &dyn ToString, what: String| {
             let text = format!("only `{shown}` has {what}, which would be lost");
             Consequence { needs_force: true, ..Consequence::new(Fate::Lost, kind, subject.to_string(), text) }
@@ -150,9 +144,9 @@ impl Engine {
         };
         let mut consequences = Vec::new();
         let blobs = self.needs().into_keys().filter_map(|hash| {
-            let own = self.cluster.copies.holds(&hash).then_some(self.cluster.me);
-            let holders = self.cluster.reports.holders(&hash).copied().chain(own).collect();
-            Some((hash, self.cluster.fate(&holders, departing, !heirs.is_empty())?))
+            let own = self.copies.holds(&hash).then_some(self.me);
+            let holders = self.reports.holders(&hash).copied().chain(own).collect();
+            Some((hash, self.fate(&holders, departing, !heirs.is_empty())?))
         });
         let blobs: Vec<_> = blobs.filter(|_| !bug!(BlobsNotHandedOver)).collect();
         let references = if blobs.is_empty() { BTreeMap::new() } else { self.references() };
@@ -163,17 +157,16 @@ impl Engine {
             let name = referred.name(&hash);
             consequences.push(consequence(fate, Kind::Blob, &name, format!("the data of {why} (`{name}`)")));
         }
-        consequences
-            .extend(self.last_snapshots(&departing.node, |it| self.cluster.fate(it, departing, !heirs.is_empty())));
-        for (name, secret) in self.cluster.secrets.all() {
+        consequences.extend(self.last_snapshots(&departing.node, |it| self.fate(it, departing, !heirs.is_empty())));
+        for (name, secret) in self.secrets.all() {
             let readers = secret.readers.iter().map(|reader| reader.node).collect();
             let has_heir = heirs.iter().any(|heir| secret.nodes.is_empty() || secret.nodes.contains(heir));
-            let fate = self.cluster.fate(&readers, departing, has_heir);
+            let fate = self.fate(&readers, departing, has_heir);
             consequences.extend(fate.map(|fate| consequence(fate, Kind::Secret, name, format!("the secret `{name}`"))));
         }
         for plan in survey.plans.iter().filter(|_| !bug!(PlansNotResealed)) {
             let what = format!("the plan of run `{}` of `{}`", plan.run, plan.workflow);
-            let fate = self.cluster.fate(&self.cluster.readers_of_plan(plan), departing, !heirs.is_empty());
+            let fate = self.fate(&self.readers_of_plan(plan), departing, !heirs.is_empty());
             consequences.extend(fate.map(|fate| consequence(fate, Kind::Plan, &plan.run, what)));
         }
         consequences
@@ -182,21 +175,18 @@ impl Engine {
     /// How many copies of a member's blobs the members that stay have yet to fetch.
     pub(crate) fn missing_copies(&self, departing: &Absentees<'_>) -> usize {
         let nodes = self.blob_holders();
-        let held =
-            self.needs().into_keys().filter(|hash| self.cluster.reports.holders(hash).any(|it| *it == departing.node));
+        let held = self.needs().into_keys().filter(|hash| self.reports.holders(hash).any(|it| *it == departing.node));
         let missing = held.map(|hash| {
-            let lacks = |node: &&NodeKey| self.cluster.reports.holders(&hash).all(|holder| holder != *node);
+            let lacks = |node: &&NodeKey| self.reports.holders(&hash).all(|holder| holder != *node);
             replica_nodes(&hash, &nodes)
                 .iter()
-                .filter(|node| departing.stays(node) && self.cluster.is_up(node))
+                .filter(|node| departing.stays(node) && self.is_up(node))
                 .filter(lacks)
                 .count()
         });
         missing.sum()
     }
-}
 
-impl ClusterState {
     /// What happens to the clients of a departing member with ingress, once for each service with routes.
     fn routes_through(&self, member: &Admission) -> Vec<Consequence> {
         let has_ingress =

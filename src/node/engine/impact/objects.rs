@@ -9,11 +9,11 @@ use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};
+use crate::ClusterState;
 use crate::apps::volumes::outlives_part;
 use crate::blobs::names::named;
 use crate::compat::Feature;
 use crate::input::WhichVolumes;
-use crate::{ClusterState, Engine};
 
 /// Something that needs a secret or a shared file.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,14 +51,14 @@ impl User {
     }
 }
 
-impl Engine {
+impl ClusterState {
     pub(crate) fn secret_users(&self, name: &SecretName, survey: &Survey) -> Vec<User> {
-        let services = self.cluster.users_of_secret(name).map(|service| User::Service(service.name.clone()));
-        let workflows = self.cluster.outlines().filter(|(_, outline)| outline.secrets.contains_key(name));
+        let services = self.users_of_secret(name).map(|service| User::Service(service.name.clone()));
+        let workflows = self.outlines().filter(|(_, outline)| outline.secrets.contains_key(name));
         let workflows = workflows.map(|(workflow, _)| User::Workflow(workflow.clone()));
         let unstarted = survey.unstarted.iter();
-        let work = unstarted
-            .filter(|(_, body)| self.cluster.rev_of_job(body).is_some_and(|rev| rev.spec.secrets().contains(name)));
+        let work =
+            unstarted.filter(|(_, body)| self.rev_of_job(body).is_some_and(|rev| rev.spec.secrets().contains(name)));
         let hosts = self.certificates.hosts_using(name).map(|(host, _)| User::Host(host.clone()));
         let mut users: Vec<User> = services.chain(workflows).chain(hosts).collect();
         for (work, _) in work {
@@ -68,7 +68,7 @@ impl Engine {
     }
 
     pub(super) fn impact_of_secret(&self, name: &SecretName, survey: &Survey) -> Vec<Consequence> {
-        if !self.cluster.secrets.all().contains_key(name) {
+        if !self.secrets.all().contains_key(name) {
             return Vec::new();
         }
         let users = self.secret_users(name, survey);
@@ -81,12 +81,12 @@ impl Engine {
     }
 
     pub(super) fn impact_of_service(&self, name: &ServiceName) -> Vec<Consequence> {
-        let Some(service) = self.cluster.services.get(name) else { return Vec::new() };
+        let Some(service) = self.services.get(name) else { return Vec::new() };
         let (kind, stops) = match service.current.spec.mode {
             RunMode::Cron(_) => (Kind::Schedule, "fires no more slots"),
             RunMode::Service | RunMode::Job(_) => (Kind::Service, "stops"),
         };
-        let app = service.current.revision.app.as_ref().and_then(|of| self.cluster.apps.view.all.get(&of.app));
+        let app = service.current.revision.app.as_ref().and_then(|of| self.apps.view.all.get(&of.app));
         let command = match app {
             Some(app) => format!("app rollback {} {}", app.name, app.current.id.number),
             None => format!("service restore {name}"),
@@ -97,27 +97,24 @@ impl Engine {
             true => "stays; only after `down --volumes` or `service delete` is it deleted, a day later",
             false => "is deleted after a day, unless the service is restored or keeps its data",
         };
-        consequences.extend(
-            self.volumes_of(service).map(|(node, held)| self.cluster.of_volume(Fate::Kept, (node, held), what)),
-        );
-        let routes =
-            service.current.spec.traffic.routes.iter().filter(|route| self.cluster.traffic.serves(name, route));
+        consequences
+            .extend(self.volumes_of(service).map(|(node, held)| self.of_volume(Fate::Kept, (node, held), what)));
+        let routes = service.current.spec.traffic.routes.iter().filter(|route| self.traffic.serves(name, route));
         let hosts: std::collections::BTreeSet<&String> = routes.map(|route| &route.host).collect();
         consequences.extend(hosts.into_iter().map(|host| {
             let text = format!("the routes of `{name}` on `{host}` end, and another service can claim them");
             Consequence::new(Fate::Stops, Kind::Service, name, text)
         }));
-        consequences.extend(self.cluster.callers_of(name).filter(|caller| *caller != name).map(|caller| {
+        consequences.extend(self.callers_of(name).filter(|caller| *caller != name).map(|caller| {
             let text = format!("`{caller}` connects to `{name}` and cannot reach it any more");
             Consequence::new(Fate::Stops, Kind::Service, caller, text)
         }));
         let (with, without): (Vec<_>, Vec<_>) = self
-            .cluster
             .stored_programs()
             .into_iter()
             .partition(|program| program.used_by.iter().any(|it| it == name.as_str()));
         let is_needed = |image: &String| named(&with, image).is_ok() && named(&without, image).is_err();
-        for (workflow, _) in self.cluster.outlines().filter(|(_, outline)| outline.images.iter().any(is_needed)) {
+        for (workflow, _) in self.outlines().filter(|(_, outline)| outline.images.iter().any(is_needed)) {
             let text = format!("the workflow `{workflow}` runs the program of `{name}` and cannot start without it");
             consequences.push(Consequence::new(Fate::Stops, Kind::Workflow, workflow, text));
         }
@@ -127,18 +124,16 @@ impl Engine {
     pub(super) fn impact_of_volumes(&self, which: &WhichVolumes, now: bool) -> Result<Vec<Consequence>, Refusal> {
         let volumes = self.volumes_to_delete(which, now)?;
         let of = |(node, held): &(NodeKey, HeldVolume)| {
-            let (fate, what) = match self.cluster.supports(node, Feature::VolumeUndelete) {
+            let (fate, what) = match self.supports(node, Feature::VolumeUndelete) {
                 _ if now => (Fate::Lost, "is deleted permanently"),
                 false => (Fate::Lost, "is deleted permanently, because that node runs an earlier version of narun"),
                 true => (Fate::Kept, "is set aside for a day; `narun volume undelete` restores it"),
             };
-            self.cluster.of_volume(fate, (node, held), what)
+            self.of_volume(fate, (node, held), what)
         };
         Ok(volumes.iter().map(of).collect())
     }
-}
 
-impl ClusterState {
     /// Jobs are not among the users: each has the content that it was submitted with.
     pub(crate) fn file_users(&self, name: &FileName) -> Vec<User> {
         let services = self.users_of(name).map(|service| User::Service(service.name.clone()));

@@ -158,19 +158,13 @@ pub(super) fn startup_probe(spec: &ServiceSpec, one: &Supervisor, name: RunId) -
 }
 
 impl Engine {
-    /// The `drainSeconds` of a service that takes traffic.
-    pub(crate) fn drain_time(&self, name: &ServiceName) -> Option<Duration> {
-        let service = self.cluster.services.get(name).filter(|_| self.is_proxied(name))?;
-        Some(Duration::from_secs(service.current.spec.traffic.drain_seconds.into()))
-    }
-
     /// The drain times of the runs that the keeper reports.
     pub(crate) fn drain_times(&self, event: &ProcessEvent) -> BTreeMap<RunId, Duration> {
         let ProcessEvent::Holding(kept) = event else { return BTreeMap::new() };
         let time = |name: &ServiceName| match self.cluster.services.get(name) {
-            Some(_) => self.drain_time(name),
+            Some(_) => self.cluster.drain_time(name),
             // A deleted service may have had routes.
-            None => self.proxies.is_running().then(|| Duration::from_secs(DRAIN_SECONDS.into())),
+            None => self.components.proxies.is_running().then(|| Duration::from_secs(DRAIN_SECONDS.into())),
         };
         kept.iter().filter_map(|kept| Some((kept.plan.run, time(&kept.plan.instance.service)?))).collect()
     }
@@ -179,7 +173,7 @@ impl Engine {
     /// half of `holdSeconds`, which leaves the other half for the stop and the start.
     pub(crate) fn shorten_blocking_drains(&mut self, name: &ServiceName) {
         // A node that has not caught up has sent no table, and a node that stops starts no replacement.
-        let is_replacing = self.cluster.caught_up && self.node_drain == NodeDrain::No;
+        let is_replacing = self.cluster.caught_up && self.cluster.node_drain == NodeDrain::No;
         if !is_replacing || self.cluster.instances.all_of(name).all(|(_, one)| one.drains_until().is_none()) {
             return;
         }
@@ -193,7 +187,7 @@ impl Engine {
         let is_served = (elsewhere.flat_map(|(_, report)| &report.instances))
             .any(|one| one.ready && one.state() == State::Running)
             || self.cluster.instances.backends(name).any(|run| !run.is_draining);
-        if is_served || hold.is_zero() || !self.is_proxied(name) {
+        if is_served || hold.is_zero() || !self.cluster.is_proxied(name) {
             return;
         }
         for assignment in
@@ -215,20 +209,20 @@ impl Engine {
 
     /// Drains this node's instances before it leaves the cluster. Returns whether they are drained.
     pub(crate) fn drain_for_departure(&mut self) -> bool {
-        if self.node_drain == NodeDrain::No && self.proxies.is_running() {
+        if self.cluster.node_drain == NodeDrain::No && self.components.proxies.is_running() {
             self.drain_node_instances(NodeDrain::Leaving);
         }
         self.node_drain_deadline().is_none()
     }
 
     fn drain_node_instances(&mut self, why: NodeDrain) {
-        self.node_drain = why;
+        self.cluster.node_drain = why;
         // Targets of `connect` keep accepting connections, which open requests may need.
         let is_routed = |name: &&ServiceName| {
             self.cluster.services.get(name).is_some_and(|it| !it.current.spec.traffic.routes.is_empty())
         };
         for name in self.cluster.instances.services().filter(is_routed).cloned().collect::<Vec<_>>() {
-            let within = self.drain_time(&name).unwrap_or_default();
+            let within = self.cluster.drain_time(&name).unwrap_or_default();
             self.cluster.instances.drain_service(&name, within, self.cluster.now.mono);
             self.dirty.services.insert(name);
         }
@@ -236,25 +230,27 @@ impl Engine {
 
     /// When the next drain that the node waits for times out.
     pub(crate) fn node_drain_deadline(&self) -> Option<Mono> {
-        if matches!(self.node_drain, NodeDrain::No | NodeDrain::Ended) {
+        if matches!(self.cluster.node_drain, NodeDrain::No | NodeDrain::Ended) {
             return None;
         }
-        let open = self.cluster.instances.draining().filter(|(id, run, _)| !self.proxies.is_drained(id, *run));
+        let open =
+            self.cluster.instances.draining().filter(|(id, run, _)| !self.components.proxies.is_drained(id, *run));
         open.map(|(.., until)| until).filter(|until| *until > self.cluster.now.mono).min()
     }
 
     pub(crate) fn settle_node_drain(&mut self, out: &mut Out) {
-        match self.node_drain {
+        match self.cluster.node_drain {
             NodeDrain::Ending(request) if self.node_drain_deadline().is_none() => {
-                self.node_drain = NodeDrain::Ended;
+                self.cluster.node_drain = NodeDrain::Ended;
                 self.cluster.instances.end(self.cluster.now);
                 out.reply(request, Ok(Response::NodeSet { changed: true }));
             }
             // The departure was cancelled or refused, so the drained instances are restarted.
             NodeDrain::Leaving
-                if !self.handover.is_departing(&self.cluster.me) && self.cluster.nodes.is_member(&self.cluster.me) =>
+                if !self.cluster.departures.is_departing(&self.cluster.me)
+                    && self.cluster.nodes.is_member(&self.cluster.me) =>
             {
-                self.node_drain = NodeDrain::No;
+                self.cluster.node_drain = NodeDrain::No;
                 self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
             }
             NodeDrain::Leaving => {}
@@ -266,6 +262,12 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// The `drainSeconds` of a service that takes traffic.
+    pub(crate) fn drain_time(&self, name: &ServiceName) -> Option<Duration> {
+        let service = self.services.get(name).filter(|_| self.is_proxied(name))?;
+        Some(Duration::from_secs(service.current.spec.traffic.drain_seconds.into()))
+    }
+
     /// How long a singleton may still drain if its lease is no longer extended: half of the rest of the lease, which
     /// leaves the other half for the stop signal.
     pub(crate) fn lease_drain_time(&self, name: &ServiceName) -> Option<Duration> {

@@ -7,55 +7,53 @@ use narun_core::plan::{LaunchPlan, Probe, STEP_COMMAND};
 use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::launch::{Start, beside, program_for};
-use crate::Engine;
+use crate::ClusterState;
 use crate::access::{Affected, Object, authorize};
 use crate::effect::Response;
 use crate::input::Exec;
+use crate::out::Out;
 use crate::requests::Answer;
 
-impl Engine {
-    /// Builds the launch plan for a command that runs alongside an instance on this node.
-    pub(crate) fn exec(&mut self, exec: Exec) -> Answer {
-        let Exec { instance: id, job, command, env, terminal, grant } = exec;
-        let gone = || {
-            Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.cluster.config.name))
-                .hint("`narun service info` and `narun job info` show where instances run")
-        };
-        let job_rev = job.and_then(|body| self.cluster.rev_of_job(&body));
-        let service = self.cluster.services.get(&id.service);
-        let (run, rev, ports) = match self.cluster.runs.running_attempt(&id) {
-            Some(run) => (run, job_rev.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
-            None => match service.and_then(|service| self.cluster.instances.running(service, id.index)) {
-                Some((run, rev, ports)) => (run, Some(rev), ports),
-                None => return Err(gone()),
-            },
-        };
-        // The node that received the request may not have known this revision yet.
-        if let Some((grant, rev)) = grant.zip(rev) {
-            let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(rev.spec.privileges()));
-            authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
-            // A command beside any step can change what a later step deploys.
-            if rev.spec.args.first().is_some_and(|word| word == STEP_COMMAND) {
-                authorize(&grant, self.cluster.deployers_behind(&rev.spec.name, None))?;
-            }
+/// Builds the launch plan for a command that runs alongside an instance on this node.
+pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> Answer {
+    let Exec { instance: id, job, command, env, terminal, grant } = exec;
+    let gone = || {
+        Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", cluster.config.name))
+            .hint("`narun service info` and `narun job info` show where instances run")
+    };
+    let job_rev = job.and_then(|body| cluster.rev_of_job(&body));
+    let service = cluster.services.get(&id.service);
+    let (run, rev, ports) = match cluster.runs.running_attempt(&id) {
+        Some(run) => (run, job_rev.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
+        None => match service.and_then(|service| cluster.instances.running(service, id.index)) {
+            Some((run, rev, ports)) => (run, Some(rev), ports),
+            None => return Err(gone()),
+        },
+    };
+    // The node that received the request may not have known this revision yet.
+    if let Some((grant, rev)) = grant.zip(rev) {
+        let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(rev.spec.privileges()));
+        authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
+        // A command beside any step can change what a later step deploys.
+        if rev.spec.args.first().is_some_and(|word| word == STEP_COMMAND) {
+            authorize(&grant, cluster.deployers_behind(&rev.spec.name, None))?;
         }
-        let start = rev.and_then(|rev| {
-            let (program, secrets) = (program_for(rev, &self.cluster.config)?, self.cluster.secrets.given(&rev.spec));
-            Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
-        });
-        let Some(start) = start else { return Err(gone()) };
-        let placed = match job_digits(&id.service) {
-            // A job's working directory is named after its attempt.
-            Some(_) => start.job(&self.cluster.config),
-            None => start.plan(&self.cluster.config),
-        };
-        let probe =
-            Probe { run, command, within_ms: 0, pid: None, silent_max_ms: None, is_logged: false, is_handed: true };
-        let name = RunId(self.rng.random());
-        let mut plan = beside(LaunchPlan { run: name, ..placed }, &self.cluster.config, probe, ports);
-        plan.terminal = terminal;
-        plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
-        plan.env.extend(env);
-        Ok(Response::ToRun(Box::new(plan)))
     }
+    let start = rev.and_then(|rev| {
+        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(&rev.spec));
+        Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
+    });
+    let Some(start) = start else { return Err(gone()) };
+    let placed = match job_digits(&id.service) {
+        // A job's working directory is named after its attempt.
+        Some(_) => start.job(&cluster.config),
+        None => start.plan(&cluster.config),
+    };
+    let probe = Probe { run, command, within_ms: 0, pid: None, silent_max_ms: None, is_logged: false, is_handed: true };
+    let name = RunId(out.rng.random());
+    let mut plan = beside(LaunchPlan { run: name, ..placed }, &cluster.config, probe, ports);
+    plan.terminal = terminal;
+    plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
+    plan.env.extend(env);
+    Ok(Response::ToRun(Box::new(plan)))
 }

@@ -12,11 +12,11 @@ use narun_spec::{Mount, ServiceSpec, Source};
 
 use super::Asked;
 use super::supervisor::{Desired, Supervisor};
+use crate::ClusterState;
 use crate::cluster::Availability;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
 
 /// Whether an instance should keep running until its replacement is ready.
 pub(super) fn goes_on(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
@@ -70,35 +70,29 @@ pub(super) fn is_outgoing(kept: &Kept, latest: &Supervisor, reported: Option<&In
     is_reported || (is_replaced && !latest.is_ready())
 }
 
-impl Engine {
+impl ClusterState {
     /// The indices of this node's ready instances, while none of the service's desired instances is ready. They keep
     /// running even if the current revision places no instance here.
     pub(crate) fn last_ready(&self, name: &ServiceName) -> BTreeSet<u32> {
         let starts_first = |service: &&Service| service.wants_instances() && service.current.spec.updates.start_first;
-        let Some(service) = self.cluster.services.get(name).filter(starts_first) else { return BTreeSet::new() };
-        let boot_of =
-            |key: &NodeKey| if *key == self.cluster.me { self.cluster.boot } else { self.cluster.nodes.boot(key) };
+        let Some(service) = self.services.get(name).filter(starts_first) else { return BTreeSet::new() };
+        let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.nodes.boot(key) };
         let is_ready = |assignment: &Assignment| {
             let Some(node) = assignment.node.filter(|_| assignment.withheld.is_none()) else { return false };
-            let is_up = node == self.cluster.me
-                || self.cluster.nodes.availability(self.cluster.now.mono, &node) == Availability::Good;
-            let mut reported =
-                self.cluster.reports.report(name, &node).into_iter().flat_map(|report| &report.instances);
+            let is_up = node == self.me || self.nodes.availability(self.now.mono, &node) == Availability::Good;
+            let mut reported = self.reports.report(name, &node).into_iter().flat_map(|report| &report.instances);
             let one = reported.find(|one| one.index == assignment.index).filter(|_| is_up);
-            one.is_some_and(|one| self.cluster.reports.is_ready(name, &node, one.index, one.launch_hash, boot_of))
+            one.is_some_and(|one| self.reports.is_ready(name, &node, one.index, one.launch_hash, boot_of))
         };
         // Drains and constraints have their own rules.
-        let must_leave = self.cluster.drain_of(&self.cluster.me) != Drain::No
-            || matches!(self.fit(service, &self.cluster.me), Fit::Unfit(_));
-        if must_leave || self.cluster.assignments.get(name).into_iter().flatten().any(is_ready) {
+        let must_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
+        if must_leave || self.assignments.get(name).into_iter().flatten().any(is_ready) {
             return BTreeSet::new();
         }
-        let here = self.cluster.reports.report(name, &self.cluster.me).into_iter().flat_map(|report| &report.instances);
+        let here = self.reports.report(name, &self.me).into_iter().flat_map(|report| &report.instances);
         here.filter(|one| one.ready).map(|one| one.index).collect()
     }
-}
 
-impl ClusterState {
     /// Says which of the nodes that run a service cannot follow its `order: start-first`, if any.
     pub(crate) fn why_stops_first(&self, spec: &ServiceSpec) -> Option<String> {
         let capacity = |node: &NodeKey| self.reports.facts(node)?.capacity.as_ref();
@@ -251,7 +245,7 @@ mod tests {
         node.wait(READY);
         node.deploy(&spec("v2", mounts)).unwrap();
         assert_eq!((launched(&mut node), stopped(&mut node)), (vec![], vec![first.run]));
-        let problems = node.engine.problems_now();
+        let problems = node.problems();
         assert!(
             problems.iter().any(|it| it.code == ProblemCode::StopsFirst && it.message.contains("`n1`")),
             "{problems:?}"

@@ -25,10 +25,11 @@ use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{AREA, Notice, Progress, Target};
 use narun_crdt::roster::Subject;
 
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::out::Out;
 use crate::view::{NodeStatus, Problem};
-use crate::{ClusterState, Engine};
 
 pub(crate) use runs::Query;
 pub use targets::Request;
@@ -75,14 +76,58 @@ struct Sender {
     outboxes: BTreeMap<ServiceName, outbox::Outbox>,
 }
 
-impl Notifications {
-    /// Notes a change of something that notifications depend on.
-    pub(crate) fn look(&mut self) {
-        self.is_dirty = true;
+impl Component for Notifications {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_due = self.due.take_if(|due| *due <= cluster.now.mono).is_some();
+        let is_dirty = std::mem::take(&mut self.is_dirty);
+        if self.targets.is_empty() && !is_dirty {
+            return;
+        }
+        let has_lease = cluster.lease_of(&sender_lease()).is_some();
+        let may_send = (self.sends_without_lease(cluster) || has_lease) && cluster.caught_up && !cluster.is_ending;
+        let is_sender = may_send && !self.targets.is_empty();
+        match self.sender.take().filter(|_| is_sender) {
+            Some(mut sender) => {
+                if is_dirty {
+                    self.merge_others(cluster, &mut sender);
+                }
+                if is_dirty || is_due || sender.watch.is_outdated(&cluster.view().problems, has_lease) {
+                    self.send_what_is_due(cluster, &mut sender, has_lease, out);
+                }
+                self.sender = Some(sender);
+            }
+            None if is_sender => {
+                let mut sender = self.take_over(cluster, out);
+                self.send_what_is_due(cluster, &mut sender, has_lease, out);
+                self.sender = Some(sender);
+            }
+            None if is_dirty => self.withdraw_progress(cluster, out),
+            None => {}
+        }
+        if is_dirty {
+            self.update_view(cluster, out);
+        }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+    fn recompute(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if !self.is_dirty {
+            self.update_view(cluster, out);
+        }
+    }
+
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
         self.due
+    }
+
+    fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+}
+
+impl Notifications {
+    /// Notes a change of something that notifications depend on.
+    pub(crate) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
     }
 
     fn wake_at(&mut self, at: Mono) {
@@ -102,7 +147,7 @@ impl Sender {
     }
 }
 
-fn sender_lease() -> ServiceName {
+pub(crate) fn sender_lease() -> ServiceName {
     ServiceName::new(SENDER).expect("the constant is a valid name")
 }
 
@@ -115,134 +160,86 @@ fn digest(parts: &[&[u8]]) -> u64 {
     u64::from_be_bytes(*hasher.finalize().as_bytes().first_chunk().expect("eight of thirty-two"))
 }
 
-impl Engine {
-    /// Reads the targets if this secret is one.
-    pub(crate) fn target_changed(&mut self, name: &SecretName) {
-        if name.area() != Some(AREA) {
-            return;
-        }
-        let targets = self.cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
+impl Notifications {
+    pub(crate) fn read_targets(&mut self, cluster: &ClusterState) {
+        let targets = cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
             let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
             let target = Target::of_description(&stored.description)?;
             Some((name, Known { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
         });
-        self.notifications.targets = targets.collect();
-        self.notifications.look();
-        self.settle_leases(&sender_lease());
-    }
-
-    /// Recomputes the candidates for the lease, after the members have changed.
-    pub(crate) fn members_changed_for_notifications(&mut self) {
-        if !self.notifications.targets.is_empty() {
-            self.notifications.look();
-            self.settle_leases(&sender_lease());
-        }
+        self.targets = targets.collect();
+        self.mark_dirty();
     }
 
     /// The nodes that may be the sender.
-    pub(crate) fn sender_candidates(&self) -> Vec<NodeKey> {
-        let members = self.cluster.nodes.members().values().filter(|_| !self.notifications.targets.is_empty());
-        let able =
-            members.filter(|it| it.role.carries_work() && self.cluster.supports(&it.key, Feature::Notifications));
-        let (departing, all): (_, Vec<NodeKey>) = (self.departing(), able.map(|member| member.key).collect());
+    pub(crate) fn sender_candidates(&self, cluster: &ClusterState) -> Vec<NodeKey> {
+        let members = cluster.nodes.members().values().filter(|_| !self.targets.is_empty());
+        let able = members.filter(|it| it.role.carries_work() && cluster.supports(&it.key, Feature::Notifications));
+        let (departing, all): (_, Vec<NodeKey>) = (cluster.departing(), able.map(|member| member.key).collect());
         // A member's record is dropped when it leaves, so a successor must have taken over by then.
         let staying: Vec<NodeKey> = all.iter().copied().filter(|node| !departing.contains(node)).collect();
         if staying.is_empty() { all } else { staying }
     }
 
-    /// Runs after the view was built, because the problems are part of the view.
-    pub(crate) fn settle_notifications(&mut self, out: &mut Out) {
-        let all = &mut self.notifications;
-        let is_due = all.due.take_if(|due| *due <= self.cluster.now.mono).is_some();
-        if all.targets.is_empty() && !all.is_dirty {
-            return;
-        }
-        let is_dirty = std::mem::take(&mut all.is_dirty);
-        let has_lease = self.cluster.lease_of(&sender_lease()).is_some();
-        let is_sender = (self.sends_without_lease() || has_lease) && self.cluster.caught_up && !self.cluster.is_ending;
-        match self.notifications.sender.take().filter(|_| is_sender && !self.notifications.targets.is_empty()) {
-            Some(mut sender) => {
-                if is_dirty {
-                    self.merge_others(&mut sender);
-                }
-                if is_dirty || is_due || sender.watch.is_outdated(&self.view().problems, has_lease) {
-                    self.send_what_is_due(&mut sender, has_lease, out);
-                }
-                self.notifications.sender = Some(sender);
-            }
-            None if is_sender && !self.notifications.targets.is_empty() => {
-                let mut sender = self.take_over();
-                self.send_what_is_due(&mut sender, has_lease, out);
-                self.notifications.sender = Some(sender);
-            }
-            None if is_dirty => self.withdraw_progress(out),
-            None => {}
-        }
-        // This node's own record may have changed just now.
-        if std::mem::take(&mut self.notifications.is_dirty) || is_dirty {
-            self.show_notifications();
-        }
-    }
-
     /// Whether the ledger has been silent for a while, and no candidate in reach has a lower name.
-    fn sends_without_lease(&mut self) -> bool {
-        let (now, all) = (self.cluster.now.mono, &mut self.notifications);
-        if !self.cluster.runs.is_ledger_silent() || all.targets.is_empty() {
-            all.fallback_at = None;
+    fn sends_without_lease(&mut self, cluster: &ClusterState) -> bool {
+        let now = cluster.now.mono;
+        if !cluster.runs.is_ledger_silent() || self.targets.is_empty() {
+            self.fallback_at = None;
             return false;
         }
-        let from = *all.fallback_at.get_or_insert(now + WITHOUT_LEASE_AFTER);
+        let from = *self.fallback_at.get_or_insert(now + WITHOUT_LEASE_AFTER);
         if from > now {
-            all.wake_at(from);
+            self.wake_at(from);
             return false;
         }
-        let in_reach = |node: &NodeKey| self.cluster.nodes.status(node).0 != NodeStatus::Down;
-        self.sender_candidates().into_iter().filter(in_reach).min_by_key(|node| self.cluster.name_of(node))
-            == Some(self.cluster.me)
+        let in_reach = |node: &NodeKey| cluster.nodes.status(node).0 != NodeStatus::Down;
+        self.sender_candidates(cluster).into_iter().filter(in_reach).min_by_key(|node| cluster.name_of(node))
+            == Some(cluster.me)
     }
 
-    fn take_over(&mut self) -> Box<Sender> {
-        let progress = progress::newest(&self.cluster.sender_records()).map(|(_, it)| it.clone()).unwrap_or_default();
-        let (watch, runs) = (watch::Watch::new(self.cluster.now.mono), runs::Follower::default());
+    fn take_over(&mut self, cluster: &ClusterState, out: &mut Out) -> Box<Sender> {
+        let progress = progress::newest(&cluster.sender_records()).map(|(_, it)| it.clone()).unwrap_or_default();
+        let (watch, runs) = (watch::Watch::new(cluster.now.mono), runs::Follower::default());
         let mut sender = Box::new(Sender { progress, is_unpublished: true, watch, runs, outboxes: BTreeMap::new() });
-        self.merge_others(&mut sender);
+        self.merge_others(cluster, &mut sender);
         // What this node knows of failed runs may be older than what its predecessor knew.
-        self.checkup.hurry(self.cluster.now.mono + Duration::from_millis(1));
+        out.dirty.check_problems_by(cluster.now.mono + Duration::from_millis(1));
         sender
     }
 
-    fn merge_others(&self, sender: &mut Sender) {
-        for (node, other) in self.cluster.sender_records() {
+    fn merge_others(&self, cluster: &ClusterState, sender: &mut Sender) {
+        for (node, other) in cluster.sender_records() {
             sender.is_unpublished |= progress::merge(&mut sender.progress, &node, other);
         }
-        let is_target = |name: &ServiceName| self.notifications.targets.contains_key(name);
+        let is_target = |name: &ServiceName| self.targets.contains_key(name);
         sender.is_unpublished |= progress::keep_queues(&mut sender.progress, is_target);
         sender.outboxes.retain(|name, _| is_target(name));
     }
 
-    fn send_what_is_due(&mut self, sender: &mut Sender, has_lease: bool, out: &mut Out) {
-        self.notifications.due = None;
-        self.watch_problems(sender, has_lease);
-        self.follow_runs(sender, has_lease, out);
-        let deliveries = self.due_deliveries(sender, has_lease);
+    fn send_what_is_due(&mut self, cluster: &ClusterState, sender: &mut Sender, has_lease: bool, out: &mut Out) {
+        self.due = None;
+        self.watch_problems(cluster, sender, has_lease);
+        self.follow_runs(cluster, sender, has_lease, out);
+        let deliveries = self.due_deliveries(cluster, sender, has_lease);
         if std::mem::take(&mut sender.is_unpublished) {
             sender.progress.has_lease = has_lease;
             let clock = &mut sender.progress.clock;
-            clock.retain(|node, _| self.cluster.nodes.is_member(node));
-            *clock.entry(self.cluster.me).or_default() += 1;
-            self.publish(Subject::notifications(), Some(&sender.progress), out);
+            clock.retain(|node, _| cluster.nodes.is_member(node));
+            *clock.entry(cluster.me).or_default() += 1;
+            out.publish(cluster, Subject::notifications(), Some(&sender.progress));
         }
         deliveries.into_iter().for_each(|effect| out.act_when_durable(effect));
     }
 
     /// Withdraws this node's record once it is of no use: another sender has continued it, or no target is left.
-    fn withdraw_progress(&mut self, out: &mut Out) {
-        let records = self.cluster.sender_records();
-        let Some((_, own)) = records.iter().find(|(node, _)| *node == self.cluster.me) else { return };
+    fn withdraw_progress(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let records = cluster.sender_records();
+        let Some((_, own)) = records.iter().find(|(node, _)| *node == cluster.me) else { return };
         let is_continued =
-            records.iter().any(|(node, it)| *node != self.cluster.me && progress::includes(it, &self.cluster.me, own));
-        if is_continued || self.notifications.targets.is_empty() {
-            self.publish::<Progress>(Subject::notifications(), None, out);
+            records.iter().any(|(node, it)| *node != cluster.me && progress::includes(it, &cluster.me, own));
+        if is_continued || self.targets.is_empty() {
+            out.publish::<Progress>(cluster, Subject::notifications(), None);
         }
     }
 }

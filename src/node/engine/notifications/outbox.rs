@@ -8,10 +8,11 @@ use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 
 use super::topics::short;
 use super::{Known, Sender, digest, progress};
+use crate::ClusterState;
 use crate::data::secrets::Readability;
 use crate::effect::Effect;
+use crate::notifications::Notifications;
 use crate::settings::Setting;
-use crate::{ClusterState, Engine};
 
 /// How long a notice waits for others with the same cause.
 const GROUPED_WITHIN: Duration = Duration::from_millis(250);
@@ -95,19 +96,24 @@ impl Sender {
     }
 }
 
-impl Engine {
+impl Notifications {
     /// The attempts to start now.
-    pub(super) fn due_deliveries(&mut self, sender: &mut Sender, has_lease: bool) -> Vec<Effect> {
-        let names: Vec<ServiceName> = self.notifications.targets.keys().cloned().collect();
+    pub(super) fn due_deliveries(
+        &mut self,
+        cluster: &ClusterState,
+        sender: &mut Sender,
+        has_lease: bool,
+    ) -> Vec<Effect> {
+        let names: Vec<ServiceName> = self.targets.keys().cloned().collect();
         let mut effects = Vec::new();
         for name in names {
-            let id = self.notifications.deliveries + 1;
-            match self.next_delivery(sender, &name, id, has_lease) {
+            let id = self.deliveries + 1;
+            match self.next_delivery(cluster, sender, &name, id, has_lease) {
                 Ok(delivery) => {
-                    self.notifications.deliveries = id;
+                    self.deliveries = id;
                     effects.push(Effect::Notify { id, delivery: Box::new(delivery) });
                 }
-                Err(next) => next.into_iter().for_each(|at| self.notifications.wake_at(at)),
+                Err(next) => next.into_iter().for_each(|at| self.wake_at(at)),
             }
         }
         effects
@@ -116,12 +122,13 @@ impl Engine {
     /// The attempt to start now, or else when to look again.
     fn next_delivery(
         &self,
+        cluster: &ClusterState,
         sender: &mut Sender,
         name: &ServiceName,
         id: u64,
         has_lease: bool,
     ) -> Result<Delivery, Option<Mono>> {
-        let (now, known) = (self.cluster.now.mono, &self.notifications.targets[name]);
+        let (now, known) = (cluster.now.mono, &self.targets[name]);
         let outbox = sender.outboxes.entry(name.clone()).or_default();
         if outbox.running.is_some() {
             return Err(None);
@@ -140,7 +147,7 @@ impl Engine {
         };
         let running = Running { id, notices: notices.iter().map(Notice::id).collect(), omitted };
         let outbox = sender.outboxes.entry(name.clone()).or_default();
-        let Some(delivery) = self.cluster.delivery(name, known, notices, omitted) else {
+        let Some(delivery) = cluster.delivery(name, known, notices, omitted) else {
             let (is_problem, next) = (outbox.fail(now, None), outbox.not_before);
             if is_problem {
                 sender.set_error(name, Some("the sender cannot decrypt the target's URL".to_owned()));
@@ -152,14 +159,14 @@ impl Engine {
     }
 
     /// Applies the outcome of an attempt. If this node is no longer the sender, its successor repeats the message.
-    pub(crate) fn apply_notified(&mut self, id: u64, outcome: Result<(), DeliveryError>) {
-        let (now, all) = (self.cluster.now, &mut self.notifications);
-        all.look();
-        let Some(sender) = &mut all.sender else { return };
+    pub(crate) fn apply_notified(&mut self, cluster: &ClusterState, id: u64, outcome: Result<(), DeliveryError>) {
+        let now = cluster.now;
+        self.mark_dirty();
+        let Some(sender) = &mut self.sender else { return };
         let mut outboxes = sender.outboxes.iter_mut();
         let found = outboxes.find_map(|(name, it)| Some((name.clone(), it.running.take_if(|it| it.id == id)?, it)));
         let Some((name, running, outbox)) = found else { return };
-        let every = all.targets.get(&name).and_then(|known| known.target.every_seconds).map(Duration::from_secs);
+        let every = self.targets.get(&name).and_then(|known| known.target.every_seconds).map(Duration::from_secs);
         match outcome {
             Ok(()) => {
                 (outbox.failures, outbox.not_before) = (0, now.mono + every.unwrap_or_default());

@@ -10,10 +10,13 @@ use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target}
 use narun_ledger_core::survey::Survey;
 
 use super::SENDER;
-use crate::Engine;
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::data::secrets::delete_secret;
+use crate::data::secrets::put_secret;
 use crate::effect::Response;
 use crate::input::SealedSecret;
+use crate::notifications::Notifications;
 use crate::out::Out;
 use crate::requests::Answer;
 
@@ -75,35 +78,33 @@ fn check(target: &Target) -> Result<(), Refusal> {
     }
 }
 
-impl Engine {
-    /// Refuses a service with the name of the sender's lease.
-    pub(crate) fn check_not_sender(&self, name: &ServiceName) -> Result<(), Refusal> {
-        match name.as_str() == SENDER && !self.notifications.targets.is_empty() {
-            true => Err(invalid(format!("the name `{SENDER}` is reserved"))),
-            false => Ok(()),
-        }
-    }
-
-    pub(crate) fn notify_request(&mut self, request: Request, out: &mut Out) -> Answer {
+impl Notifications {
+    pub(crate) fn notify_request(&mut self, cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
         match request {
             Request::Put { name, target, mut sealed, may_replace } => {
-                self.check_target(&name, &target, may_replace)?;
+                self.check_target(cluster, &name, &target, may_replace)?;
                 sealed.new.description = Some(target.to_description());
-                self.put_secret(*sealed, out)
+                put_secret(cluster, *sealed, out)
             }
-            Request::Delete(name) => self.delete_secret(&Request::secret_of(&name), true, &Survey::default(), out),
-            Request::Test(name) => self.test_message(&name),
+            Request::Delete(name) => delete_secret(cluster, &Request::secret_of(&name), true, &Survey::default(), out),
+            Request::Test(name) => self.test_message(cluster, &name, out),
         }
     }
 
-    fn check_target(&self, name: &ServiceName, target: &Target, may_replace: bool) -> Result<(), Refusal> {
+    fn check_target(
+        &self,
+        cluster: &ClusterState,
+        name: &ServiceName,
+        target: &Target,
+        may_replace: bool,
+    ) -> Result<(), Refusal> {
         check(target)?;
-        self.cluster.all_know("notifications", Feature::Notifications)?;
-        if self.cluster.services.iter().any(|service| service.name.as_str() == SENDER) {
+        cluster.all_know("notifications", Feature::Notifications)?;
+        if cluster.services.iter().any(|service| service.name.as_str() == SENDER) {
             let text = format!("notifications need the name `{SENDER}`, which a service has");
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("deploy the service under another name"));
         }
-        let targets = &self.notifications.targets;
+        let targets = &self.targets;
         match targets.contains_key(name) {
             true if !may_replace => Err(invalid(format!("the target `{name}` already exists"))
                 .hint("use `--replace` to replace it, or choose another name")),
@@ -114,25 +115,35 @@ impl Engine {
         }
     }
 
-    fn test_message(&mut self, name: &ServiceName) -> Answer {
+    fn test_message(&mut self, cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Answer {
         let notice = Notice {
-            incident: self.rng.random(),
+            incident: out.rng.random(),
             state: State::Occurred,
             about: About { kind: Kind::Cluster, code: "test".to_owned(), names: vec![name.to_string()] },
             message: "this is a test message".to_owned(),
             hint: String::new(),
-            at: self.cluster.now.wall,
+            at: cluster.now.wall,
         };
-        let Some(known) = self.notifications.targets.get(name) else {
+        let Some(known) = self.targets.get(name) else {
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no notification target `{name}`"))
                 .hint("`narun notify list` shows all targets"));
         };
-        match self.cluster.delivery(name, known, vec![notice], 0) {
+        match cluster.delivery(name, known, vec![notice], 0) {
             Some(delivery) => Ok(Response::TestMessage(Box::new(delivery))),
             None => {
                 Err(Refusal::new(RefusalCode::Unavailable, format!("this node cannot decrypt the URL of `{name}`"))
                     .hint("use a node that runs services"))
             }
+        }
+    }
+}
+
+impl ClusterState {
+    /// Refuses a service with the name of the sender's lease.
+    pub(crate) fn check_not_sender(&self, name: &ServiceName) -> Result<(), Refusal> {
+        match name.as_str() == SENDER && self.secrets.internal(AREA).next().is_some() {
+            true => Err(invalid(format!("the name `{SENDER}` is reserved"))),
+            false => Ok(()),
         }
     }
 }

@@ -185,7 +185,7 @@ fn an_idle_sender_publishes_nothing_and_the_last_target_takes_the_record_with_it
     world.solo.node.request(input::Request::Notify(Box::new(Request::Delete(name("ops"))))).unwrap();
     world.wait(1);
     let engine = &world.solo.node.engine;
-    assert!(engine.cluster.sender_records().is_empty() && engine.notifications.next_deadline().is_none());
+    assert!(engine.cluster.sender_records().is_empty() && engine.components.notifications.due.is_none());
     assert!(world.solo.wants.leases.is_empty());
 }
 

@@ -7,7 +7,8 @@ use narun_core::time::Wall;
 use narun_crdt::notification::Target;
 
 use super::{Notifications, progress};
-use crate::Engine;
+use crate::ClusterState;
+use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -35,17 +36,13 @@ impl Notifications {
     pub(crate) fn view(&self) -> Arc<NotificationsView> {
         self.view.clone()
     }
-
-    pub(crate) fn problems(&self) -> &[Problem] {
-        &self.problems
-    }
 }
 
-impl Engine {
-    pub(super) fn show_notifications(&mut self) {
-        let records = self.cluster.sender_records();
-        let newest = progress::newest(&records).filter(|_| !self.notifications.targets.is_empty());
-        let targets = self.notifications.targets.iter().map(|(name, known)| {
+impl Notifications {
+    pub(super) fn update_view(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let records = cluster.sender_records();
+        let newest = progress::newest(&records).filter(|_| !self.targets.is_empty());
+        let targets = self.targets.iter().map(|(name, known)| {
             let queue = newest.and_then(|(_, progress)| progress.queues.get(name));
             TargetView {
                 name: name.clone(),
@@ -56,9 +53,9 @@ impl Engine {
                 error: queue.and_then(|queue| queue.error.clone()),
             }
         });
-        let sender = newest.and_then(|(node, _)| self.cluster.name_of(node)).cloned();
+        let sender = newest.and_then(|(node, _)| cluster.name_of(node)).cloned();
         let view = NotificationsView { targets: targets.collect(), sender };
-        if view == *self.notifications.view {
+        if view == *self.view {
             return;
         }
         let problems = view.targets.iter().filter_map(|TargetView { name, error, .. }| {
@@ -69,10 +66,10 @@ impl Engine {
                 hint: format!("narun keeps the messages and retries; `narun notify test {name}` tries now"),
             })
         });
-        (self.notifications.problems, self.notifications.view) = (problems.collect(), Arc::new(view));
-        self.dirty.problems = true;
-        self.update_view();
+        (self.problems, self.view) = (problems.collect(), Arc::new(view));
+        out.dirty.problems = true;
+
         // The other targets are notified of a failing one.
-        self.notifications.wake_at(self.cluster.now.mono + std::time::Duration::from_millis(1));
+        self.wake_at(cluster.now.mono + std::time::Duration::from_millis(1));
     }
 }

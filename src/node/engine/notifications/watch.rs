@@ -17,8 +17,9 @@ use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
 
 use super::topics::{INSTANCES_FAILING, Topic, summary, topics};
 use super::{Sender, digest, progress};
+use crate::ClusterState;
+use crate::notifications::Notifications;
 use crate::view::Problem;
-use crate::{ClusterState, Engine};
 
 /// How long a problem must last before it is reported. Instances wait briefly during every deploy.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
@@ -83,9 +84,9 @@ fn length(span: Duration) -> String {
     }
 }
 
-impl Engine {
-    pub(super) fn watch_problems(&mut self, sender: &mut Sender, has_lease: bool) {
-        let (now, view, watch) = (self.cluster.now.mono, self.view(), &mut sender.watch);
+impl Notifications {
+    pub(super) fn watch_problems(&mut self, cluster: &ClusterState, sender: &mut Sender, has_lease: bool) {
+        let (now, view, watch) = (cluster.now.mono, cluster.view(), &mut sender.watch);
         if watch.is_outdated(&view.problems, has_lease) {
             watch.current = topics(&view, has_lease);
             watch.source = Some((view.problems.clone(), has_lease));
@@ -93,7 +94,7 @@ impl Engine {
         for (key, open) in &sender.progress.open {
             // A new sender needs a moment to find what its predecessor knew.
             let last = if open.absent_since.is_some() { now } else { now.max(watch.began + QUIET) };
-            let absent_before = open.absent_since.map_or(Duration::ZERO, |at| self.cluster.now.wall.since(at));
+            let absent_before = open.absent_since.map_or(Duration::ZERO, |at| cluster.now.wall.since(at));
             let quiet = quiet_of(&open.about.code);
             watch.seen.entry(*key).or_insert(Seen { first: now, last, absent_before, quiet, is_present: false });
         }
@@ -108,8 +109,7 @@ impl Engine {
             });
         }
         for (key, seen) in &mut watch.seen {
-            let is_unknown =
-                sender.progress.open.get(key).is_some_and(|open| self.cluster.is_out_of_sight(open, has_lease));
+            let is_unknown = sender.progress.open.get(key).is_some_and(|open| cluster.is_out_of_sight(open, has_lease));
             let is_present = is_unknown || watch.current.contains_key(key);
             if std::mem::replace(&mut seen.is_present, is_present) || is_present {
                 (seen.last, seen.absent_before) = (now, Duration::ZERO);
@@ -121,29 +121,29 @@ impl Engine {
         for (key, seen) in sender.watch.seen.clone() {
             let next = match (sender.progress.open.contains_key(&key), seen.is_present) {
                 (true, true) => None,
-                (false, true) => self.start_if_lasting(sender, key, seen),
-                (_, false) => self.end_if_quiet(sender, key, seen),
+                (false, true) => self.start_if_lasting(cluster, sender, key, seen),
+                (_, false) => self.end_if_quiet(cluster, sender, key, seen),
             };
-            next.into_iter().for_each(|at| self.notifications.wake_at(at));
+            next.into_iter().for_each(|at| self.wake_at(at));
         }
     }
 
     /// Returns when to look again.
-    fn start_if_lasting(&self, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+    fn start_if_lasting(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
         let Topic { about, message, hint, witness, more } = sender.watch.current.get(&key)?.clone();
         let due = seen.first + if about.kind == Kind::Rollback { Duration::ZERO } else { STARTED_AFTER };
-        if due > self.cluster.now.mono {
+        if due > cluster.now.mono {
             return Some(due);
         }
         if sender.progress.open.len() >= OPEN_MAX {
-            return Some(self.cluster.now.mono + QUIET);
+            return Some(cluster.now.mono + QUIET);
         }
-        let wall = self.cluster.now.wall;
+        let wall = cluster.now.wall;
         let before = sender.progress.closed.iter().rfind(|closed| closed.topic == key);
         let relapses = before.filter(|it| wall.since(it.at) < RELAPSE_WITHIN).map_or(0, |it| it.relapses + 1);
         // Senders with the same history derive the same number. The day keeps it unique if the history is lost.
         let history = before.map_or(sender.progress.forgotten, |closed| closed.incident);
-        let cluster = self.cluster.config.founding.cluster();
+        let cluster = cluster.config.founding.cluster();
         let incident =
             digest(&[&cluster.0, &key.to_be_bytes(), &history.to_be_bytes(), &(wall.0 / DAY_MS).to_be_bytes()]);
         let open = Open {
@@ -159,18 +159,18 @@ impl Engine {
         sender.progress.open.insert(key, open);
         let state = if about.kind == Kind::Rollback { State::Occurred } else { State::Started };
         let message = if more == 0 { message } else { format!("{message} (and {more} more)") };
-        sender.tell(&self.notifications.targets, Notice { incident, state, about, message, hint, at: wall }, |_| true);
+        sender.tell(&self.targets, Notice { incident, state, about, message, hint, at: wall }, |_| true);
         None
     }
 
     /// Returns when to look again.
-    fn end_if_quiet(&self, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+    fn end_if_quiet(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
         let quiet = sender.progress.open.get(&key).map_or(seen.quiet, |open| {
-            let is_deleted = self.view().service(open.about.name()).is_none();
+            let is_deleted = cluster.view().service(open.about.name()).is_none();
             let quiet = if is_deleted { QUIET } else { seen.quiet };
             quiet.saturating_mul(2_u32.saturating_pow(open.relapses)).min(RELAPSE_WITHIN)
         });
-        let now = self.cluster.now.mono;
+        let now = cluster.now.mono;
         let due = (seen.last + quiet.saturating_sub(seen.absent_before)).max(sender.watch.began + QUIET);
         let absent = now.since(seen.last) + seen.absent_before;
         if due > now {
@@ -180,20 +180,20 @@ impl Engine {
                     return Some(due.min(seen.last + QUIET));
                 }
                 let absent_ms = u64::try_from(absent.as_millis()).unwrap_or(u64::MAX);
-                open.absent_since = Some(Wall(self.cluster.now.wall.0.saturating_sub(absent_ms)));
+                open.absent_since = Some(Wall(cluster.now.wall.0.saturating_sub(absent_ms)));
                 sender.is_unpublished = true;
             }
             return Some(due);
         }
         sender.watch.seen.remove(&key);
         let Open { incident, about, since, relapses, summary, .. } = sender.progress.open.remove(&key)?;
-        let at = self.cluster.now.wall;
+        let at = cluster.now.wall;
         progress::close(&mut sender.progress, Closed { topic: key, incident, at, relapses });
         let lasted = at.since(since).saturating_sub(absent).max(STARTED_AFTER);
         let message = format!("`{}` has ended after {} (was: {summary})", about.code, length(lasted));
         let has_end = about.kind != Kind::Rollback;
         let notice = Notice { incident, state: State::Resolved, about, message, hint: String::new(), at };
-        sender.tell(&self.notifications.targets, notice, |_| has_end);
+        sender.tell(&self.targets, notice, |_| has_end);
         None
     }
 }

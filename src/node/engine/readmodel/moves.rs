@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_spec::{Place, Placement};
 
+use crate::ClusterState;
 use crate::services::Service;
 use crate::services::eligibility::{Fit, Obstacle};
 use crate::services::placement::Drain;
 use crate::services::reservations::{Mebibytes, memory_of};
 use crate::view::{DrainView, InstanceState, InstanceView, LeftView, NodeStatus};
-use crate::{ClusterState, Engine};
 
 const BEING_STOPPED: &str = "it is being stopped";
 
@@ -58,10 +58,10 @@ impl Why {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// A node's drain progress, and the instances that remain on it.
     pub(super) fn drain_view(&self, key: &NodeKey, instances: &[InstanceView]) -> Option<DrainView> {
-        let drained = self.cluster.node_settings.drained(key)?;
+        let drained = self.node_settings.drained(key)?;
         // These states have no process on the node.
         let nothing = [InstanceState::Pending, InstanceState::Stopped, InstanceState::Finished];
         let reported = |one: &&InstanceView| !nothing.contains(&one.state);
@@ -77,7 +77,7 @@ impl Engine {
     /// service is not missing it.
     fn why_left(&self, one: &InstanceView, instances: &[InstanceView]) -> Option<String> {
         let is_down = one.node_status == NodeStatus::Down;
-        let Some(service) = self.cluster.services.get(&one.service).filter(|service| service.wants_instances()) else {
+        let Some(service) = self.services.get(&one.service).filter(|service| service.wants_instances()) else {
             return (!is_down).then(|| BEING_STOPPED.to_owned());
         };
         if !service.is_movable() {
@@ -87,7 +87,7 @@ impl Engine {
             };
             return (!is_down).then(|| why.to_owned());
         }
-        let assignments = self.cluster.assignments.get(&one.service);
+        let assignments = self.assignments.get(&one.service);
         let assignment = assignments.into_iter().flatten().find(|assignment| assignment.index == one.index);
         match assignment.and_then(|assignment| assignment.node) {
             None => (!is_down).then(|| BEING_STOPPED.to_owned()),
@@ -100,7 +100,7 @@ impl Engine {
                     .find(|other| (&other.service, other.index, other.node_key) == (&one.service, one.index, node));
                 match there {
                     Some(there) if there.ready && there.current => (!is_down).then(|| BEING_STOPPED.to_owned()),
-                    _ => Some(self.cluster.replacement(&node, there)),
+                    _ => Some(self.replacement(&node, there)),
                 }
             }
         }
@@ -108,13 +108,13 @@ impl Engine {
 
     /// Whether a singleton that no node reports has a node that can run it.
     pub(super) fn is_between_holders(&self, service: &Service) -> bool {
-        let mut members = self.cluster.nodes.members().keys();
+        let mut members = self.nodes.members().keys();
         service.current.spec.singleton && members.any(|node| self.why_not(service, node).is_empty())
     }
 
     /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
     pub(crate) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
-        let nodes: Vec<&NodeKey> = self.cluster.nodes.members().keys().filter(|node| Some(*node) != but).collect();
+        let nodes: Vec<&NodeKey> = self.nodes.members().keys().filter(|node| Some(*node) != but).collect();
         if nodes.is_empty() {
             return "there is no other node".to_owned();
         }
@@ -127,7 +127,7 @@ impl Engine {
         let told: Vec<String> = reasons.iter().map(|(why, count)| why.of(*count)).collect();
         if told.is_empty() {
             return match &service.current.spec.placement {
-                Placement::Named(places) if !places.iter().any(|place| self.cluster.is_member_place(&place.node)) => {
+                Placement::Named(places) if !places.iter().any(|place| self.is_member_place(&place.node)) => {
                     "no node that it names is a member".to_owned()
                 }
                 _ => "not all nodes have been seen yet".to_owned(),
@@ -140,14 +140,14 @@ impl Engine {
 
     /// Which members lack the program of a service that is to run on all of them.
     pub(super) fn missing_program(&self, name: &ServiceName) -> Option<String> {
-        let program = self.cluster.programs.named().get(name)?;
-        let service = self.cluster.services.get(name).filter(|service| service.wants_instances())?;
+        let program = self.programs.named().get(name)?;
+        let service = self.services.get(name).filter(|service| service.wants_instances())?;
         let lacks = |node: &NodeKey| match self.fit(service, node) {
             Fit::Unfit(obstacles) => obstacles.iter().all(|obstacle| matches!(obstacle, Obstacle::NoProgram(_))),
             _ => false,
         };
         let is_for_all = matches!(service.current.spec.placement, Placement::EachNode { .. });
-        let members = self.cluster.nodes.members().iter().filter(|(key, _)| is_for_all && lacks(key));
+        let members = self.nodes.members().iter().filter(|(key, _)| is_for_all && lacks(key));
         let mut names: Vec<String> = members.map(|(_, member)| format!("`{}`", member.name)).collect();
         names.sort();
         let does = if names.len() == 1 { "does" } else { "do" };
@@ -158,25 +158,24 @@ impl Engine {
     /// then its rollout is incomplete.
     pub(crate) fn awaits_word_on_program(&self, service: &Service) -> bool {
         let is_for_all = matches!(service.current.spec.placement, Placement::EachNode { .. });
-        let may_say =
-            |node: &NodeKey| matches!(self.cluster.nodes.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
+        let may_say = |node: &NodeKey| matches!(self.nodes.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
         is_for_all
             && service.wants_instances()
-            && self.cluster.programs.named().contains_key(&service.name)
-            && self.cluster.nodes.members().keys().any(|node| may_say(node) && self.fit(service, node) == Fit::Unknown)
+            && self.programs.named().contains_key(&service.name)
+            && self.nodes.members().keys().any(|node| may_say(node) && self.fit(service, node) == Fit::Unknown)
     }
 
     fn why_not(&self, service: &Service, node: &NodeKey) -> Vec<Why> {
-        match self.cluster.nodes.status(node).0 {
+        match self.nodes.status(node).0 {
             NodeStatus::Down => return vec![Why::Down],
             NodeStatus::Unknown => return vec![Why::NotHeardOf],
             NodeStatus::Alive | NodeStatus::Suspect => {}
         }
-        if self.cluster.drain_of(node) != Drain::No {
+        if self.drain_of(node) != Drain::No {
             return vec![Why::Drained];
         }
         match self.fit(service, node) {
-            Fit::Fits if self.cluster.is_left_to_majority(&service.name) => {
+            Fit::Fits if self.is_left_to_majority(&service.name) => {
                 vec![Why::Full(memory_of(&service.current.spec))]
             }
             Fit::Fits => Vec::new(),
@@ -184,9 +183,7 @@ impl Engine {
             Fit::Unfit(obstacles) => obstacles.into_iter().map(Why::Obstacle).collect(),
         }
     }
-}
 
-impl ClusterState {
     fn replacement(&self, node: &NodeKey, there: Option<&InstanceView>) -> String {
         let name = self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
         let state = there.map_or(InstanceState::Pending, |there| there.state);

@@ -283,13 +283,13 @@ impl Engine {
             _ => None,
         };
         match overdue.unwrap_or(event) {
-            ProcessEvent::KeeperSilent(is_silent) => self.set_keeper_silent(is_silent),
+            ProcessEvent::KeeperSilent(is_silent) => self.cluster.runs.set_keeper_silent(is_silent, &mut self.dirty),
             ProcessEvent::Holding(kept) => {
                 let (attempts, rest): (Vec<Kept>, Vec<Kept>) =
                     kept.into_iter().partition(|kept| kept.plan.is_ledger_run);
                 runs.attempts.take_over(now.mono, &attempts);
                 for kept in rest.iter().filter(|kept| kept.plan.lease_until.is_some() && kept.ended.is_none()) {
-                    self.singletons.found(kept.plan.run);
+                    self.components.singletons.found(kept.plan.run);
                     out.act(Effect::Kill { run: kept.plan.run });
                 }
                 let is_built =
@@ -316,7 +316,7 @@ impl Engine {
                 return Some(ProcessEvent::Holding(rest));
             }
             ProcessEvent::KeeperLost => {
-                self.singletons.lost();
+                self.components.singletons.lost();
                 runs.attempts = Attempts::default();
                 runs.runner.keeper_lost(now);
                 runs.own.all_ended(&runs.runner);
@@ -334,7 +334,7 @@ impl Engine {
                 runs.own.started(&run, at);
                 // Jobs start by the thousand, and most have no volumes.
                 if runs.attempts.all[&run].job.as_ref().is_none_or(|job| job.spec.has_volumes()) {
-                    self.volumes.look();
+                    self.cluster.volumes.look();
                 }
             }
             ProcessEvent::LaunchFailed { run, error } if runs.attempts.set(run, Phase::Ended) => {
@@ -364,7 +364,7 @@ impl Engine {
                 | ProcessEvent::LaunchFailed { run, .. }
                 | ProcessEvent::Lost { run } = &other
                 {
-                    self.singletons.ended(run);
+                    self.components.singletons.ended(run);
                 }
                 return Some(other);
             }
@@ -377,7 +377,7 @@ impl Engine {
     fn store_result(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
         match self.cluster.runs.attempts.all.get(&attempt).and_then(|attempt| attempt.build_dir.clone()) {
             Some(folder) if ended.code == Some(0) => {
-                self.store_build(attempt, &folder, ended, out);
+                self.cluster.runs.store_build(attempt, &folder, ended, out);
                 true
             }
             Some(_) => false,
@@ -469,7 +469,7 @@ impl Engine {
             ));
         };
         if self.cluster.is_pre_deploy(&name, id, run) {
-            match self.pre_deploy_permit(&id.service, run, until) {
+            match self.cluster.pre_deploy_permit(&id.service, run, until) {
                 permits::Permit::Run => {}
                 permits::Permit::Wait => return Verdict::Wait,
                 permits::Permit::Skip(why) => return Verdict::Skip(why),
@@ -486,7 +486,7 @@ impl Engine {
             };
         }
         // A waiting attempt would keep the volumes in use.
-        if let Some(hold) = self.schedule_hold(id) {
+        if let Some(hold) = self.cluster.schedule_hold(id) {
             return Verdict::Fail(hold.to_string());
         }
         if rev.spec.mode != RunMode::Service
@@ -499,7 +499,7 @@ impl Engine {
             let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
         }
-        if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
+        if self.components.leftovers.is_removing(&id.service) || self.cluster.volumes.is_removing(&id.service) {
             let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
         }

@@ -9,9 +9,9 @@ use narun_core::release::{BUILD_CACHE, Blob};
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::recipe::Report;
 
-use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::runs::Runs;
 
 /// The variables that name the cache or a directory in it. pip and Go follow `XDG_CACHE_HOME`.
 const CACHE_VARIABLES: [(&str, &str); 3] =
@@ -39,17 +39,17 @@ pub(super) fn prepare(plan: &mut LaunchPlan, spec: &ServiceSpec, layout: &Layout
     }
 }
 
-impl Engine {
+impl Runs {
     /// Starts storing the result of a successful build. Its exit is reported afterwards.
     pub(super) fn store_build(&mut self, attempt: RunId, folder: &Path, ended: &Ended, out: &mut Out) {
-        if self.cluster.runs.storing.insert(attempt, *ended).is_none() {
+        if self.storing.insert(attempt, *ended).is_none() {
             out.act(Effect::StoreBuild(attempt, folder.to_owned()));
         }
     }
 
     /// Handles the result of storing a build. The job fails if that failed.
     pub(crate) fn build_stored(&mut self, attempt: RunId, stored: Result<Vec<Blob>, String>) {
-        let Some(ended) = self.cluster.runs.storing.remove(&attempt) else { return };
+        let Some(ended) = self.storing.remove(&attempt) else { return };
         let (code, report) = match stored {
             Ok(built) => (ended.code, Report { built: Some(built), ..Report::default() }),
             Err(error) => (
@@ -57,7 +57,7 @@ impl Engine {
                 Report { built: Some(Vec::new()), error: Some(error), ..Report::default() },
             ),
         };
-        self.cluster.runs.runner.reported(attempt, report);
-        self.cluster.runs.runner.ended(attempt, &Ended { code, ..ended });
+        self.runner.reported(attempt, report);
+        self.runner.ended(attempt, &Ended { code, ..ended });
     }
 }

@@ -1,10 +1,12 @@
 //! What this node reports about its keeper, and about programs that the ledger does not show. Pure.
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::time::Mono;
 use narun_crdt::roster::HostProblem;
 
+use crate::runs::Runs;
 use crate::view::LeftoverRun;
-use crate::{ClusterState, Engine};
+use crate::{ClusterState, Dirty};
 
 /// The maximum number of runs in each list. The lists are part of the node's facts, which every member stores.
 const LISTED_MAX: usize = 16;
@@ -34,23 +36,21 @@ impl Health {
     }
 }
 
-impl Engine {
-    pub(super) fn set_keeper_silent(&mut self, is_silent: bool) {
-        self.cluster.runs.health.is_keeper_silent = is_silent;
-        self.cluster.runs.runner.set_keeper_silent(is_silent);
-        self.dirty.cluster = true;
+impl Runs {
+    pub(super) fn set_keeper_silent(&mut self, is_silent: bool, dirty: &mut Dirty) {
+        self.health.is_keeper_silent = is_silent;
+        self.runner.set_keeper_silent(is_silent);
+        dirty.cluster = true;
     }
 
     /// Updates the lists of runs in this node's facts. Returns whether they have changed.
-    pub(crate) fn look_at_attempts(&mut self) -> bool {
-        let runs = &mut self.cluster.runs;
+    pub(crate) fn update_health(&mut self, now: Mono, is_caught_up: bool) -> bool {
         // Until this node has caught up, any schedule could seem to be deleted.
-        let leftovers = runs.runner.leftovers(&runs.specs).filter(|_| self.cluster.caught_up).take(LISTED_MAX);
+        let leftovers = self.runner.leftovers(&self.specs).filter(|_| is_caught_up).take(LISTED_MAX);
         let leftovers: Vec<_> = leftovers.map(|(name, run)| (name.clone(), run)).collect();
-        let stuck: Vec<_> = runs.attempts.stuck(self.cluster.now.mono).take(LISTED_MAX).cloned().collect();
-        let is_changed = leftovers != runs.health.leftovers || stuck != runs.health.stuck;
-        (runs.health.leftovers, runs.health.stuck) = (leftovers, stuck);
-        self.dirty.cluster |= is_changed;
+        let stuck: Vec<_> = self.attempts.stuck(now).take(LISTED_MAX).cloned().collect();
+        let is_changed = leftovers != self.health.leftovers || stuck != self.health.stuck;
+        (self.health.leftovers, self.health.stuck) = (leftovers, stuck);
         is_changed
     }
 }

@@ -18,6 +18,7 @@ use narun_spec::workflow::recipe::Recipe;
 
 use super::steps::Told;
 use crate::compat::Feature;
+use crate::data::secrets::ask_for_secret;
 use crate::out::Out;
 use crate::services::eligibility::{Ineligible, Obstacle};
 use crate::services::placement::Drain;
@@ -75,57 +76,13 @@ impl Engine {
         for (class, known) in &self.cluster.runs.jobs.classes {
             let sample = known.sample.as_ref().filter(|_| known.is_pinned || !is_drained);
             let sample = sample.filter(|sample| !self.cluster.host.is_disk_full || is_for_one_node(sample));
-            match sample.map(|sample| self.can_run(sample)) {
+            match sample.map(|sample| self.cluster.can_run(sample)) {
                 Some(Some(true)) => offer.able.push(*class),
                 Some(None) => {}
                 Some(Some(false)) | None => offer.unable.push(*class),
             }
         }
         self.cluster.runs.runner.set_offer(Some(offer));
-    }
-
-    /// Whether this node can run jobs of a class. `None` if that is not known yet.
-    fn can_run(&self, sample: &Service) -> Option<bool> {
-        let Some(member) = self.cluster.nodes.members().get(&self.cluster.me) else { return Some(false) };
-        let program = programs::of_host(&sample.current.spec, &sample.current.revision.images);
-        if program.is_some_and(|program| self.cluster.programs.has(program).is_none()) {
-            return None;
-        }
-        match self.ineligible(sample, &self.cluster.me, member) {
-            // A drain is independent of the class.
-            None | Some(Ineligible::Drained) => Some(true),
-            Some(Ineligible::Untold) => None,
-            // The facts lag behind the lookup, so use the lookup's result.
-            Some(Ineligible::Unfit(obstacles)) if matches!(obstacles[..], [Obstacle::NoProgram(_)]) => {
-                program.and_then(|program| self.cluster.programs.has(program))
-            }
-            Some(_) => Some(false),
-        }
-    }
-
-    /// Explains why no node can run a job. `None` if some node can.
-    pub(crate) fn why_waits(&self, body: &JobBody) -> Option<String> {
-        let rev = self.cluster.rev_of_job(body)?;
-        let sample = Service { name: rev.spec.name.clone(), current: rev, history: Vec::new(), outlived: None };
-        let can = |node: &NodeKey| {
-            let is_here = matches!(self.cluster.nodes.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
-            is_here
-                && (is_for_one_node(&sample)
-                    || !self.cluster.reports.facts(node).is_some_and(|facts| facts.is_disk_full))
-                && self
-                    .cluster
-                    .nodes
-                    .members()
-                    .get(node)
-                    .is_some_and(|member| self.ineligible(&sample, node, member).is_none())
-        };
-        let can_some = self.cluster.nodes.members().keys().any(can);
-        let is_full = |node: &&NodeKey| self.cluster.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
-        let full = self.eligible(&sample).iter().filter(is_full).count();
-        (!can_some).then(|| match full {
-            0 => self.obstacles(&sample, None),
-            _ => "the disks of the nodes that can run it are full".to_owned(),
-        })
     }
 
     fn judge_class(&mut self, &ClassSample { class, ref body, is_pinned }: &ClassSample) {
@@ -164,7 +121,7 @@ impl Engine {
             return self.cluster.runs.runner.failed_to_start(now, attempt, error);
         };
         self.cluster.trace_job(&mut rev, &job.new);
-        self.leftovers.began_job();
+        self.components.leftovers.began_job();
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
         let deploys = Recipe::of_args(&rev.spec.args).is_some_and(|recipe| recipe.authority().is_some());
         let secret = (deploys && job.new.like.is_none()).then(|| self.rng.random());
@@ -194,12 +151,50 @@ impl Engine {
         let missing: BTreeSet<_> = missing.collect();
         for name in missing {
             // A refusal shows up as the reason why the job is waiting.
-            let _ = self.ask_for_secret(&name, out);
+            let _ = ask_for_secret(&self.cluster, &name, out);
         }
     }
 }
 
 impl ClusterState {
+    /// Whether this node can run jobs of a class. `None` if that is not known yet.
+    fn can_run(&self, sample: &Service) -> Option<bool> {
+        let Some(member) = self.nodes.members().get(&self.me) else { return Some(false) };
+        let program = programs::of_host(&sample.current.spec, &sample.current.revision.images);
+        if program.is_some_and(|program| self.programs.has(program).is_none()) {
+            return None;
+        }
+        match self.ineligible(sample, &self.me, member) {
+            // A drain is independent of the class.
+            None | Some(Ineligible::Drained) => Some(true),
+            Some(Ineligible::Untold) => None,
+            // The facts lag behind the lookup, so use the lookup's result.
+            Some(Ineligible::Unfit(obstacles)) if matches!(obstacles[..], [Obstacle::NoProgram(_)]) => {
+                program.and_then(|program| self.programs.has(program))
+            }
+            Some(_) => Some(false),
+        }
+    }
+
+    /// Explains why no node can run a job. `None` if some node can.
+    pub(crate) fn why_waits(&self, body: &JobBody) -> Option<String> {
+        let rev = self.rev_of_job(body)?;
+        let sample = Service { name: rev.spec.name.clone(), current: rev, history: Vec::new(), outlived: None };
+        let can = |node: &NodeKey| {
+            let is_here = matches!(self.nodes.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
+            is_here
+                && (is_for_one_node(&sample) || !self.reports.facts(node).is_some_and(|facts| facts.is_disk_full))
+                && self.nodes.members().get(node).is_some_and(|member| self.ineligible(&sample, node, member).is_none())
+        };
+        let can_some = self.nodes.members().keys().any(can);
+        let is_full = |node: &&NodeKey| self.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
+        let full = self.eligible(&sample).iter().filter(is_full).count();
+        (!can_some).then(|| match full {
+            0 => self.obstacles(&sample, None),
+            _ => "the disks of the nodes that can run it are full".to_owned(),
+        })
+    }
+
     /// Decodes a job's revision.
     pub(crate) fn rev_of_job(&self, body: &JobBody) -> Option<Rev> {
         let revision = minicbor::decode::<Revision>(&body.0).ok()?;

@@ -22,6 +22,7 @@ use crate::certificates::ISSUER;
 use crate::cluster::Availability;
 use crate::compat::Feature;
 use crate::effect::Effect;
+use crate::notifications::sender_lease;
 use crate::out::Out;
 use crate::services::Service;
 use crate::services::placement::Drain;
@@ -139,10 +140,10 @@ impl Engine {
     /// Recomputes the leases of one service.
     pub(crate) fn settle_leases(&mut self, name: &ServiceName) {
         let wanted = match self.cluster.services.get(name) {
-            Some(service) => self.leases_of(service),
+            Some(service) => self.cluster.leases_of(service),
             None if name.as_str() == ISSUER => self.issuer_leases(name),
             None if name.as_str() == crate::notifications::SENDER => {
-                self.cluster.reserved_leases(name, self.sender_candidates())
+                self.cluster.reserved_leases(name, self.components.notifications.sender_candidates(&self.cluster))
             }
             // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.cluster.services.unreadable().contains(name) => {
@@ -159,49 +160,9 @@ impl Engine {
         self.cluster.runs.suspend(name, is_suspended || is_withheld);
     }
 
-    fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
-        let (mut earlier, scoped_since) = (service.timetables(), service.scoped_since());
-        let current = earlier.pop().map(|current| (current.at, WantedSlots::By(current.timetable)));
-        let (since, slots) = current.unwrap_or((scoped_since, WantedSlots::None));
-        let wanted = |nodes| Wanted { nodes, since, slots: slots.clone(), scoped_since, earlier: earlier.clone() };
-        let RunMode::Cron(cron) = &service.current.spec.mode else {
-            let spec = &service.current.spec;
-            let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
-            let pre_deploy = CronKey { is_workflow: false, name: service.name.clone(), node: None };
-            let pre_deploy = (!spec.pre_deploy.is_empty()).then_some(LeaseKey::Cron(pre_deploy));
-            let leases: Vec<LeaseKey> =
-                singleton.into_iter().chain(pre_deploy).filter(|_| service.wants_instances()).collect();
-            if leases.is_empty() {
-                return BTreeMap::new();
-            }
-            let nodes: Vec<NodeKey> = self.eligible(service).into_iter().take(NODES_MAX).collect();
-            return leases.into_iter().map(|lease| (lease, wanted(nodes.clone()))).collect();
-        };
-        let eligible = self.eligible(service);
-        let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
-        match cron.scope {
-            CronScope::Cluster => {
-                let nodes = eligible.into_iter().take(NODES_MAX).collect();
-                [(cron_job(None), wanted(nodes))].into()
-            }
-            CronScope::Node => eligible.into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
-        }
-    }
-
     /// The lease of the node that orders certificates, if there is work for it.
     fn issuer_leases(&self, name: &ServiceName) -> BTreeMap<LeaseKey, Wanted> {
-        self.cluster.reserved_leases(name, self.issuer_candidates())
-    }
-
-    /// The members that can run a service and accept work, the preferred lease holder first.
-    pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
-        let members = self.cluster.nodes.members().iter();
-        let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
-        // A singleton stays where it is: a move would stop it.
-        let is_schedule = matches!(service.current.spec.mode, RunMode::Cron(_));
-        let is_impaired = |facts: &Facts| facts.is_disk_full || facts.is_keeper_silent;
-        let is_avoided = |key: &NodeKey| is_schedule && self.cluster.reports.facts(key).is_some_and(is_impaired);
-        self.cluster.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
+        self.cluster.reserved_leases(name, self.components.certificates.issuer_candidates(&self.cluster))
     }
 
     /// Recomputes the lease of a workflow's schedule. Its holder only starts the runs, so any member will do.
@@ -234,8 +195,13 @@ impl Engine {
     /// Recomputes what the ledger's leader needs to know about the members, after they have changed.
     pub(crate) fn settle_member_leases(&mut self) {
         self.cluster.leases.members_changed = true;
-        self.members_changed_for_certificates();
-        self.members_changed_for_notifications();
+        let cluster = &mut self.cluster;
+        cluster.certificates.update_ingress(&cluster.nodes, &cluster.reports);
+        cluster.snapshots.retain_reports(&cluster.roster);
+        cluster.upgrades.retain_reports(&cluster.nodes);
+        self.components.certificates.mark_dirty();
+        self.components.notifications.mark_dirty();
+        self.settle_leases(&sender_lease());
         self.apply_settings();
         let supported = RULES.into_iter().find(|(_, feature)| self.cluster.all_support(*feature));
         let rules = supported.map_or(Rules::V0_12, |(rules, _)| rules);
@@ -272,7 +238,7 @@ impl Engine {
         if !std::mem::take(&mut self.cluster.leases.members_changed) && !is_due {
             return;
         }
-        let departing = self.departing();
+        let departing = self.cluster.departing();
         let known = |(node, _): (&NodeKey, _)| {
             let down_since = self.cluster.nodes.down_since(node);
             let is_dead = down_since.is_some_and(|since| now.since(since) >= DEAD_FOR);
@@ -297,6 +263,46 @@ impl Engine {
 }
 
 impl ClusterState {
+    fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
+        let (mut earlier, scoped_since) = (service.timetables(), service.scoped_since());
+        let current = earlier.pop().map(|current| (current.at, WantedSlots::By(current.timetable)));
+        let (since, slots) = current.unwrap_or((scoped_since, WantedSlots::None));
+        let wanted = |nodes| Wanted { nodes, since, slots: slots.clone(), scoped_since, earlier: earlier.clone() };
+        let RunMode::Cron(cron) = &service.current.spec.mode else {
+            let spec = &service.current.spec;
+            let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
+            let pre_deploy = CronKey { is_workflow: false, name: service.name.clone(), node: None };
+            let pre_deploy = (!spec.pre_deploy.is_empty()).then_some(LeaseKey::Cron(pre_deploy));
+            let leases: Vec<LeaseKey> =
+                singleton.into_iter().chain(pre_deploy).filter(|_| service.wants_instances()).collect();
+            if leases.is_empty() {
+                return BTreeMap::new();
+            }
+            let nodes: Vec<NodeKey> = self.eligible(service).into_iter().take(NODES_MAX).collect();
+            return leases.into_iter().map(|lease| (lease, wanted(nodes.clone()))).collect();
+        };
+        let eligible = self.eligible(service);
+        let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
+        match cron.scope {
+            CronScope::Cluster => {
+                let nodes = eligible.into_iter().take(NODES_MAX).collect();
+                [(cron_job(None), wanted(nodes))].into()
+            }
+            CronScope::Node => eligible.into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
+        }
+    }
+
+    /// The members that can run a service and accept work, the preferred lease holder first.
+    pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
+        let members = self.nodes.members().iter();
+        let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
+        // A singleton stays where it is: a move would stop it.
+        let is_schedule = matches!(service.current.spec.mode, RunMode::Cron(_));
+        let is_impaired = |facts: &Facts| facts.is_disk_full || facts.is_keeper_silent;
+        let is_avoided = |key: &NodeKey| is_schedule && self.reports.facts(key).is_some_and(is_impaired);
+        self.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
+    }
+
     /// The lease of a role that narun itself gives to one of these nodes.
     fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
         let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));

@@ -21,7 +21,7 @@ mod prepared;
 mod prepared_tests;
 mod silence;
 mod steps;
-mod submission;
+pub(crate) mod submission;
 mod traceparent;
 
 #[cfg(test)]
@@ -293,9 +293,11 @@ impl Engine {
                 self.call_answered(call, answer, out);
             }
             LedgerEvent::Answered { id, answer } if PreDeploys::asks(id) => {
-                self.dirty.services.extend(self.pre_deploys.answered(self.cluster.now.mono, id, &answer));
+                self.dirty.services.extend(self.cluster.pre_deploys.answered(self.cluster.now.mono, id, &answer));
             }
-            LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
+            LedgerEvent::Answered { id: JOBS_QUESTION, answer } => {
+                self.components.leftovers.jobs_answered(&self.cluster, &answer, out)
+            }
             LedgerEvent::Answered { id, answer } => {
                 self.cluster.runs.firing.heard(self.cluster.now, &answer);
                 let (before, rules) = (self.cluster.runs.clock_ahead(), self.cluster.runs.runner.rules());
@@ -320,7 +322,7 @@ impl Engine {
     /// A node that cannot run anything must hold no lease, so its session expires if that persists. No new session
     /// starts while something runs under a lease of the previous one.
     pub(crate) fn may_ask_ledger(&self) -> bool {
-        self.cluster.instances.is_known() && !self.singletons.waits()
+        self.cluster.instances.is_known() && !self.components.singletons.waits()
     }
 
     /// Sends the requests and launches and stops the attempts that are due.
@@ -338,12 +340,13 @@ impl Engine {
         // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks.
         let is_needed = self.cluster.leases.is_next_in_line || self.cluster.runs.voters().contains(&self.cluster.me);
         self.cluster.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
-        self.kill_overdue_attempts(out);
+        self.cluster.runs.kill_overdue_attempts(self.cluster.now, out);
         for _ in 0..ROUNDS_MAX {
             let acts = self.cluster.runs.runner.settle(self.cluster.now, &self.cluster.runs.specs, &mut self.rng);
             for act in acts {
                 self.carry_out(act, out);
             }
+            self.apply_mutations(out);
             if !self.launch_waiting(out) {
                 break;
             }
@@ -354,7 +357,7 @@ impl Engine {
         }
         self.ask_for_secrets(out);
         // A stop without a grace period is due at once.
-        self.kill_overdue_attempts(out);
+        self.cluster.runs.kill_overdue_attempts(self.cluster.now, out);
     }
 
     /// Releases a lease.
@@ -380,7 +383,7 @@ impl Engine {
         match act {
             Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
             Act::Launch { cron_job, attempt, run, .. } if cron_job.is_workflow => {
-                self.start_slot(&cron_job.name, attempt, &run, out);
+                self.components.starts.start_slot(&self.cluster, &cron_job.name, attempt, &run, out);
             }
             Act::Launch { cron_job, attempt, run, timeout_seconds } => {
                 self.cluster.runs.own.begun(cron_job.name.clone(), attempt, &run);

@@ -120,7 +120,7 @@ impl Engine {
         };
         if !program.is_here(rev, resources)
             || self.cluster.apps.hold_of(Some(service), rev).is_some()
-            || self.leftovers.is_removing(&key.name)
+            || self.components.leftovers.is_removing(&key.name)
         {
             return None;
         }

@@ -171,7 +171,7 @@ impl Engine {
     pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
         match owner_of_dir(work_dir) {
             Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
-            Some(owner) if workflow_run_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
+            Some(owner) if workflow_run_digits(&owner).is_some() => self.components.leftovers.worked_in_workspace(),
             _ => {}
         }
     }

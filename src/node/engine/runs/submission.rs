@@ -13,75 +13,79 @@ use narun_ledger_core::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass
 use narun_ledger_core::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, QUEUE_DEFAULT, RunMode, ServiceSpec};
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
+use crate::out::Out;
 use crate::requests::{Answer, Draft};
 use crate::services::programs;
 
-impl Engine {
-    /// Validates a job and returns what the ledger needs to know about it.
-    pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
-        if self.handover.is_final(&self.cluster.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
-            let text = "this node is leaving the cluster and cannot store the job's files";
-            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("submit the job to another node"));
-        }
-        self.prepare_job(submission, false).map(|job| Response::JobPrepared(Box::new(job)))
+/// Validates a job and returns what the ledger needs to know about it.
+pub(crate) fn prepare_submission(cluster: &ClusterState, submission: Submission, out: &mut Out) -> Answer {
+    if cluster.departures.is_final(&cluster.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
+        let text = "this node is leaving the cluster and cannot store the job's files";
+        return Err(Refusal::new(RefusalCode::Unavailable, text).hint("submit the job to another node"));
     }
+    prepare_job(cluster, submission, false, out).map(|job| Response::JobPrepared(Box::new(job)))
+}
 
-    /// Validates a job. `is_stored` says that the cluster keeps its programs already, so this node need not have them.
-    pub(crate) fn prepare_job(&mut self, submission: Submission, is_stored: bool) -> Result<NewJob, Refusal> {
-        let Submission { mut spec, images, files: new } = submission;
-        self.cluster.all_know("jobs", Feature::Jobs)?;
-        let RunMode::Job(job) = spec.mode.clone() else {
-            let text = format!("`{}` is not a job", spec.name);
-            return Err(Refusal::new(RefusalCode::Invalid, text)
-                .hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
-        };
-        if spec.has_volumes() {
-            let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
-        }
-        let files = self.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
-        let blobs = blobs(&images, &files, self.cluster.me);
-        let class = class_of(&spec, &images);
-        let revision = self.cluster.revision(&spec, Draft::of_job(images, files), None);
-        let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
-        let limit =
-            |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
-        if body.0.len() > BODY_LEN_MAX {
-            return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
-        }
-        let blobs_max = if spec.container.image.is_some() { BLOBS_MAX } else { PLAIN_BLOBS_MAX };
-        if blobs.len() > blobs_max {
-            return limit(format!("the job has {} files; the limit is {blobs_max}", blobs.len()));
-        }
-        let id = RunId(self.rng.random());
-        Ok(NewJob {
-            id,
-            request: id.0,
-            queue: job.queue,
-            priority: i32::try_from(job.priority).unwrap_or(i32::MAX),
-            body,
-            class,
-            attempts_max: job.max_retries.saturating_add(1),
-            backoff_seconds: job.retry_backoff_seconds,
-            timeout_seconds: job.timeout_seconds,
-            on_node_loss: match job.on_node_loss {
-                LossPolicy::Fail => OnNodeLoss::Fail,
-                LossPolicy::Rerun => OnNodeLoss::Rerun,
-            },
-            blobs,
-            at: self.cluster.now.wall,
-            like: None,
-            owner: String::new(),
-            metadata: Default::default(),
-            step: None,
-            base: None,
-            submitter: None,
-        })
+/// Validates a job. `is_stored` says that the cluster keeps its programs already, so this node need not have them.
+pub(crate) fn prepare_job(
+    cluster: &ClusterState,
+    submission: Submission,
+    is_stored: bool,
+    out: &mut Out,
+) -> Result<NewJob, Refusal> {
+    let Submission { mut spec, images, files: new } = submission;
+    cluster.all_know("jobs", Feature::Jobs)?;
+    let RunMode::Job(job) = spec.mode.clone() else {
+        let text = format!("`{}` is not a job", spec.name);
+        return Err(Refusal::new(RefusalCode::Invalid, text)
+            .hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
+    };
+    if spec.has_volumes() {
+        let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
+        return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
     }
+    let files = cluster.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
+    let blobs = blobs(&images, &files, cluster.me);
+    let class = class_of(&spec, &images);
+    let revision = cluster.revision(&spec, Draft::of_job(images, files), None);
+    let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
+    let limit =
+        |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
+    if body.0.len() > BODY_LEN_MAX {
+        return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
+    }
+    let blobs_max = if spec.container.image.is_some() { BLOBS_MAX } else { PLAIN_BLOBS_MAX };
+    if blobs.len() > blobs_max {
+        return limit(format!("the job has {} files; the limit is {blobs_max}", blobs.len()));
+    }
+    let id = RunId(out.rng.random());
+    Ok(NewJob {
+        id,
+        request: id.0,
+        queue: job.queue,
+        priority: i32::try_from(job.priority).unwrap_or(i32::MAX),
+        body,
+        class,
+        attempts_max: job.max_retries.saturating_add(1),
+        backoff_seconds: job.retry_backoff_seconds,
+        timeout_seconds: job.timeout_seconds,
+        on_node_loss: match job.on_node_loss {
+            LossPolicy::Fail => OnNodeLoss::Fail,
+            LossPolicy::Rerun => OnNodeLoss::Rerun,
+        },
+        blobs,
+        at: cluster.now.wall,
+        like: None,
+        owner: String::new(),
+        metadata: Default::default(),
+        step: None,
+        base: None,
+        submitter: None,
+    })
 }
 
 fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<JobBlob> {

@@ -20,12 +20,13 @@ use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 use super::eligibility::Fit;
 use super::placement::Drain;
 use super::{Rev, Service, programs};
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::effect::{Effect, Obstacle, Response};
 use crate::instances::launch::{Program, Start, program_for};
 use crate::out::Out;
 use crate::view::RevisionStatus;
-use crate::{ClusterState, Engine};
 
 /// How long to wait for the nodes. A check takes milliseconds, or longer if it looks up a user in a directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -73,10 +74,6 @@ enum Asker {
 }
 
 impl DryRuns {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.pending.values().map(|asked| asked.deadline).min()
-    }
-
     /// Records a node's response.
     fn answered(&mut self, request: u64, node: &NodeKey, obstacle: Option<Obstacle>) {
         if let Some(asked) = self.pending.get_mut(&request)
@@ -87,11 +84,31 @@ impl DryRuns {
     }
 }
 
-impl Engine {
+impl Component for DryRuns {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
+        for (request, asked) in self.pending.extract_if(.., is_over) {
+            let DryRun { revision, preview: Preview { changed, spec, notes }, mut obstacles, any_of, .. } = asked;
+            if any_of.is_some_and(|nodes| obstacles.len() < nodes) {
+                obstacles.clear();
+            }
+            obstacles.sort();
+            out.answer(request, Ok(Response::Checked { revision, changed, obstacles, spec, notes }));
+        }
+    }
+
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.pending.values().map(|asked| asked.deadline).min()
+    }
+}
+
+impl DryRuns {
     /// Asks the nodes that would run a revision whether it could start. The response is sent once they have answered,
     /// and includes the preview.
     pub(crate) fn try_out(
         &mut self,
+        cluster: &ClusterState,
         request: u64,
         revision: Revision,
         preview: Preview,
@@ -104,36 +121,112 @@ impl Engine {
             waits_for: BTreeSet::new(),
             obstacles: Vec::new(),
             any_of: None,
-            deadline: self.cluster.now.mono + ANSWER_WITHIN,
+            deadline: cluster.now.mono + ANSWER_WITHIN,
         };
         if let Some(service) = service_of(&revision) {
-            let (nodes, any_will_do) = self.would_run(&service);
+            let (nodes, any_will_do) = cluster.would_run(&service);
             dry_run.any_of = any_will_do.then_some(nodes.len());
             for node in nodes {
-                if node == self.cluster.me {
-                    let run = self.check_here(&service.current, &first_lines, out);
+                if node == cluster.me {
+                    let run = check_here(cluster, &service.current, &first_lines, out);
                     dry_run.waits_for.extend(run.map(|_| node));
-                    self.dry_runs.here.extend(run.map(|run| (run, Asker::Request(request))));
-                } else if self.cluster.can_try(&node) {
+                    self.here.extend(run.map(|run| (run, Asker::Request(request))));
+                } else if cluster.can_try(&node) {
                     let (revision, first_lines) = (revision.clone(), first_lines.clone());
                     out.send(node, &Message::Try { id: request, revision: Box::new(revision), first_lines });
                     dry_run.waits_for.insert(node);
                 }
             }
         }
-        self.dry_runs.pending.insert(request, dry_run);
+        self.pending.insert(request, dry_run);
     }
 
+    /// Handles a member's request to check a revision on this node.
+    pub(crate) fn receive_try(
+        &mut self,
+        cluster: &ClusterState,
+        from: NodeKey,
+        id: u64,
+        revision: &Revision,
+        first_lines: &BTreeMap<BlobHash, String>,
+        out: &mut Out,
+    ) {
+        let for_members = self.here.values().filter(|asker| matches!(asker, Asker::Member(..))).count();
+        let Some(service) = service_of(revision).filter(|_| for_members < FOR_MEMBERS_MAX) else { return };
+        let run = check_here(cluster, &service.current, first_lines, out);
+        self.here.extend(run.map(|run| (run, Asker::Member(from, id))));
+    }
+
+    /// Handles a member's response to a check.
+    pub(crate) fn receive_tried(&mut self, cluster: &ClusterState, from: NodeKey, id: u64, error: Option<String>) {
+        let obstacle = error.map(|reason| cluster.obstacle(&from, reason));
+        self.answered(id, &from, obstacle);
+    }
+
+    /// Applies keeper events that concern dry runs, and returns any other event.
+    pub(crate) fn apply_dry_run(
+        &mut self,
+        cluster: &ClusterState,
+        event: ProcessEvent,
+        out: &mut Out,
+    ) -> Option<ProcessEvent> {
+        match event {
+            ProcessEvent::Checked { run, error } => match self.here.remove(&run) {
+                Some(Asker::Request(request)) => {
+                    let me = cluster.me;
+                    let obstacle = error.map(|reason| cluster.obstacle(&me, reason));
+                    self.answered(request, &me, obstacle);
+                    None
+                }
+                Some(Asker::Member(node, id)) => {
+                    out.send(node, &Message::Tried { id, error });
+                    None
+                }
+                None => Some(ProcessEvent::Checked { run, error }),
+            },
+            ProcessEvent::KeeperLost => {
+                // The requesters continue without a response after their timeout.
+                self.here.clear();
+                Some(ProcessEvent::KeeperLost)
+            }
+            other => Some(other),
+        }
+    }
+}
+
+/// Starts a check. Returns `None` if there is no program to check or the keeper has not reported yet.
+fn check_here(
+    cluster: &ClusterState,
+    rev: &Rev,
+    first_lines: &BTreeMap<BlobHash, String>,
+    out: &mut Out,
+) -> Option<RunId> {
+    let program = program_for(rev, &cluster.config).filter(|_| cluster.instances.is_known())?;
+    let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
+    let stand_in = match program {
+        Program::Image(image) if !image.executables().all(|(blob, _)| cluster.copies.is_executable(&blob.hash)) => {
+            Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
+        }
+        // A host program never gets a stand-in.
+        Program::Image(_) | Program::Host(_) => None,
+    };
+    let id = InstanceId { service: rev.spec.name.clone(), index: 0 };
+    let name = RunId(out.rng.random());
+    let start = Start { rev, program, id: &id, name, run: None, lease: None, secrets: Vec::new() };
+    out.act(Effect::Check(Box::new(start.check(&cluster.config, stand_in))));
+    Some(name)
+}
+
+impl ClusterState {
     /// The nodes that would run a service if this were its current revision. If that depends on which host programs
     /// they find, returns the possible nodes and true.
     fn would_run(&self, service: &Service) -> (BTreeSet<NodeKey>, bool) {
         let Rev { spec, revision, .. } = &service.current;
         let is_named = matches!(spec.placement, Placement::Named(_));
         if programs::of_host(spec, &revision.images).is_some() && !is_named {
-            let may = |key: &&NodeKey| {
-                self.cluster.drain_of(key) == Drain::No && !matches!(self.fit(service, key), Fit::Unfit(_))
-            };
-            return (self.cluster.nodes.members().keys().filter(may).copied().collect(), true);
+            let may =
+                |key: &&NodeKey| self.drain_of(key) == Drain::No && !matches!(self.fit(service, key), Fit::Unfit(_));
+            return (self.nodes.members().keys().filter(may).copied().collect(), true);
         }
         let nodes = match &service.current.spec.mode {
             RunMode::Cron(cron) if cron.scope == CronScope::Node => self.eligible(service).into_iter().collect(),
@@ -147,88 +240,6 @@ impl Engine {
         (nodes, false)
     }
 
-    /// Starts a check. Returns `None` if there is no program to check or the keeper has not reported yet.
-    fn check_here(&mut self, rev: &Rev, first_lines: &BTreeMap<BlobHash, String>, out: &mut Out) -> Option<RunId> {
-        let program = program_for(rev, &self.cluster.config).filter(|_| self.cluster.instances.is_known())?;
-        let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
-        let stand_in = match program {
-            Program::Image(image)
-                if !image.executables().all(|(blob, _)| self.cluster.copies.is_executable(&blob.hash)) =>
-            {
-                Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
-            }
-            // A host program never gets a stand-in.
-            Program::Image(_) | Program::Host(_) => None,
-        };
-        let id = InstanceId { service: rev.spec.name.clone(), index: 0 };
-        let name = RunId(self.rng.random());
-        let start = Start { rev, program, id: &id, name, run: None, lease: None, secrets: Vec::new() };
-        out.act(Effect::Check(Box::new(start.check(&self.cluster.config, stand_in))));
-        Some(name)
-    }
-
-    /// Handles a member's request to check a revision on this node.
-    pub(crate) fn receive_try(
-        &mut self,
-        from: NodeKey,
-        id: u64,
-        revision: &Revision,
-        first_lines: &BTreeMap<BlobHash, String>,
-        out: &mut Out,
-    ) {
-        let for_members = self.dry_runs.here.values().filter(|asker| matches!(asker, Asker::Member(..))).count();
-        let Some(service) = service_of(revision).filter(|_| for_members < FOR_MEMBERS_MAX) else { return };
-        let run = self.check_here(&service.current, first_lines, out);
-        self.dry_runs.here.extend(run.map(|run| (run, Asker::Member(from, id))));
-    }
-
-    /// Handles a member's response to a check.
-    pub(crate) fn receive_tried(&mut self, from: NodeKey, id: u64, error: Option<String>) {
-        let obstacle = error.map(|reason| self.cluster.obstacle(&from, reason));
-        self.dry_runs.answered(id, &from, obstacle);
-    }
-
-    /// Applies keeper events that concern dry runs, and returns any other event.
-    pub(crate) fn apply_dry_run(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
-        match event {
-            ProcessEvent::Checked { run, error } => match self.dry_runs.here.remove(&run) {
-                Some(Asker::Request(request)) => {
-                    let me = self.cluster.me;
-                    let obstacle = error.map(|reason| self.cluster.obstacle(&me, reason));
-                    self.dry_runs.answered(request, &me, obstacle);
-                    None
-                }
-                Some(Asker::Member(node, id)) => {
-                    out.send(node, &Message::Tried { id, error });
-                    None
-                }
-                None => Some(ProcessEvent::Checked { run, error }),
-            },
-            ProcessEvent::KeeperLost => {
-                // The requesters continue without a response after their timeout.
-                self.dry_runs.here.clear();
-                Some(ProcessEvent::KeeperLost)
-            }
-            other => Some(other),
-        }
-    }
-
-    /// Responds to the dry runs that have all responses or have timed out.
-    pub(crate) fn settle_dry_runs(&mut self, out: &mut Out) {
-        let now = self.cluster.now.mono;
-        let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
-        for (request, asked) in self.dry_runs.pending.extract_if(.., is_over) {
-            let DryRun { revision, preview: Preview { changed, spec, notes }, mut obstacles, any_of, .. } = asked;
-            if any_of.is_some_and(|nodes| obstacles.len() < nodes) {
-                obstacles.clear();
-            }
-            obstacles.sort();
-            out.answer(request, Ok(Response::Checked { revision, changed, obstacles, spec, notes }));
-        }
-    }
-}
-
-impl ClusterState {
     fn can_try(&self, node: &NodeKey) -> bool {
         let is_new = self.reports.facts(node).is_some_and(|facts| Feature::RemoteChecks.is_in(&facts.version));
         is_new && self.nodes.reachable().contains(node)

@@ -17,7 +17,7 @@ use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec, queue_l
 
 use super::placement::Drain;
 use super::{Service, programs};
-use crate::{ClusterState, Engine};
+use crate::ClusterState;
 
 /// Whether a node can run a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,7 +116,7 @@ impl<'a> From<&'a Facts> for Told<'a> {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// Whether a member can run a service.
     pub(crate) fn fit(&self, service: &Service, node: &NodeKey) -> Fit {
         match self.fit_in_any_network(service, node) {
@@ -129,23 +129,22 @@ impl Engine {
     /// and it never leaves its instances or volumes, so a join stops nothing.
     fn lacks_network(&self, service: &Service, node: &NodeKey) -> bool {
         let (spec, is_part) = (&service.current.spec, service.current.revision.app.is_some());
-        let is_root = |node: &NodeKey| Some(self.cluster.reports.facts(node)?.capacity.as_ref()?.is_root);
+        let is_root = |node: &NodeKey| Some(self.reports.facts(node)?.capacity.as_ref()?.is_root);
         let is_better = |other: &NodeKey| {
             is_root(other) == Some(true)
-                && self.cluster.drain_of(other) == Drain::No
+                && self.drain_of(other) == Drain::No
                 && self.fit_in_any_network(service, other) == Fit::Fits
         };
         prefers_root(spec, is_part)
             && is_root(node) == Some(false)
-            && self.cluster.reports.report(&service.name, node).is_none_or(|report| report.instances.is_empty())
+            && self.reports.report(&service.name, node).is_none_or(|report| report.instances.is_empty())
             && self.volumes_of(service).all(|(holder, _)| holder != node)
-            && self.cluster.nodes.members().keys().any(is_better)
+            && self.nodes.members().keys().any(is_better)
     }
 
     fn fit_in_any_network(&self, service: &Service, node: &NodeKey) -> Fit {
-        let role = self.cluster.nodes.members().get(node).map(|member| member.role);
-        let fit =
-            fit(Work::of(service), role.unwrap_or(Role::MEMBER), self.cluster.reports.facts(node).map(Told::from));
+        let role = self.nodes.members().get(node).map(|member| member.role);
+        let fit = fit(Work::of(service), role.unwrap_or(Role::MEMBER), self.reports.facts(node).map(Told::from));
         match (fit, self.closed_to(service, node)) {
             (fit, closed) if closed.is_empty() => fit,
             (Fit::Unfit(obstacles), closed) => Fit::Unfit([obstacles, closed].concat()),
@@ -155,12 +154,9 @@ impl Engine {
 
     /// The obstacles caused by secrets, volumes and queues that belong to other nodes.
     fn closed_to(&self, service: &Service, node: &NodeKey) -> Vec<Obstacle> {
-        let closed = self.cluster.secrets.closed_to(&service.current.spec, node).into_iter().map(Obstacle::Secret);
-        let queue = self
-            .cluster
-            .reports
-            .facts(node)
-            .and_then(|facts| queue_labels::closed(&service.current.spec, &facts.labels));
+        let closed = self.secrets.closed_to(&service.current.spec, node).into_iter().map(Obstacle::Secret);
+        let queue =
+            self.reports.facts(node).and_then(|facts| queue_labels::closed(&service.current.spec, &facts.labels));
         let queue = queue.map(|queue| Obstacle::Unmet(format!("queue: {queue}")));
         closed.chain(self.lacks_volumes(service, node)).chain(queue).collect()
     }
@@ -168,8 +164,8 @@ impl Engine {
     /// Why a member could not run a service even if it had the volumes and `nodes` named it.
     pub(crate) fn why_cannot_take(&self, service: &Service, node: &NodeKey) -> Option<String> {
         let obstacles = match self.fit_in_any_network(service, node) {
-            _ if !self.cluster.is_up(node) => return Some("it is down".to_owned()),
-            _ if self.cluster.drain_of(node) != Drain::No => return Some("it is drained".to_owned()),
+            _ if !self.is_up(node) => return Some("it is down".to_owned()),
+            _ if self.drain_of(node) != Drain::No => return Some("it is drained".to_owned()),
             Fit::Unknown => return Some("it has not reported what it can run".to_owned()),
             Fit::Fits => Vec::new(),
             Fit::Unfit(obstacles) => obstacles,
@@ -180,8 +176,8 @@ impl Engine {
 
     /// Why a member cannot hold a lease of a service, or `None` if it can.
     pub(crate) fn ineligible(&self, service: &Service, node: &NodeKey, member: &Admission) -> Option<Ineligible> {
-        let told = self.cluster.reports.facts(node).map(Told::from);
-        let is_drained = self.cluster.drain_of(node) != Drain::No;
+        let told = self.reports.facts(node).map(Told::from);
+        let is_drained = self.drain_of(node) != Drain::No;
         let ineligible =
             ineligible(Work::of(service), Worker { name: &member.name, role: member.role, is_drained, told });
         ineligible.or_else(|| {
@@ -190,9 +186,7 @@ impl Engine {
             (!closed.is_empty()).then_some(Ineligible::Unfit(closed))
         })
     }
-}
 
-impl ClusterState {
     /// A note for a service with an own network, if it may run on a node that cannot provide one.
     pub(crate) fn host_network_note(&self, spec: &ServiceSpec, images: &[Image], is_part: bool) -> Option<String> {
         if !spec.wants_own_network() {

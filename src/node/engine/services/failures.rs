@@ -16,11 +16,12 @@ use narun_crdt::failure::Failure;
 use narun_crdt::roster::Subject;
 
 use super::{Rev, Service};
+use crate::ClusterState;
+use crate::components::Component;
 use crate::effect::Effect;
 use crate::instances::Late;
 use crate::instances::supervisor::{Predecessor, Target};
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// How long reading a log may take. An automatic rollback waits for it, so a slow disk costs the lines and not time.
 pub(crate) const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -37,10 +38,6 @@ pub(crate) struct Failures {
 }
 
 impl Failures {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.unreported.values().map(|(_, due)| *due).min()
-    }
-
     /// The services whose failures are due to be reported.
     pub(crate) fn due(&self, now: Mono) -> impl Iterator<Item = ServiceName> {
         self.unreported.iter().filter(move |(_, (_, due))| *due <= now).map(|(name, _)| name.clone())
@@ -89,21 +86,34 @@ impl Service {
     }
 }
 
-impl Engine {
+impl Component for Failures {
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.unreported.values().map(|(_, due)| *due).min()
+    }
+}
+
+impl Failures {
     /// Starts to record the failure of an instance, or of a `preDeploy` command if `index` is `None`.
-    pub(crate) fn note_failure(&mut self, process: Process, index: Option<u32>, error: String, out: &mut Out) {
+    pub(crate) fn note_failure(
+        &mut self,
+        cluster: &ClusterState,
+        process: Process,
+        index: Option<u32>,
+        error: String,
+        out: &mut Out,
+    ) {
         let Process { log, run, target } = process;
         let name = log.service.clone();
-        let Some(service) = self.cluster.services.get(&name).filter(|service| service.lacks_failure(target)) else {
+        let Some(service) = cluster.services.get(&name).filter(|service| service.lacks_failure(target)) else {
             return;
         };
-        let unreported = self.failures.unreported.get(&name).map(|(failure, _)| failure);
+        let unreported = self.unreported.get(&name).map(|(failure, _)| failure);
         let is_current = |target: Target| target.launch_hash == service.current.launch_hash;
         let stands = |known: &Failure| match target_of(known) == target {
-            true => Duration::from_millis(self.cluster.now.wall.0.abs_diff(known.at.0)) < REPLACED_AFTER,
+            true => Duration::from_millis(cluster.now.wall.0.abs_diff(known.at.0)) < REPLACED_AFTER,
             false => is_current(target_of(known)) && !is_current(target),
         };
-        if unreported.or(self.cluster.reports.failure(&name, &self.cluster.me)).is_some_and(stands) {
+        if unreported.or(cluster.reports.failure(&name, &cluster.me)).is_some_and(stands) {
             return;
         }
         // Output that is not redacted must stay in the log on this node.
@@ -111,46 +121,63 @@ impl Engine {
         if is_redacted {
             out.act(Effect::ReadLastLines { log, run });
         }
-        let (Target { launch_hash, revision }, node) = (target, self.cluster.config.name.to_string());
+        let (Target { launch_hash, revision }, node) = (target, cluster.config.name.to_string());
         let failure =
-            Failure { revision, launch_hash, index, node, run, at: self.cluster.now.wall, error, lines: Vec::new() };
-        let due = if is_redacted { self.cluster.now.mono + READ_WITHIN } else { self.cluster.now.mono };
-        self.failures.unreported.insert(name.clone(), (failure, due));
-        self.dirty.services.insert(name);
+            Failure { revision, launch_hash, index, node, run, at: cluster.now.wall, error, lines: Vec::new() };
+        let due = if is_redacted { cluster.now.mono + READ_WITHIN } else { cluster.now.mono };
+        self.unreported.insert(name.clone(), (failure, due));
+        out.dirty.services.insert(name);
     }
 
     /// Handles the result of [`Effect::ReadLastLines`].
-    pub(crate) fn found_last_lines(&mut self, name: ServiceName, run: RunId, lines: Vec<String>) {
-        if let Some((failure, due)) = self.failures.unreported.get_mut(&name).filter(|(failure, _)| failure.run == run)
-        {
-            (failure.lines, *due) = (lines, self.cluster.now.mono);
-            self.dirty.services.insert(name);
+    pub(crate) fn found_last_lines(
+        &mut self,
+        cluster: &ClusterState,
+        name: ServiceName,
+        run: RunId,
+        lines: Vec<String>,
+        out: &mut Out,
+    ) {
+        if let Some((failure, due)) = self.unreported.get_mut(&name).filter(|(failure, _)| failure.run == run) {
+            (failure.lines, *due) = (lines, cluster.now.mono);
+            out.dirty.services.insert(name);
         }
     }
 
     /// Reports a failure whose lines have been read, and withdraws a report that is no longer needed.
-    pub(crate) fn settle_failure(&mut self, name: &ServiceName, out: &mut Out) {
-        let is_due = self.failures.unreported.get(name).is_some_and(|(_, due)| *due <= self.cluster.now.mono);
-        let new = is_due.then(|| self.failures.unreported.remove(name)).flatten().map(|(new, _)| new.bounded());
+    pub(crate) fn settle_failure(&mut self, cluster: &ClusterState, name: &ServiceName, out: &mut Out) {
+        let is_due = self.unreported.get(name).is_some_and(|(_, due)| *due <= cluster.now.mono);
+        let new = is_due.then(|| self.unreported.remove(name)).flatten().map(|(new, _)| new.bounded());
         let is_needed =
-            |failure: &Failure| self.cluster.services.get(name).is_some_and(|it| it.lacks_failure(target_of(failure)));
+            |failure: &Failure| cluster.services.get(name).is_some_and(|it| it.lacks_failure(target_of(failure)));
         let new = new.filter(is_needed);
-        if new.is_some() || self.cluster.reports.failure(name, &self.cluster.me).is_some_and(|own| !is_needed(own)) {
-            self.publish(Subject::failure(name), new.as_ref(), out);
+        if new.is_some() || cluster.reports.failure(name, &cluster.me).is_some_and(|own| !is_needed(own)) {
+            out.publish(cluster, Subject::failure(name), new.as_ref());
         }
     }
 
     /// Whether the failure of a late instance's revision is reported, so that a rollback can store it. If it is not,
     /// starts to record it. An instance that never becomes healthy may still be running at this point.
-    pub(crate) fn is_failure_reported(&mut self, name: &ServiceName, late: &Late, out: &mut Out) -> bool {
+    pub(crate) fn is_failure_reported(
+        &mut self,
+        cluster: &ClusterState,
+        name: &ServiceName,
+        late: &Late,
+        out: &mut Out,
+    ) -> bool {
         let Some(run) = late.run else { return true };
-        let is_reported =
-            self.cluster.reports.failure(name, &self.cluster.me).is_some_and(|own| target_of(own) == late.target);
+        let is_reported = cluster.reports.failure(name, &cluster.me).is_some_and(|own| target_of(own) == late.target);
         if !is_reported {
             let log = InstanceId { service: name.clone(), index: late.index };
-            self.note_failure(Process { log, run, target: late.target }, Some(late.index), late.why.clone(), out);
+            self.note_failure(
+                cluster,
+                Process { log, run, target: late.target },
+                Some(late.index),
+                late.why.clone(),
+                out,
+            );
         }
-        is_reported || !self.failures.unreported.contains_key(name)
+        is_reported || !self.unreported.contains_key(name)
     }
 }
 

@@ -72,7 +72,7 @@ impl Engine {
     pub(crate) fn settle_assignments(&mut self, name: &ServiceName) {
         self.cluster.placer.is_stale |= self.cluster.placer.floating.remove(name).is_some();
         let waited = self.cluster.placer.waits.remove(name);
-        self.watch_singleton(name);
+        self.components.transfers.watch_singleton(&self.cluster, name);
         let Some(service) = self.cluster.services.get(name).filter(|service| service.wants_instances()) else {
             self.reserve(name, 0, Counts::new());
             if self.cluster.assignments.remove(name).is_some() {
@@ -87,7 +87,7 @@ impl Engine {
             self.assign(name, assignments);
             return;
         }
-        let (candidates, mut preferences) = (self.candidates(service), self.cluster.preferences(service));
+        let (candidates, mut preferences) = (self.cluster.candidates(service), self.cluster.preferences(service));
         preferences.awaited = self.cluster.unreported(service, &candidates);
         // The revision's author may have heard of a new member before this node.
         let is_new = |node: &&NodeKey| self.cluster.reports.facts(node).is_none() && !self.cluster.is_gone(node);
@@ -97,7 +97,7 @@ impl Engine {
             self.cluster.placer.waits.insert(name.clone(), until);
             preferences.awaited.retain(|_| until.is_some());
         }
-        let layout = self.layout(service, &candidates, preferences);
+        let layout = self.cluster.layout(service, &candidates, preferences);
         if memory > 0 && layout.is_floating() && self.cluster.follows_plans() {
             self.reserve(name, memory, layout.counts.clone());
             self.cluster.placer.floating.insert(name.clone(), (memory, layout));
@@ -140,7 +140,7 @@ impl Engine {
 
     /// Stores the assignments of a service. Returns true if they have changed.
     fn assign(&mut self, name: &ServiceName, mut assignments: Vec<Assignment>) -> bool {
-        self.hold_for_volumes(name, &mut assignments);
+        self.components.transfers.hold_for_volumes(&self.cluster, name, &mut assignments);
         let is_changed = self.cluster.assignments.get(name) != Some(&assignments);
         if is_changed {
             self.cluster.assignments.insert(name.clone(), assignments);
@@ -154,12 +154,14 @@ impl Engine {
         self.dirty.copies = true;
         self.dirty.rows.insert(name.clone());
     }
+}
 
+impl ClusterState {
     /// The assignments that a service would get if this were its current revision.
     pub(crate) fn assignments_of(&self, service: &Service) -> Vec<Assignment> {
-        let layout = self.layout(service, &self.candidates(service), self.cluster.preferences(service));
-        let memory = if self.cluster.follows_plans() { memory_of(&service.current.spec) } else { 0 };
-        let mut room = self.cluster.room_without(&service.name);
+        let layout = self.layout(service, &self.candidates(service), self.preferences(service));
+        let memory = if self.follows_plans() { memory_of(&service.current.spec) } else { 0 };
+        let mut room = self.room_without(&service.name);
         room.place_all(&layout.counts, memory, 1);
         layout.complete(&service.name, &mut room, memory, Room::first_fit).assignments
     }
@@ -168,23 +170,20 @@ impl Engine {
         let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
             key: *key,
             name: member.name.clone(),
-            availability: self.cluster.nodes.availability(self.cluster.now.mono, key),
+            availability: self.nodes.availability(self.now.mono, key),
             fit: self.fit(service, key),
-            drain: self.cluster.drain_of(key),
+            drain: self.drain_of(key),
         };
-        self.cluster.nodes.members().iter().map(candidate).collect()
+        self.nodes.members().iter().map(candidate).collect()
     }
 
     pub(super) fn layout(&self, service: &Service, candidates: &[Candidate], preferences: Preferences) -> Layout {
-        let boot_of =
-            |key: &NodeKey| if *key == self.cluster.me { self.cluster.boot } else { self.cluster.nodes.boot(key) };
-        let incumbents = self.cluster.reports.incumbents(&service.name, service.current.launch_hash, boot_of);
+        let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.nodes.boot(key) };
+        let incumbents = self.reports.incumbents(&service.name, service.current.launch_hash, boot_of);
         let homes = self.homes(service, &incumbents);
         layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
     }
-}
 
-impl ClusterState {
     /// Whether no member is known to place instances by the rules of 0.12.1.
     pub(crate) fn follows_plans(&self) -> bool {
         let mut facts = self.nodes.members().keys().filter_map(|node| self.reports.facts(node));

@@ -13,7 +13,7 @@ use super::moves::{Goal, Mover};
 use super::placement::{Candidate, Layout};
 use super::reservations::{Counts, Room, memory_of};
 use super::{Rev, Service};
-use crate::{ClusterState, Engine};
+use crate::ClusterState;
 
 /// The places of a service's instances under a revision that is about to be written.
 #[derive(Debug)]
@@ -48,15 +48,14 @@ impl Plan {
     }
 }
 
-impl Engine {
+impl ClusterState {
     /// The places for a revision that is about to be written. A restart, or a change of `spread`, also spreads the
     /// running instances again.
     pub(crate) fn places_for(&self, revision: &Revision) -> Option<Places> {
-        let next =
-            self.cluster.prospective(revision).filter(|next| next.is_spread() && self.cluster.follows_plans())?;
-        let mut room = self.cluster.room();
+        let next = self.prospective(revision).filter(|next| next.is_spread() && self.follows_plans())?;
+        let mut room = self.room();
         let mut plan = self.plan(&next, &mut room);
-        let before = self.cluster.services.get(&next.name).map(|before| &before.current.spec);
+        let before = self.services.get(&next.name).map(|before| &before.current.spec);
         if revision.cause == "restart" || before.is_some_and(|before| before.spread != next.current.spec.spread) {
             plan.mover.improve(Goal::Spread, &mut room);
         }
@@ -65,27 +64,27 @@ impl Engine {
 
     /// The warning for a dry run whose instances would not fit on their nodes.
     pub(crate) fn memory_note(&self, revision: &Revision) -> Option<String> {
-        let next = self.cluster.prospective(revision).filter(Service::wants_instances)?;
-        let (memory, room) = (memory_of(&next.current.spec), self.cluster.room_without(&next.name));
+        let next = self.prospective(revision).filter(Service::wants_instances)?;
+        let (memory, room) = (memory_of(&next.current.spec), self.room_without(&next.name));
         let candidates = self.possible_candidates(&next);
         let counts: Counts = if next.current.spec.singleton {
             // The ledger chooses the node, so only a reservation that fits nowhere is certain not to fit.
             let possible = candidates.iter().filter(|one| one.fit == Fit::Fits).map(|one| one.key);
             possible.max_by_key(|node| room.unreserved(node)).map(|node| (node, 1)).into_iter().collect()
         } else {
-            let layout = self.layout(&next, &candidates, self.cluster.preferences(&next));
+            let layout = self.layout(&next, &candidates, self.preferences(&next));
             let mut after = room.clone();
             after.place_all(&layout.counts, memory, 1);
-            let considered = if self.cluster.follows_plans() { memory } else { 0 };
+            let considered = if self.follows_plans() { memory } else { 0 };
             layout.complete(&next.name, &mut after, considered, Room::first_fit).counts
         };
-        self.cluster.shortage_note(memory, &counts, room)
+        self.shortage_note(memory, &counts, room)
     }
 
     /// The candidates, assuming that the members that have not reported on a host program have it.
     fn possible_candidates(&self, service: &Service) -> Vec<Candidate> {
         let mut candidates = self.candidates(service);
-        let unreported = self.cluster.unreported(service, &candidates);
+        let unreported = self.unreported(service, &candidates);
         candidates.iter_mut().filter(|one| unreported.contains(&one.key)).for_each(|one| one.fit = Fit::Fits);
         candidates
     }
@@ -93,38 +92,36 @@ impl Engine {
     /// Places the new instances of `next`, and updates `room` accordingly.
     pub(super) fn plan(&self, next: &Service, room: &mut Room) -> Plan {
         let name = &next.name;
-        let before = self.cluster.services.get(name).filter(|before| before.is_spread());
+        let before = self.services.get(name).filter(|before| before.is_spread());
         // A move must not start code that has never run.
         let same = before.filter(|before| before.current.content_hash == next.current.content_hash);
-        let mut preferences = self.cluster.preferences(next);
-        preferences.leaving = same.map(|same| self.cluster.leaving(same)).unwrap_or_default();
+        let mut preferences = self.preferences(next);
+        preferences.leaving = same.map(|same| self.leaving(same)).unwrap_or_default();
         // A node may already be starting an index that it has not reported yet.
         if let Some(before) = before {
             let stored = before.current.revision.places.iter().flat_map(|places| places.destinations());
-            let assigned = self.cluster.assignments.get(name).into_iter().flatten();
+            let assigned = self.assignments.get(name).into_iter().flatten();
             preferences.planned = stored.chain(assigned.filter_map(|one| Some((one.index, one.node?)))).collect();
         }
         let leaving = preferences.leaving.clone();
         let layout = self.layout(next, &self.possible_candidates(next), preferences);
         let memory = memory_of(&next.current.spec);
-        self.cluster.placer.reservations.release(name, room);
+        self.placer.reservations.release(name, room);
         room.place_all(&layout.counts, memory, 1);
         let Layout { assignments, open, spread, .. } = layout.complete(name, room, memory, Room::emptiest);
         let nodes: BTreeMap<u32, NodeKey> = assignments.iter().filter_map(|one| Some((one.index, one.node?))).collect();
-        let claimed: BTreeSet<u32> = self.cluster.claims(name).map(|(_, one)| one.index).collect();
+        let claimed: BTreeSet<u32> = self.claims(name).map(|(_, one)| one.index).collect();
         let unclaimed = nodes.keys().copied().filter(|index| !claimed.contains(index)).collect();
         let is_movable = |(node, one): &(&NodeKey, &InstanceReport)| {
             let is_current = same.is_some_and(|same| same.current.launch_hash == one.launch_hash);
             let is_settled = nodes.get(&one.index) == Some(*node) && !leaving.contains_key(&one.index);
             next.is_movable() && is_current && is_settled && one.ready && one.state() == State::Running
         };
-        let movable = self.cluster.claims(name).filter(is_movable).map(|(node, one)| (one.index, *node)).collect();
+        let movable = self.claims(name).filter(is_movable).map(|(node, one)| (one.index, *node)).collect();
         let open = open.iter().map(|one| one.key).filter(|node| self.fit(next, node) == Fit::Fits).collect();
         Plan { mover: Mover::new(name.clone(), memory, open, spread, movable), nodes, unclaimed, leaving }
     }
-}
 
-impl ClusterState {
     /// The service as it would be with a revision that is not stored yet.
     fn prospective(&self, revision: &Revision) -> Option<Service> {
         let id = RevisionId { number: revision.number, hash: [0; 4] };

@@ -26,10 +26,10 @@ use narun_ledger_core::question::{Account, Answer, Question};
 use narun_ledger_core::run::{Run, RunStatus, Trigger};
 
 use super::{Rev, Service};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::view::RevisionHealth;
+use crate::{ClusterState, Engine};
 use permits::Permits;
 
 /// The polling interval while the command runs. An update is waiting for it.
@@ -223,44 +223,15 @@ pub(super) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
 }
 
 impl Engine {
-    /// Whether `preDeploy` of the current revision has failed. Only nodes with an instance poll the ledger, each at its
-    /// own time, so their reports count as well.
-    pub(crate) fn has_pre_deploy_failed(&self, service: &Service) -> bool {
-        let mut reported = self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
-        self.pre_deploys.has_failed(&service.name) || reported.any(|one| shows_failure(one, &service.current))
-    }
-
-    /// Whether `preDeploy` of the current revision is known to have succeeded, without a request to the ledger.
-    pub(crate) fn is_pre_deployed(&self, service: &Service) -> bool {
-        let rev = &service.current;
-        let known = self.pre_deploys.known.get(&service.name);
-        let mut reported = self.cluster.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
-        known.is_some_and(|known| known.request == request(rev) && known.state == State::Done)
-            || service.observed().any(|observed| observed.pre_deployed.contains(&rev.content_hash))
-            || reported.any(|one| one.launch_hash == rev.launch_hash && one.run.is_some())
-    }
-
-    /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
-    /// command has succeeded, and that of the healthy revision that a rollback returns to.
-    pub(crate) fn newly_pre_deployed(&self, service: &Service, rollback_to: Option<u32>) -> Vec<BlobHash> {
-        let is_target = |rev: &&Rev| {
-            Some(rev.id.number) == rollback_to
-                && self.cluster.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
-        };
-        let current = Some(&service.current).filter(|_| self.is_pre_deployed(service));
-        let done = current.into_iter().chain(service.history.iter().filter(is_target));
-        done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).collect()
-    }
-
     /// Checks whether the current revision of a service may start.
     pub(crate) fn settle_pre_deploy(&mut self, name: &ServiceName, out: &mut Out) {
         let has_command = |service: &&Service| service.wants_instances() && !service.current.spec.pre_deploy.is_empty();
         let Some(service) = self.cluster.services.get(name).filter(has_command) else {
-            self.pre_deploys.known.remove(name);
+            self.cluster.pre_deploys.known.remove(name);
             return;
         };
         let request = request(&service.current);
-        let is_done = self.is_pre_deployed(service);
+        let is_done = self.cluster.is_pre_deployed(service);
         let now = self.cluster.now.mono;
         let new = || Known {
             request,
@@ -269,7 +240,7 @@ impl Engine {
             question: None,
             due: None,
         };
-        let known = self.pre_deploys.known.entry(name.clone()).or_insert_with(new);
+        let known = self.cluster.pre_deploys.known.entry(name.clone()).or_insert_with(new);
         if known.request != request {
             *known = new();
         }
@@ -295,7 +266,37 @@ impl Engine {
             Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: self.cluster.now.wall }),
             None => Question::History { cron_job },
         };
-        let id = PreDeploys::ask(&mut self.pre_deploys.asked, question, out);
+        let id = PreDeploys::ask(&mut self.cluster.pre_deploys.asked, question, out);
         (known.question, known.due) = (Some(id), Some(now + ANSWERED_WITHIN));
+    }
+}
+
+impl ClusterState {
+    /// Whether `preDeploy` of the current revision has failed. Only nodes with an instance poll the ledger, each at its
+    /// own time, so their reports count as well.
+    pub(crate) fn has_pre_deploy_failed(&self, service: &Service) -> bool {
+        let mut reported = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        self.pre_deploys.has_failed(&service.name) || reported.any(|one| shows_failure(one, &service.current))
+    }
+
+    /// Whether `preDeploy` of the current revision is known to have succeeded, without a request to the ledger.
+    pub(crate) fn is_pre_deployed(&self, service: &Service) -> bool {
+        let rev = &service.current;
+        let known = self.pre_deploys.known.get(&service.name);
+        let mut reported = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        known.is_some_and(|known| known.request == request(rev) && known.state == State::Done)
+            || service.observed().any(|observed| observed.pre_deployed.contains(&rev.content_hash))
+            || reported.any(|one| one.launch_hash == rev.launch_hash && one.run.is_some())
+    }
+
+    /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
+    /// command has succeeded, and that of the healthy revision that a rollback returns to.
+    pub(crate) fn newly_pre_deployed(&self, service: &Service, rollback_to: Option<u32>) -> Vec<BlobHash> {
+        let is_target = |rev: &&Rev| {
+            Some(rev.id.number) == rollback_to && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
+        };
+        let current = Some(&service.current).filter(|_| self.is_pre_deployed(service));
+        let done = current.into_iter().chain(service.history.iter().filter(is_target));
+        done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).collect()
     }
 }

@@ -11,10 +11,6 @@ use narun_core::image::Image;
 use narun_core::time::Mono;
 use narun_spec::ServiceSpec;
 
-use crate::Engine;
-use crate::effect::Effect;
-use crate::out::Out;
-
 /// How often a node checks. A user who has installed a program is waiting, and a check costs one system call per
 /// program.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -72,7 +68,12 @@ impl Programs {
 
     /// Applies the result of a check, and returns true if it changed. A running program counts as present: an upgrade
     /// may be replacing its file, which is no reason to stop it.
-    fn apply(&mut self, now: Mono, mut found: BTreeMap<String, bool>, runs: impl Fn(&ServiceName) -> bool) -> bool {
+    pub(crate) fn apply(
+        &mut self,
+        now: Mono,
+        mut found: BTreeMap<String, bool>,
+        runs: impl Fn(&ServiceName) -> bool,
+    ) -> bool {
         self.is_asked = false;
         self.next = self.next.map(|_| now + LOOK_EVERY);
         for (_, program) in self.named.iter().filter(|(service, _)| runs(service)) {
@@ -86,7 +87,7 @@ impl Programs {
     }
 
     /// The programs to check for, if a check is due.
-    fn look(&mut self, now: Mono) -> Option<BTreeSet<String>> {
+    pub(crate) fn look(&mut self, now: Mono) -> Option<BTreeSet<String>> {
         let is_due = self.next.is_none_or(|next| next <= now);
         if self.is_asked || !is_due || self.is_idle() {
             return None;
@@ -108,24 +109,6 @@ impl Programs {
     }
 }
 
-impl Engine {
-    /// Checks this host for the programs that services name, when due.
-    pub(crate) fn settle_programs(&mut self, out: &mut Out) {
-        if let Some(programs) = self.cluster.programs.look(self.cluster.now.mono) {
-            out.act(Effect::LookFor(programs));
-        }
-    }
-
-    pub(crate) fn found_programs(&mut self, found: BTreeMap<String, bool>) {
-        let runs = |service: &ServiceName| {
-            let report = self.cluster.reports.report(service, &self.cluster.me);
-            report.is_some_and(|report| report.instances.iter().any(|one| one.pid.is_some()))
-        };
-        // Republish this node's facts, which determine what it can run.
-        self.dirty.cluster |= self.cluster.programs.apply(self.cluster.now.mono, found, runs);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use narun_core::plan::LaunchPlan;
@@ -133,7 +116,7 @@ mod tests {
     use narun_crdt::roster::State;
 
     use super::*;
-    use crate::effect::Response;
+    use crate::effect::{Effect, Response};
     use crate::input::{Deploy, FilesEvent, Input, Request};
     use crate::tests::{Node, exchange, two_nodes};
     use crate::view::InstanceState;

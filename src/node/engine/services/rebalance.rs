@@ -46,7 +46,7 @@ impl Engine {
             let service = self.cluster.existing(name)?;
             let bound = why_bound(service);
             if bound.is_none() {
-                plans.push((results.len(), self.plan(service, &mut room)));
+                plans.push((results.len(), self.cluster.plan(service, &mut room)));
             }
             results.push(Rebalanced { service: name.clone(), revision: None, moves: Vec::new(), bound });
         }

@@ -18,12 +18,14 @@ use narun_spec::{NamedPlace, Place, Placement, ServiceSpec};
 
 use super::eligibility::Ineligible;
 use super::{Rev, Service};
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
+use crate::out::Out;
 use crate::requests::{Answer, Draft};
+use crate::runs::submission::prepare_job;
 use crate::view::NodeStatus;
-use crate::{ClusterState, Engine};
 
 /// The maximum length of a commit's name in bytes: a SHA-256 hash and a suffix.
 const COMMIT_LEN_MAX: usize = 80;
@@ -41,61 +43,59 @@ fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::Invalid, text).hint(hint))
 }
 
-impl Engine {
-    /// The builds that a deploy of a folder needs: one for each platform on which the service can run.
-    pub(crate) fn prepare_builds(&mut self, submission: Submission) -> Answer {
-        let Submission { mut spec, images, files: _ } = submission;
-        let refuse = |code, text: String| Err(Refusal::new(code, text));
-        if images.is_empty() || spec.release.build.is_none() {
-            return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
-        }
-        self.cluster.check_release(&spec, &images, true)?;
-        spec.resolve_local(&self.cluster.config.name)
-            .map_err(|it| Refusal::new(RefusalCode::Invalid, it.to_string()))?;
-        let revision = self.cluster.revision(&spec, Draft::of_job(images.clone(), Vec::new()), None);
-        let rev =
-            Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &self.cluster.files, &self.cluster.secrets);
-        let Some(current) = rev else { return refuse(RefusalCode::Invalid, "invalid specification".to_owned()) };
-        let sample = Service { name: spec.name.clone(), current, history: Vec::new(), outlived: None };
-        let places = self.build_places(&sample);
-        if places.is_empty() {
-            let text = format!("no node can build `{}`: {}", spec.name, self.obstacles(&sample, None));
-            return refuse(RefusalCode::Unavailable, text);
-        }
-        let mut builds = Vec::new();
-        for (platform, placement) in places {
-            // In a container image, the folder is there once for each platform.
-            let Some(source) = images.iter().find(|image| image.platform.runs_on(&platform)) else { continue };
-            if let Some(image) = self.cluster.built_before(&spec, source, &platform) {
-                builds.push(Build::Done(Box::new(image)));
-            } else if let Some(job) = placement.and_then(|placement| spec.build_job(&platform, placement)) {
-                let job =
-                    self.prepare_job(Submission { spec: job, images: vec![source.clone()], files: Vec::new() }, false)?;
-                builds.push(Build::Job(Box::new(job)));
-            }
-        }
-        match builds.is_empty() {
-            true => refuse(
-                RefusalCode::Unavailable,
-                format!("all nodes that can build `{}` are down or drained", spec.name),
-            ),
-            false => Ok(Response::Builds(builds)),
+/// The builds that a deploy of a folder needs: one for each platform on which the service can run.
+pub(crate) fn prepare_builds(cluster: &ClusterState, submission: Submission, out: &mut Out) -> Answer {
+    let Submission { mut spec, images, files: _ } = submission;
+    let refuse = |code, text: String| Err(Refusal::new(code, text));
+    if images.is_empty() || spec.release.build.is_none() {
+        return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
+    }
+    cluster.check_release(&spec, &images, true)?;
+    spec.resolve_local(&cluster.config.name).map_err(|it| Refusal::new(RefusalCode::Invalid, it.to_string()))?;
+    let revision = cluster.revision(&spec, Draft::of_job(images.clone(), Vec::new()), None);
+    let rev = Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &cluster.files, &cluster.secrets);
+    let Some(current) = rev else { return refuse(RefusalCode::Invalid, "invalid specification".to_owned()) };
+    let sample = Service { name: spec.name.clone(), current, history: Vec::new(), outlived: None };
+    let places = cluster.build_places(&sample);
+    if places.is_empty() {
+        let text = format!("no node can build `{}`: {}", spec.name, cluster.obstacles(&sample, None));
+        return refuse(RefusalCode::Unavailable, text);
+    }
+    let mut builds = Vec::new();
+    for (platform, placement) in places {
+        // In a container image, the folder is there once for each platform.
+        let Some(source) = images.iter().find(|image| image.platform.runs_on(&platform)) else { continue };
+        if let Some(image) = cluster.built_before(&spec, source, &platform) {
+            builds.push(Build::Done(Box::new(image)));
+        } else if let Some(job) = placement.and_then(|placement| spec.build_job(&platform, placement)) {
+            let job = prepare_job(
+                cluster,
+                Submission { spec: job, images: vec![source.clone()], files: Vec::new() },
+                false,
+                out,
+            )?;
+            builds.push(Build::Job(Box::new(job)));
         }
     }
+    match builds.is_empty() {
+        true => {
+            refuse(RefusalCode::Unavailable, format!("all nodes that can build `{}` are down or drained", spec.name))
+        }
+        false => Ok(Response::Builds(builds)),
+    }
+}
 
+impl ClusterState {
     /// The platforms of the nodes that can run a service, each with the placement of its build. That is `None` if all
     /// those nodes are down or drained.
     fn build_places(&self, service: &Service) -> BTreeMap<Platform, Option<Placement>> {
         let mut places = BTreeMap::new();
-        for (key, member) in self.cluster.nodes.members() {
+        for (key, member) in self.nodes.members() {
             let ineligible = self.ineligible(service, key, member);
-            let facts =
-                self.cluster.reports.facts(key).filter(|_| matches!(ineligible, None | Some(Ineligible::Drained)));
+            let facts = self.reports.facts(key).filter(|_| matches!(ineligible, None | Some(Ineligible::Drained)));
             let Some(facts) = facts else { continue };
             let place: &mut Option<Placement> = places.entry(facts.platform.clone()).or_default();
-            if ineligible.is_none()
-                && matches!(self.cluster.nodes.status(key).0, NodeStatus::Alive | NodeStatus::Suspect)
-            {
+            if ineligible.is_none() && matches!(self.nodes.status(key).0, NodeStatus::Alive | NodeStatus::Suspect) {
                 // The tools of a build may be installed only on the nodes that the service names.
                 place.get_or_insert_with(|| match service.current.spec.placement {
                     Placement::Named(_) => {
@@ -107,9 +107,7 @@ impl Engine {
         }
         places
     }
-}
 
-impl ClusterState {
     /// Refuses a node that would run the index of a release or container image as a binary. It places instances on
     /// itself, so the other nodes cannot keep them away from it. Nor would it keep its replicas of a stored image.
     pub(crate) fn check_joining_version(&self, version: &str) -> Result<(), Refusal> {

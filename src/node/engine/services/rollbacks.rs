@@ -50,7 +50,9 @@ impl Engine {
         let Some(service) = service else { return };
         let Some(late) = self.cluster.instances.late(service) else { return };
         let Some(earlier) = self.cluster.fallback(service, late.ran_before).cloned() else { return };
-        if self.cluster.check_secrets(&earlier.spec).is_err() || !self.is_failure_reported(name, &late, out) {
+        if self.cluster.check_secrets(&earlier.spec).is_err()
+            || !self.components.failures.is_failure_reported(&self.cluster, name, &late, out)
+        {
             return;
         }
         let mut why = format!("`{name}-{}` on node `{}`: {}", late.index, self.cluster.config.name, late.why);

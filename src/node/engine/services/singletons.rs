@@ -19,9 +19,11 @@ use narun_ledger_core::run::Fence;
 
 use super::Service;
 use super::placement::{Assignment, Withheld};
+use crate::ClusterState;
+use crate::components::Component;
 use crate::effect::Effect;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// The state of singletons at the last settle.
 #[derive(Debug, Default)]
@@ -58,52 +60,47 @@ impl Singletons {
     }
 }
 
-impl Engine {
-    /// Marks the services whose lease was gained or lost.
-    pub(crate) fn look_at_singletons(&mut self) {
-        let held: BTreeMap<ServiceName, bool> = {
-            let names = self.cluster.runs.runner().singletons().keys().filter_map(|lease| match lease {
-                LeaseKey::Singleton(name) => Some(name),
-                LeaseKey::Cron(_) => None,
-            });
-            let held = names.filter(|name| self.cluster.held_lease(name).is_some());
-            held.map(|name| (name.clone(), self.cluster.lease_of(name).is_some())).collect()
-        };
-        let before = std::mem::replace(&mut self.singletons.held, held);
-        let held = &self.singletons.held;
-        let changed = before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name));
-        self.dirty.services.extend(changed.cloned());
-    }
-
+impl Component for Singletons {
     /// Sends lease extensions to the keeper, and releases leases that should move to another node.
-    pub(crate) fn settle_singletons(&mut self, out: &mut Out) {
-        let sure = self.cluster.runs.runner().sure_until();
-        if self.singletons.told != sure {
-            self.singletons.told = sure;
-            let runs = self.singletons.held.keys().flat_map(|name| self.cluster.instances.runs_of(name));
-            for run in runs {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let runner = cluster.runs.runner();
+        let sure = runner.sure_until();
+        if std::mem::replace(&mut self.told, sure) != sure {
+            for run in self.held.keys().flat_map(|name| cluster.instances.runs_of(name)) {
                 out.act_all(sure.map(|until| Effect::Extend { run, until }));
             }
         }
-        let leases: Vec<LeaseKey> = self.cluster.runs.runner().singletons().keys().cloned().collect();
-        for lease in leases {
-            let LeaseKey::Singleton(name) = &lease else { continue };
+        for lease in runner.singletons().keys().filter(|lease| runner.can_release(lease)) {
+            let LeaseKey::Singleton(name) = lease else { continue };
             // A release without a response may still be applied, so it is completed even if the lease is wanted again.
-            let is_unwanted = !self.cluster.leases.is_wanted(&lease, &self.cluster.me)
-                || self.cluster.runs.runner().is_releasing(&lease);
-            if is_unwanted && !self.cluster.instances.has(name) {
-                self.release(&lease, out);
+            let is_unwanted = !cluster.leases.is_wanted(lease, &cluster.me) || runner.is_releasing(lease);
+            if is_unwanted && !cluster.instances.has(name) {
+                out.mutate(Mutation::ReleaseLease(lease.clone()));
             }
         }
     }
 
     /// When the held leases stop being certain.
-    pub(crate) fn singletons_deadline(&self) -> Option<Mono> {
-        self.cluster
-            .runs
-            .runner()
-            .sure_until()
-            .filter(|until| !self.singletons.held.is_empty() && *until > self.cluster.now.mono)
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        cluster.runs.runner().sure_until().filter(|until| !self.held.is_empty() && *until > cluster.now.mono)
+    }
+}
+
+impl Singletons {
+    /// Marks the services whose lease was gained or lost.
+    pub(crate) fn look_at_singletons(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let held: BTreeMap<ServiceName, bool> = {
+            let names = cluster.runs.runner().singletons().keys().filter_map(|lease| match lease {
+                LeaseKey::Singleton(name) => Some(name),
+                LeaseKey::Cron(_) => None,
+            });
+            let held = names.filter(|name| cluster.held_lease(name).is_some());
+            held.map(|name| (name.clone(), cluster.lease_of(name).is_some())).collect()
+        };
+        let before = std::mem::replace(&mut self.held, held);
+        let held = &self.held;
+        let changed = before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name));
+        out.dirty.services.extend(changed.cloned());
     }
 }
 

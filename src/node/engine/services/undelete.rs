@@ -24,12 +24,6 @@ use crate::{ClusterState, Engine};
 pub(crate) const DELETE: &str = "delete";
 
 impl Engine {
-    /// Marks deleted services dirty, because their retention may have expired.
-    pub(crate) fn look_at_deleted(&mut self) {
-        let deleted = self.cluster.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
-        self.dirty.services.extend(deleted.filter_map(|(key, _)| key.as_service()));
-    }
-
     pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         if self.cluster.services.get(name).is_some() || self.cluster.services.unreadable().contains(name) {
             return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
@@ -85,6 +79,11 @@ impl Engine {
 }
 
 impl ClusterState {
+    pub(crate) fn deleted_services(&self) -> impl Iterator<Item = ServiceName> {
+        let deleted = self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
+        deleted.filter_map(|(key, _)| key.as_service())
+    }
+
     /// The document of a service that was deleted.
     fn deleted(&self, name: &ServiceName) -> Option<&Content> {
         let content = self.catalog.get(&DocKey::service(name))?.content();

@@ -17,19 +17,22 @@ use std::sync::Arc;
 use narun_blobs_core::limits::{Limit, Limits};
 use narun_core::ids::{NodeKey, NodeName, SecretName};
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_core::time::Wall;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
+use narun_crdt::document::Content;
+use narun_crdt::secret::Secret;
 
-use crate::cluster::REPLACE_AFTER;
+use crate::cluster::{Nodes, REPLACE_AFTER};
 use crate::compat::Feature;
 use crate::data::secrets::Readability;
+use crate::data::secrets::put_secret;
 use crate::effect::Response;
 use crate::input::SealedSecret;
-use crate::out::Out;
+use crate::out::{Out, encode};
 use crate::requests::Answer;
-use crate::{ClusterState, Engine, EngineConfig};
+use crate::{ClusterState, EngineConfig};
 
 pub(crate) use table::SECRET_AREA;
 pub use table::{Fallback, Kind, Row, Scope, Setting, Value, Values};
@@ -120,130 +123,115 @@ fn key_of(setting: Setting, node: Option<NodeKey>) -> DocKey {
     DocKey::checked(&format!("value/{scope}/{}", setting.name())).expect("the names of settings are short")
 }
 
-/// `None` for other documents, and for the settings of later versions.
-fn setting_of(key: &DocKey) -> Option<(Setting, Option<NodeKey>)> {
-    let (scope, name) = key.as_bytes().starts_with(b"value/").then(|| key.name().split_once('/'))??;
-    Some((Setting::named(name)?, if scope == "cluster" { None } else { Some(scope.parse().ok()?) }))
-}
-
 fn invalid(text: String) -> Refusal {
     Refusal::new(RefusalCode::Invalid, text)
 }
 
-impl Engine {
-    pub(crate) fn settings_request(&mut self, request: Request, out: &mut Out) -> Answer {
-        match request {
-            Request::Change { setting, node, value } => {
-                let changed = self.change_setting(setting, node.as_ref(), value.as_deref(), out)?;
-                Ok(Response::NodeSet { changed })
-            }
-            Request::PutSecret(sealed) => {
-                self.cluster.all_know("settings", Feature::Settings)?;
-                self.put_secret(sealed, out)
-            }
-        }
-    }
-
-    /// Returns whether anything changed.
-    fn change_setting(
-        &mut self,
-        setting: Setting,
-        node: Option<&NodeName>,
-        text: Option<&str>,
-        out: &mut Out,
-    ) -> Result<bool, Refusal> {
-        let Row { name, scope, .. } = setting.row();
-        if node.is_some() && scope == Scope::Cluster {
-            return Err(invalid(format!("`{name}` applies to the whole cluster")).hint("omit the node"));
-        }
-        let node = node.map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
-        let secret = setting.secret();
-        let key = secret.as_ref().map_or_else(|| key_of(setting, node), DocKey::secret);
-        let delta = match text {
-            None => self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall),
-            Some(_) if secret.is_some() => return Err(invalid(format!("the value of `{name}` must be encrypted"))),
-            Some(text) => {
-                let value = setting.parse(text).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
-                self.cluster.all_know("settings", Feature::Settings)?;
-                if setting == Setting::CompatRelease {
-                    self.cluster.all_know("`compat.release`", Feature::CompatRelease)?;
-                }
-                if setting == Setting::LostAfter {
-                    self.cluster.all_know(&format!("`{name}`"), Feature::Adoption)?;
-                }
-                self.cluster.check_program_setting(setting, &value)?;
-                let before = self.cluster.settings.view.assigned.get(&(setting, node));
-                if before.is_some_and(|before| before.value.as_ref() == Some(&value)) {
-                    return Ok(false);
-                }
-                let stored = Stored { text: value.text, at: self.cluster.now.wall, by: self.cluster.requester.clone() };
-                let body = minicbor::to_vec(stored).expect("encoding into memory cannot fail");
-                Some(self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body).1)
-            }
+impl RunSettings {
+    /// Reads the document with this `SCOPE/NAME`. A value that this version cannot parse counts as unset. Returns false
+    /// for a setting of a later version.
+    pub(crate) fn update(&mut self, name: &str, document: Option<&Content>, me: &NodeKey) -> bool {
+        let Some((setting, node)) = name.split_once('/').and_then(|(scope, name)| {
+            Some((Setting::named(name)?, if scope == "cluster" { None } else { Some(scope.parse().ok()?) }))
+        }) else {
+            return false;
         };
-        let Some(delta) = delta else { return Ok(false) };
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        Ok(true)
-    }
-
-    /// Reads a document if it holds a setting. A value that this version cannot parse counts as unset.
-    pub(crate) fn setting_changed(&mut self, key: &DocKey) {
-        let Some((setting, node)) = setting_of(key) else { return };
-        let stored = self.cluster.catalog.get(key).and_then(|entry| current::<Stored>(entry.content()));
-        let assigned = stored
+        let assigned = (document.and_then(current))
             .and_then(|Stored { text, at, by }| Some(Assigned { value: Some(setting.parse(&text).ok()?), at, by }));
-        self.assign_setting(setting, node, assigned);
+        self.assign(setting, node, assigned, me);
+        true
     }
 
-    /// Reads a secret if it holds a setting.
-    pub(crate) fn secret_setting_changed(&mut self, name: &SecretName) {
-        let Some(SECRET_AREA) = name.area() else { return };
-        let Some(&setting) = Setting::ALL.iter().find(|it| it.secret().as_ref() == Some(name)) else { return };
-        let readability = self.cluster.readability(name);
-        let sealed = &mut Arc::make_mut(&mut self.cluster.settings.view).sealed;
+    /// Reads a secret. Returns false if it holds no setting of this version.
+    pub(crate) fn update_secret(
+        &mut self,
+        name: &SecretName,
+        secret: Option<&Secret>,
+        readability: Readability,
+        me: &NodeKey,
+    ) -> bool {
+        let Some(&setting) = Setting::ALL.iter().find(|it| it.secret().as_ref() == Some(name)) else { return false };
+        let sealed = &mut Arc::make_mut(&mut self.view).sealed;
         match readability {
             Readability::Readable(value) => sealed.insert(setting, value),
             Readability::Coming | Readability::Missing => sealed.remove(&setting),
         };
-        let assigned =
-            self.cluster.secrets.all().get(name).map(|it| Assigned { value: None, at: it.updated, by: None });
-        self.assign_setting(setting, None, assigned);
+        self.assign(setting, None, secret.map(|it| Assigned { value: None, at: it.updated, by: None }), me);
+        true
     }
 
-    fn assign_setting(&mut self, setting: Setting, node: Option<NodeKey>, assigned: Option<Assigned>) {
-        let view = Arc::make_mut(&mut self.cluster.settings.view);
+    fn assign(&mut self, setting: Setting, node: Option<NodeKey>, assigned: Option<Assigned>, me: &NodeKey) {
+        let view = Arc::make_mut(&mut self.view);
         match assigned {
             Some(assigned) => view.assigned.insert((setting, node), assigned),
             None => view.assigned.remove(&(setting, node)),
         };
-        view.own = view.of(&self.cluster.me);
-        self.apply_settings();
-        self.dirty.cluster = true;
-    }
-
-    /// Reads the documents after a restart.
-    pub(crate) fn restore_settings(&mut self) {
-        let keys = self.cluster.catalog.iter().map(|(key, _)| key).filter(|key| setting_of(key).is_some());
-        for key in keys.cloned().collect::<Vec<_>>() {
-            self.setting_changed(&key);
-        }
+        view.own = view.of(me);
     }
 
     /// Lays the settings over the configuration and the members.
-    pub(crate) fn apply_settings(&mut self) {
-        let RunSettings { view, started_slots, started_store_max } = &self.cluster.settings;
+    pub(crate) fn apply(&self, config: &mut EngineConfig, nodes: &mut Nodes, now: Mono) {
+        let Self { view, started_slots, started_store_max } = self;
         let slots = view.own.count(Setting::Slots).and_then(|slots| u32::try_from(slots).ok());
-        self.cluster.config.slots = slots.unwrap_or(*started_slots);
+        config.slots = slots.unwrap_or(*started_slots);
         let started = Limits { store: started_store_max.map(Limit::At), ..Limits::default() };
-        self.cluster.config.store_max = view.limits(started).store_max();
-        if self.cluster.config.store_max.is_none() {
-            self.overfull = None;
-        }
-        self.cluster.config.refuses_root = !view.own.flag(Setting::AllowRoot);
-        self.cluster.config.omits_watchdog_pid = view.own.follows_0_12();
+        config.store_max = view.limits(started).store_max();
+        config.refuses_root = !view.own.flag(Setting::AllowRoot);
+        config.omits_watchdog_pid = view.own.follows_0_12();
         let delay = |node: &NodeKey| view.value(Setting::ReplaceAfter, node)?.duration();
-        self.cluster.nodes.set_replace_after(self.cluster.now.mono, |node| delay(node).unwrap_or(REPLACE_AFTER));
+        nodes.set_replace_after(now, |node| delay(node).unwrap_or(REPLACE_AFTER));
+    }
+}
+
+pub(crate) fn settings_request(cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
+    match request {
+        Request::Change { setting, node, value } => {
+            let changed = change_setting(cluster, setting, node.as_ref(), value.as_deref(), out)?;
+            Ok(Response::NodeSet { changed })
+        }
+        Request::PutSecret(sealed) => {
+            cluster.all_know("settings", Feature::Settings)?;
+            put_secret(cluster, sealed, out)
+        }
+    }
+}
+
+/// Returns whether anything changed.
+fn change_setting(
+    cluster: &ClusterState,
+    setting: Setting,
+    node: Option<&NodeName>,
+    text: Option<&str>,
+    out: &mut Out,
+) -> Result<bool, Refusal> {
+    let Row { name, scope, .. } = setting.row();
+    if node.is_some() && scope == Scope::Cluster {
+        return Err(invalid(format!("`{name}` applies to the whole cluster")).hint("omit the node"));
+    }
+    let node = node.map(|name| cluster.member(name).map(|member| member.key)).transpose()?;
+    let secret = setting.secret();
+    let key = secret.as_ref().map_or_else(|| key_of(setting, node), DocKey::secret);
+    match text {
+        None => Ok(cluster.delete_document(&key, out)),
+        Some(_) if secret.is_some() => Err(invalid(format!("the value of `{name}` must be encrypted"))),
+        Some(text) => {
+            let value = setting.parse(text).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
+            cluster.all_know("settings", Feature::Settings)?;
+            if setting == Setting::CompatRelease {
+                cluster.all_know("`compat.release`", Feature::CompatRelease)?;
+            }
+            if setting == Setting::LostAfter {
+                cluster.all_know(&format!("`{name}`"), Feature::Adoption)?;
+            }
+            cluster.check_program_setting(setting, &value)?;
+            let before = cluster.settings.view.assigned.get(&(setting, node));
+            if before.is_some_and(|before| before.value.as_ref() == Some(&value)) {
+                return Ok(false);
+            }
+            let stored = Stored { text: value.text, at: cluster.now.wall, by: cluster.requester.clone() };
+            out.put_document(&key, encode(stored));
+            Ok(true)
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Settings on one and two nodes.
 
 use narun_core::confinement::Group;
+use narun_crdt::doc_kind::DocKind;
 
 use super::*;
 use crate::input;
@@ -18,7 +19,8 @@ fn every_setting_is_in_the_manual_and_has_a_valid_default() {
     for setting in Setting::ALL {
         let row = setting.row();
         assert!(manual.contains(&format!("| `{}` |", row.name)), "{}", row.name);
-        assert_eq!(setting_of(&key_of(*setting, Some(NodeKey([9; 32])))), Some((*setting, Some(NodeKey([9; 32])))));
+        let node = NodeKey([9; 32]);
+        assert_eq!(key_of(*setting, Some(node)).kind(), DocKind::Setting(&format!("{node}/{}", row.name)));
         assert!(setting.secret().is_none() || (row.scope, row.default) == (Scope::Cluster, Fallback::Unset));
         setting.fixed_default();
     }

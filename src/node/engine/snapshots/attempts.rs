@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::plan::Sweep;
 use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_core::layout::Layout;
@@ -27,12 +26,15 @@ use narun_crdt::snapshot::{Attempt, Cause, Content, Order, Snapshot, SnapshotId,
 use narun_spec::backup::{Backup, Consistency, Targets};
 
 use super::holding::Copied;
+use super::holding::await_holders;
 use super::task::{Event, FailedUpload, Part, Step, Task};
+use super::write_snapshot;
 use super::{Snapshots, Source};
+use crate::ClusterState;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// The time limit of `before` and `after`. A dump of a large database takes this long.
 const COMMAND_WITHIN: Duration = Duration::from_secs(3_600);
@@ -182,29 +184,20 @@ impl Snapshots {
     }
 }
 
-impl Engine {
-    /// Starts a snapshot of volumes of one instance on this node, unless it was started before.
-    pub(crate) fn take_snapshot(&mut self, id: SnapshotId, volumes: Vec<VolumeId>, cause: Cause, how: Consistency) {
-        let consistency = Some(how.word().to_owned());
-        self.accept(Order {
-            id,
-            volumes,
-            to: Vec::new(),
-            consistency,
-            at: self.cluster.now.wall,
-            cause,
-            is_full: false,
-        });
-    }
-
+impl Snapshots {
     /// Queues an attempt. The volumes' settings are merged, because one pause serves them all.
-    pub(super) fn accept(&mut self, Order { id, volumes, to, consistency, at: _, cause, is_full }: Order) {
-        let Attempts { open, finished } = &self.snapshots.attempts;
+    pub(crate) fn accept(
+        &mut self,
+        cluster: &ClusterState,
+        Order { id, volumes, to, consistency, at: _, cause, is_full }: Order,
+    ) {
+        let Attempts { open, finished } = &self.attempts;
         let is_known = open.iter().any(|it| it.id() == id) || finished.iter().any(|it| it.id == id);
-        let Some(first) = volumes.first().filter(|_| !is_known && self.snapshots.with_id(id).next().is_none()) else {
+        let Some(first) = volumes.first().filter(|_| !is_known && cluster.snapshots.with_id(id).next().is_none())
+        else {
             return;
         };
-        let declared = |volume| self.cluster.backup_of(volume).filter(|_| !matches!(cause, Cause::Move(_)));
+        let declared = |volume| cluster.backup_of(volume).filter(|_| !matches!(cause, Cause::Move(_)));
         let backups: Vec<Backup> = volumes.iter().map(|volume| declared(volume).cloned().unwrap_or_default()).collect();
         let commands = |of: fn(&Backup) -> &Vec<String>| {
             let mut seen = BTreeSet::new();
@@ -218,7 +211,7 @@ impl Engine {
                 instance: first.instance.clone(),
                 volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
                 cause,
-                started: self.cluster.now.wall,
+                started: cluster.now.wall,
                 state: State::Waiting,
                 read: 0,
             },
@@ -233,150 +226,157 @@ impl Engine {
             deadline: None,
             parents: Vec::new(),
             made: Vec::new(),
-            at: self.cluster.now.wall,
+            at: cluster.now.wall,
             paused_at: None,
             paused: Duration::ZERO,
             error: None,
         };
-        self.snapshots.attempts.open.push(run);
-        self.snapshots.is_dirty = true;
+        self.attempts.open.push(run);
+        self.is_dirty = true;
     }
 
     /// Whether a snapshot needs a service's instances left alone: neither probed, nor started, nor replaced.
-    pub(crate) fn is_paused_for_snapshot(&self, name: &ServiceName) -> bool {
-        let pauses = |run: &Run| run.is_frozen() || !self.cluster.instances.is_active(name, run.instance().index);
-        let mut runs = self.snapshots.attempts.open.iter();
+    pub(crate) fn is_paused_for_snapshot(&self, cluster: &ClusterState, name: &ServiceName) -> bool {
+        let pauses = |run: &Run| run.is_frozen() || !cluster.instances.is_active(name, run.instance().index);
+        let mut runs = self.attempts.open.iter();
         runs.any(|run| run.paused_at.is_some() && run.instance().service == *name && pauses(run))
-            && self.cluster.services.get(name).is_some_and(|service| service.wants_instances())
+            && cluster.services.get(name).is_some_and(|service| service.wants_instances())
     }
 
     /// Applies the keeper's response to an attempt. Returns any other event.
-    pub(crate) fn apply_snapshot_process(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+    pub(crate) fn apply_snapshot_process(
+        &mut self,
+        cluster: &ClusterState,
+        event: ProcessEvent,
+        out: &mut Out,
+    ) -> Option<ProcessEvent> {
         if matches!(event, ProcessEvent::KeeperLost) {
             // The next keeper may report before the attempts are settled.
-            let waiting = self.snapshots.attempts.open.iter_mut().filter(|run| run.asked.is_some());
-            waiting.for_each(|run| run.deadline = Some(self.cluster.now.mono));
+            let waiting = self.attempts.open.iter_mut().filter(|run| run.asked.is_some());
+            waiting.for_each(|run| run.deadline = Some(cluster.now.mono));
         }
         let ProcessEvent::Checked { run: name, error } = &event else { return Some(event) };
-        let Some((at, mut run)) = self.snapshots.take(|run| run.asked == Some(*name)) else { return Some(event) };
+        let Some((at, mut run)) = self.take(|run| run.asked == Some(*name)) else { return Some(event) };
         (run.asked, run.deadline) = (None, None);
         match (&run.stage, error) {
-            (Stage::Before, Some(error)) => self.fail(&mut run, &format!("`before` failed: {error}"), out),
-            (Stage::After, Some(error)) => self.fail(&mut run, &format!("`after` failed: {error}"), out),
-            (_, Some(error)) => self.fail(&mut run, error, out),
+            (Stage::Before, Some(error)) => fail(cluster, &mut run, &format!("`before` failed: {error}"), out),
+            (Stage::After, Some(error)) => fail(cluster, &mut run, &format!("`after` failed: {error}"), out),
+            (_, Some(error)) => fail(cluster, &mut run, error, out),
             (Stage::Freezing, None) => {
-                self.begin_last_pass(&mut run, out);
+                begin_last_pass(cluster, &mut run, out);
                 run.deadline = run.paused_at.map(|since| since + run.freeze_limit);
             }
-            (Stage::Thawing, None) => self.resume(&mut run),
+            (Stage::Thawing, None) => resume(cluster, &mut run, out),
             (_, None) => {}
         }
-        self.put_back(at, run, out);
+        self.put_back(cluster, at, run, out);
         None
     }
 
-    pub(crate) fn apply_snapshot_event(&mut self, event: Event, out: &mut Out) {
+    pub(crate) fn apply_snapshot_event(&mut self, cluster: &ClusterState, event: Event, out: &mut Out) {
         let id = match &event {
-            Event::Forgotten(result) => return self.snapshot_forgotten(result.as_ref().err(), out),
+            Event::Forgotten(result) => return self.snapshot_forgotten(cluster, result.as_ref().err(), out),
             Event::Progress(id, _) | Event::Stored(id, _) => *id,
             Event::Read(id, _) | Event::Written(id, _) | Event::Uploaded(id, _) => *id,
         };
-        let Some((at, mut run)) = self.snapshots.take(|run| run.id() == id) else {
+        let Some((at, mut run)) = self.take(|run| run.id() == id) else {
             if let Event::Stored(_, blob) = event {
-                self.cluster.discard_blobs([blob], out);
+                cluster.discard_blobs([blob], out);
             }
             return;
         };
         match (event, &mut run.stage) {
             (Event::Stored(_, blob), _) => {
                 run.made.push(blob);
-                return self.snapshots.attempts.open.insert(at, run);
+                return self.attempts.open.insert(at, run);
             }
             (Event::Progress(_, read), _) => run.report.read = read,
             _ if run.error.is_some() => {}
-            (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => self.fail(&mut run, &error, out),
-            (Event::Read(..), Stage::FirstPass) => self.pause(&mut run, out),
-            (Event::Read(..), Stage::LastPass) if run.consistency == Consistency::Stop => self.resume(&mut run),
+            (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => fail(cluster, &mut run, &error, out),
+            (Event::Read(..), Stage::FirstPass) => pause(cluster, &mut run, out),
+            (Event::Read(..), Stage::LastPass) if run.consistency == Consistency::Stop => {
+                resume(cluster, &mut run, out)
+            }
             (Event::Read(..), Stage::LastPass) => {
                 run.enter(Stage::Thawing);
-                let name = self.expect_check(&mut run, Duration::ZERO);
+                let name = expect_check(cluster, &mut run, Duration::ZERO, out);
                 out.act(Effect::Snapshots(Task::Thaw { name, instance: run.instance().clone() }));
             }
-            (Event::Written(_, Ok(contents)), Stage::Finishing) => self.written(&mut run, contents, out),
+            (Event::Written(_, Ok(contents)), Stage::Finishing) => written(cluster, &mut run, contents, out),
             (Event::Uploaded(_, failed), Stage::Uploading(snapshots)) => {
                 let snapshots = std::mem::take(snapshots);
-                self.uploaded(&mut run, snapshots, &failed, out);
+                uploaded(cluster, &mut run, snapshots, &failed, out);
             }
             _ => {}
         }
-        self.put_back(at, run, out);
+        self.put_back(cluster, at, run, out);
     }
 
     /// Advances the attempts that wait for time or for other parts of the engine.
-    pub(super) fn settle_attempts(&mut self, out: &mut Out) {
-        let ids: Vec<SnapshotId> = self.snapshots.attempts.open.iter().map(Run::id).collect();
+    pub(super) fn settle_attempts(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let ids: Vec<SnapshotId> = self.attempts.open.iter().map(Run::id).collect();
         for id in ids {
-            let Some((at, mut run)) = self.snapshots.take(|run| run.id() == id) else { continue };
+            let Some((at, mut run)) = self.take(|run| run.id() == id) else { continue };
             let before = std::mem::discriminant(&run.stage);
-            self.advance(&mut run, out);
+            self.advance(cluster, &mut run, out);
             if std::mem::discriminant(&run.stage) == before {
-                self.snapshots.attempts.open.insert(at, run);
+                self.attempts.open.insert(at, run);
             } else {
-                self.put_back(at, run, out);
+                self.put_back(cluster, at, run, out);
             }
         }
     }
 
     /// Stops reporting old attempts.
-    pub(super) fn expire_attempts(&mut self) {
+    pub(super) fn expire_attempts(&mut self, cluster: &ClusterState) {
         let is_scheduled = |it: &Attempt| {
-            let is_its = |id: &VolumeId| id.instance == it.instance && self.cluster.backup_of(id).is_some();
+            let is_its = |id: &VolumeId| id.instance == it.instance && cluster.backup_of(id).is_some();
             matches!(it.cause, Cause::Slot(_))
-                && self.cluster.reports.volumes_on(&self.cluster.me).iter().any(|held| is_its(&held.id))
+                && cluster.reports.volumes_on(&cluster.me).iter().any(|held| is_its(&held.id))
         };
-        let scheduled = self.snapshots.attempts.finished.iter().filter(|it| is_scheduled(it)).map(|it| it.id);
+        let scheduled = self.attempts.finished.iter().filter(|it| is_scheduled(it)).map(|it| it.id);
         let scheduled: BTreeSet<SnapshotId> = scheduled.collect();
-        if self.snapshots.attempts.expire(self.cluster.now.wall, |it| scheduled.contains(&it.id)) {
-            self.snapshots.wake_at(self.cluster.now.mono + REPORTED_FOR);
+        if self.attempts.expire(cluster.now.wall, |it| scheduled.contains(&it.id)) {
+            self.wake_at(cluster.now.mono + REPORTED_FOR);
         }
     }
 
-    fn advance(&mut self, run: &mut Run, out: &mut Out) {
-        let (now, instance) = (self.cluster.now.mono, run.instance().clone());
+    fn advance(&mut self, cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+        let (now, instance) = (cluster.now.mono, run.instance().clone());
         let is_late = run.deadline.is_some_and(|deadline| deadline <= now);
-        if let Some(why) = self.why_aborted(run) {
-            return self.fail(run, why, out);
+        if let Some(why) = cluster.why_aborted(run) {
+            return fail(cluster, run, why, out);
         }
         match &mut run.stage {
-            _ if run.asked.is_some() && (is_late || !self.cluster.instances.is_known()) => {
-                self.fail(run, "the keeper has not responded", out);
+            _ if run.asked.is_some() && (is_late || !cluster.instances.is_known()) => {
+                fail(cluster, run, "the keeper has not responded", out);
             }
             _ if run.asked.is_some() => {}
             Stage::Waiting => {
                 let is_ahead = |other: &Run| {
                     other.is_reading() || (*other.instance() == instance && !matches!(other.stage, Stage::Waiting))
                 };
-                if self.cluster.may_change_snapshots() && !self.snapshots.attempts.open.iter().any(is_ahead) {
+                if cluster.may_change_snapshots() && !self.attempts.open.iter().any(is_ahead) {
                     run.enter(Stage::Before);
                 }
             }
             Stage::Before => {
                 let command = run.before.pop_front();
-                if !self.run_command(run, command, out) {
-                    self.begin_first_pass(run, out);
+                if !run_command(cluster, run, command, out) {
+                    begin_first_pass(cluster, run, out);
                 }
             }
-            Stage::Stopping if !self.cluster.instances.is_active(&instance.service, instance.index) => {
-                self.begin_last_pass(run, out);
+            Stage::Stopping if !cluster.instances.is_active(&instance.service, instance.index) => {
+                begin_last_pass(cluster, run, out);
             }
             Stage::LastPass if is_late => {
                 let why = format!("the freeze took longer than `freezeMaxSeconds` ({} s)", run.freeze_limit.as_secs());
-                self.fail(run, &why, out);
+                fail(cluster, run, &why, out);
             }
-            Stage::After if run.deadline.is_some() && !is_late && !self.cluster.is_ready_here(&instance) => {}
+            Stage::After if run.deadline.is_some() && !is_late && !cluster.is_ready_here(&instance) => {}
             Stage::After => {
                 let command = run.after.pop_front();
-                if self.run_command(run, command, out) {
+                if run_command(cluster, run, command, out) {
                     return;
                 }
                 run.enter(if run.error.is_some() { Stage::Over } else { Stage::Finishing });
@@ -384,7 +384,7 @@ impl Engine {
                     run.ask(Step::Finish, out);
                 }
             }
-            Stage::Copying(keys, copied) => match self.await_holders(keys, copied, is_late, out) {
+            Stage::Copying(keys, copied) => match await_holders(cluster, keys, copied, is_late, out) {
                 Some(result) => {
                     run.error = run.error.take().or(result.err());
                     run.enter(Stage::Over);
@@ -396,10 +396,172 @@ impl Engine {
         }
     }
 
+    /// Returns a changed attempt to the list, or reports its end.
+    fn put_back(&mut self, cluster: &ClusterState, at: usize, mut run: Run, out: &mut Out) {
+        self.is_dirty = true;
+        run.report.state = match run.stage {
+            Stage::Waiting => State::Waiting,
+            Stage::Uploading(_) | Stage::Copying(..) => State::Copying,
+            Stage::Over => run.error.take().map_or(State::Complete, State::Failed),
+            _ => State::Reading,
+        };
+        if run.report.state.is_open() {
+            return self.attempts.open.insert(at, run);
+        }
+        cluster.discard_blobs(run.made, out);
+        out.dirty.check_problems_by(cluster.now.mono);
+        self.attempts.finish(run.report);
+    }
+}
+
+fn expect_check(cluster: &ClusterState, run: &mut Run, within: Duration, out: &mut Out) -> RunId {
+    run.deadline = Some(cluster.now.mono + within + LOST_AFTER);
+    *run.asked.insert(RunId(out.rng.random()))
+}
+
+/// Runs a command beside the instance. Returns false if there is no command, or no program to prepare.
+fn run_command(cluster: &ClusterState, run: &mut Run, command: Option<Vec<String>>, out: &mut Out) -> bool {
+    let Some(command) = command else { return false };
+    let (id, name) = (run.instance().clone(), expect_check(cluster, run, COMMAND_WITHIN, out));
+    let running = cluster.services.get(&id.service).and_then(|service| cluster.instances.running(service, id.index));
+    let plan = running.and_then(|(beside, rev, ports)| {
+        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(&rev.spec));
+        let probe = Probe {
+            run: beside,
+            command,
+            within_ms: COMMAND_WITHIN.as_secs() * 1_000,
+            pid: None,
+            silent_max_ms: None,
+            is_logged: true,
+            is_handed: false,
+        };
+        Some(Start { rev, program, id: &id, name, run: None, lease: None, secrets }.probe(
+            &cluster.config,
+            probe,
+            ports,
+        ))
+    });
+    plan.map(|plan| out.act(Effect::Check(Box::new(plan)))).is_some()
+}
+
+fn begin_first_pass(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+    let layout = Layout::new(&cluster.config.data_dir);
+    let part = |(volume, to): &(VolumeId, Targets)| {
+        let bucket = to.buckets.first().filter(|_| !to.nodes).cloned();
+        let parent = if run.is_full { None } else { cluster.parent(volume, bucket.as_ref()) };
+        Part { volume: volume.clone(), folder: layout.volume(volume), bucket, parent }
+    };
+    let parts: Vec<Part> = run.volumes.iter().map(part).collect();
+    run.parents = parts.iter().filter_map(|part| Some(part.parent.as_ref()?.snapshot.id)).collect();
+    run.enter(Stage::FirstPass);
+    out.act(Effect::Snapshots(Task::Open(run.id(), parts)));
+}
+
+fn pause(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+    let instance = run.instance().clone();
+    run.at = cluster.now.wall;
+    match run.consistency {
+        Consistency::None => return run.enter(Stage::After),
+        Consistency::Freeze => {
+            run.enter(Stage::Freezing);
+            out.mutate(Mutation::ForgetProbes(instance.clone()));
+            let limit = run.freeze_limit;
+            let name = expect_check(cluster, run, limit, out);
+            out.act(Effect::Snapshots(Task::Freeze { name, instance, limit }));
+        }
+        Consistency::Stop => {
+            run.enter(Stage::Stopping);
+            if cluster.instances.is_active(&instance.service, instance.index) {
+                out.mutate(Mutation::RestartInstance(instance));
+            }
+        }
+    }
+    run.paused_at = Some(cluster.now.mono);
+}
+
+fn begin_last_pass(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+    run.at = cluster.now.wall;
+    run.enter(Stage::LastPass);
+    run.ask(Step::LastPass, out);
+}
+
+/// Hands the instance back to its supervisor.
+fn resume(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+    run.enter(Stage::After);
+    let Some(since) = run.paused_at.take() else { return };
+    run.paused = cluster.now.mono.since(since);
+    let name = &run.instance().service;
+    out.dirty.services.insert(name.clone());
+    let restarts = run.consistency == Consistency::Stop && cluster.instances.has(name);
+    run.deadline = (restarts && !run.after.is_empty()).then(|| cluster.now.mono + READY_WITHIN);
+}
+
+fn fail(cluster: &ClusterState, run: &mut Run, error: &str, out: &mut Out) {
+    run.error.get_or_insert_with(|| one_line(error));
+    if run.is_frozen() {
+        let name = RunId(out.rng.random());
+        out.act(Effect::Snapshots(Task::Thaw { name, instance: run.instance().clone() }));
+    }
+    out.act(Effect::Snapshots(Task::Close(run.id())));
+    match run.stage {
+        Stage::Waiting | Stage::Finishing | Stage::Uploading(_) | Stage::Copying(..) => run.enter(Stage::Over),
+        _ => resume(cluster, run, out),
+    }
+}
+
+fn written(cluster: &ClusterState, run: &mut Run, contents: Vec<Content>, out: &mut Out) {
+    if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
+        return fail(cluster, run, "the volume is too large for snapshots on nodes; use a backup target", out);
+    }
+    let snapshot = |((volume, to), content): (&(VolumeId, Targets), Content)| Snapshot {
+        id: run.id(),
+        volume: volume.clone(),
+        node: cluster.me,
+        node_name: cluster.config.name.to_string(),
+        at: run.at,
+        cause: run.report.cause,
+        on_nodes: to.nodes,
+        buckets: to.buckets.clone(),
+        content,
+        paused_ms: u64::try_from(run.paused.as_millis()).unwrap_or(u64::MAX),
+        is_unpaused: run.consistency == Consistency::None,
+    };
+    let snapshots: Vec<Snapshot> = run.volumes.iter().zip(contents).map(snapshot).collect();
+    let needed: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.content.blobs).map(|blob| blob.hash).collect();
+    for blob in run.made.extract_if(.., |blob| needed.contains(&blob.hash)) {
+        out.mutate(Mutation::AddBlob(blob));
+    }
+    if snapshots.iter().all(|it| it.buckets.is_empty()) {
+        return uploaded(cluster, run, snapshots, &[], out);
+    }
+    // The holders fetch during the upload. A document lists only the buckets that have the snapshot.
+    for snapshot in snapshots.iter().filter(|it| it.on_nodes) {
+        write_snapshot(cluster, &Snapshot { buckets: Vec::new(), ..snapshot.clone() }, out);
+    }
+    run.ask(Step::Upload(snapshots.clone()), out);
+    run.enter(Stage::Uploading(snapshots));
+}
+
+/// A snapshot that some target lacks is kept in the others, but its attempt has failed.
+fn uploaded(cluster: &ClusterState, run: &mut Run, snapshots: Vec<Snapshot>, failed: &[FailedUpload], out: &mut Out) {
+    out.act(Effect::Snapshots(Task::Close(run.id())));
+    run.error = failed.first().map(|it| one_line(&format!("cannot store it in `{}`: {}", it.bucket, it.error)));
+    let mut keys = Vec::new();
+    for mut snapshot in snapshots {
+        let has_failed = |name: &_| failed.iter().any(|it| it.volume == snapshot.volume && it.bucket == *name);
+        snapshot.buckets.retain(|name| !has_failed(name));
+        if snapshot.on_nodes || !snapshot.buckets.is_empty() {
+            keys.push(write_snapshot(cluster, &snapshot, out));
+        }
+    }
+    run.enter(Stage::Copying(keys, Copied::new(cluster.now.mono)));
+    run.deadline = Some(cluster.now.mono + MEASURED_EVERY);
+}
+
+impl ClusterState {
     /// Why an attempt cannot continue.
     fn why_aborted(&self, run: &Run) -> Option<&'static str> {
-        let is_here =
-            |id: &VolumeId| self.cluster.reports.volumes_on(&self.cluster.me).iter().any(|held| held.id == *id);
+        let is_here = |id: &VolumeId| self.reports.volumes_on(&self.me).iter().any(|held| held.id == *id);
         if let (Stage::Copying(..), Cause::Move(to)) = (&run.stage, run.report.cause) {
             // Its only holder may be the reason for which the move was given up.
             self.has_move_ended(run.instance(), &to).then_some("the move has ended")
@@ -408,7 +570,7 @@ impl Engine {
             Stage::Waiting | Stage::Before | Stage::FirstPass | Stage::Stopping | Stage::LastPass
         ) {
             None
-        } else if self.cluster.is_ending {
+        } else if self.is_ending {
             Some("the node is shutting down")
         } else if !run.volumes.iter().all(|(volume, _)| is_here(volume)) {
             Some("the volume is no longer on this node")
@@ -418,58 +580,10 @@ impl Engine {
         }
     }
 
-    fn expect_check(&mut self, run: &mut Run, within: Duration) -> RunId {
-        run.deadline = Some(self.cluster.now.mono + within + LOST_AFTER);
-        *run.asked.insert(RunId(self.rng.random()))
-    }
-
-    /// Runs a command beside the instance. Returns false if there is no command, or no program to prepare.
-    fn run_command(&mut self, run: &mut Run, command: Option<Vec<String>>, out: &mut Out) -> bool {
-        let Some(command) = command else { return false };
-        let (id, name) = (run.instance().clone(), self.expect_check(run, COMMAND_WITHIN));
-        let running = self
-            .cluster
-            .services
-            .get(&id.service)
-            .and_then(|service| self.cluster.instances.running(service, id.index));
-        let plan = running.and_then(|(beside, rev, ports)| {
-            let (program, secrets) = (program_for(rev, &self.cluster.config)?, self.cluster.secrets.given(&rev.spec));
-            let probe = Probe {
-                run: beside,
-                command,
-                within_ms: COMMAND_WITHIN.as_secs() * 1_000,
-                pid: None,
-                silent_max_ms: None,
-                is_logged: true,
-                is_handed: false,
-            };
-            Some(Start { rev, program, id: &id, name, run: None, lease: None, secrets }.probe(
-                &self.cluster.config,
-                probe,
-                ports,
-            ))
-        });
-        plan.map(|plan| out.act(Effect::Check(Box::new(plan)))).is_some()
-    }
-
-    fn begin_first_pass(&mut self, run: &mut Run, out: &mut Out) {
-        let layout = Layout::new(&self.cluster.config.data_dir);
-        let part = |(volume, to): &(VolumeId, Targets)| {
-            let bucket = to.buckets.first().filter(|_| !to.nodes).cloned();
-            let parent = if run.is_full { None } else { self.parent(volume, bucket.as_ref()) };
-            Part { volume: volume.clone(), folder: layout.volume(volume), bucket, parent }
-        };
-        let parts: Vec<Part> = run.volumes.iter().map(part).collect();
-        run.parents = parts.iter().filter_map(|part| Some(part.parent.as_ref()?.snapshot.id)).collect();
-        run.enter(Stage::FirstPass);
-        out.act(Effect::Snapshots(Task::Open(run.id(), parts)));
-    }
-
     /// The newest snapshot of a volume that is stored in `bucket`, or without one on a node that is up.
     fn parent(&self, volume: &VolumeId, bucket: Option<&ServiceName>) -> Option<Source> {
-        let is_per_node = self.cluster.is_per_node(&volume.instance.service);
-        let own =
-            self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.cluster.me));
+        let is_per_node = self.is_per_node(&volume.instance.service);
+        let own = self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.me));
         let stored = |snapshot: &Arc<Snapshot>| {
             let mut source = self.snapshot_source(snapshot);
             source.buckets.retain(|name| Some(name) == bucket);
@@ -479,126 +593,6 @@ impl Engine {
         own.filter_map(stored).max_by_key(|source| source.snapshot.at)
     }
 
-    fn pause(&mut self, run: &mut Run, out: &mut Out) {
-        let instance = run.instance().clone();
-        run.at = self.cluster.now.wall;
-        match run.consistency {
-            Consistency::None => return run.enter(Stage::After),
-            Consistency::Freeze => {
-                run.enter(Stage::Freezing);
-                self.cluster.instances.forget_probes(&instance);
-                let limit = run.freeze_limit;
-                let name = self.expect_check(run, limit);
-                out.act(Effect::Snapshots(Task::Freeze { name, instance, limit }));
-            }
-            Consistency::Stop => {
-                run.enter(Stage::Stopping);
-                if self.cluster.instances.is_active(&instance.service, instance.index) {
-                    self.cluster.instances.restart(&instance, self.cluster.now.mono, out);
-                    self.dirty.services.insert(instance.service);
-                }
-            }
-        }
-        run.paused_at = Some(self.cluster.now.mono);
-    }
-
-    fn begin_last_pass(&mut self, run: &mut Run, out: &mut Out) {
-        run.at = self.cluster.now.wall;
-        run.enter(Stage::LastPass);
-        run.ask(Step::LastPass, out);
-    }
-
-    /// Hands the instance back to its supervisor.
-    fn resume(&mut self, run: &mut Run) {
-        run.enter(Stage::After);
-        let Some(since) = run.paused_at.take() else { return };
-        run.paused = self.cluster.now.mono.since(since);
-        let name = &run.instance().service;
-        self.dirty.services.insert(name.clone());
-        let restarts = run.consistency == Consistency::Stop && self.cluster.instances.has(name);
-        run.deadline = (restarts && !run.after.is_empty()).then(|| self.cluster.now.mono + READY_WITHIN);
-    }
-
-    fn fail(&mut self, run: &mut Run, error: &str, out: &mut Out) {
-        run.error.get_or_insert_with(|| one_line(error));
-        if run.is_frozen() {
-            out.act(Effect::Snapshots(Task::Thaw { name: RunId(self.rng.random()), instance: run.instance().clone() }));
-        }
-        out.act(Effect::Snapshots(Task::Close(run.id())));
-        match run.stage {
-            Stage::Waiting | Stage::Finishing | Stage::Uploading(_) | Stage::Copying(..) => run.enter(Stage::Over),
-            _ => self.resume(run),
-        }
-    }
-
-    fn written(&mut self, run: &mut Run, contents: Vec<Content>, out: &mut Out) {
-        if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
-            return self.fail(run, "the volume is too large for snapshots on nodes; use a backup target", out);
-        }
-        let snapshot = |((volume, to), content): (&(VolumeId, Targets), Content)| Snapshot {
-            id: run.id(),
-            volume: volume.clone(),
-            node: self.cluster.me,
-            node_name: self.cluster.config.name.to_string(),
-            at: run.at,
-            cause: run.report.cause,
-            on_nodes: to.nodes,
-            buckets: to.buckets.clone(),
-            content,
-            paused_ms: u64::try_from(run.paused.as_millis()).unwrap_or(u64::MAX),
-            is_unpaused: run.consistency == Consistency::None,
-        };
-        let snapshots: Vec<Snapshot> = run.volumes.iter().zip(contents).map(snapshot).collect();
-        let needed: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.content.blobs).map(|blob| blob.hash).collect();
-        for blob in run.made.extract_if(.., |blob| needed.contains(&blob.hash)) {
-            self.apply_blob(BlobEvent::Uploaded(blob.hash, blob.size));
-        }
-        if snapshots.iter().all(|it| it.buckets.is_empty()) {
-            return self.uploaded(run, snapshots, &[], out);
-        }
-        // The holders fetch during the upload. A document lists only the buckets that have the snapshot.
-        for snapshot in snapshots.iter().filter(|it| it.on_nodes) {
-            self.write_snapshot(&Snapshot { buckets: Vec::new(), ..snapshot.clone() }, out);
-        }
-        run.ask(Step::Upload(snapshots.clone()), out);
-        run.enter(Stage::Uploading(snapshots));
-    }
-
-    /// A snapshot that some target lacks is kept in the others, but its attempt has failed.
-    fn uploaded(&mut self, run: &mut Run, snapshots: Vec<Snapshot>, failed: &[FailedUpload], out: &mut Out) {
-        out.act(Effect::Snapshots(Task::Close(run.id())));
-        run.error = failed.first().map(|it| one_line(&format!("cannot store it in `{}`: {}", it.bucket, it.error)));
-        let mut keys = Vec::new();
-        for mut snapshot in snapshots {
-            let has_failed = |name: &_| failed.iter().any(|it| it.volume == snapshot.volume && it.bucket == *name);
-            snapshot.buckets.retain(|name| !has_failed(name));
-            if snapshot.on_nodes || !snapshot.buckets.is_empty() {
-                keys.push(self.write_snapshot(&snapshot, out));
-            }
-        }
-        run.enter(Stage::Copying(keys, Copied::new(self.cluster.now.mono)));
-        run.deadline = Some(self.cluster.now.mono + MEASURED_EVERY);
-    }
-
-    /// Returns a changed attempt to the list, or reports its end.
-    fn put_back(&mut self, at: usize, mut run: Run, out: &mut Out) {
-        self.snapshots.is_dirty = true;
-        run.report.state = match run.stage {
-            Stage::Waiting => State::Waiting,
-            Stage::Uploading(_) | Stage::Copying(..) => State::Copying,
-            Stage::Over => run.error.take().map_or(State::Complete, State::Failed),
-            _ => State::Reading,
-        };
-        if run.report.state.is_open() {
-            return self.snapshots.attempts.open.insert(at, run);
-        }
-        self.cluster.discard_blobs(run.made, out);
-        self.checkup.hurry(self.cluster.now.mono);
-        self.snapshots.attempts.finish(run.report);
-    }
-}
-
-impl ClusterState {
     fn is_ready_here(&self, instance: &InstanceId) -> bool {
         let report = self.reports.report(&instance.service, &self.me);
         report.is_some_and(|report| report.instances.iter().any(|one| one.index == instance.index && one.ready))

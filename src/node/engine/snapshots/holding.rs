@@ -19,8 +19,9 @@ use super::{Snapshots, Stage};
 use crate::blobs::copies::Need;
 use crate::compat::Feature;
 use crate::impact::{Consequence, Fate, Kind};
+use crate::mutation::Edit;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::{ClusterState, Dirty};
 
 /// The number of holders. With the volume itself, that makes three copies.
 const HOLDERS: usize = 2;
@@ -75,62 +76,58 @@ impl Copied {
 }
 
 impl Snapshots {
+    /// Notes that the nodes which hold snapshots, or should hold them, may have changed.
+    pub(crate) fn holders_changed(&mut self, dirty: &mut Dirty) {
+        (self.holding.is_dirty, self.is_dirty) = (true, true);
+        dirty.mark_blobs([]);
+    }
+
     /// Whether this node keeps a blob for a snapshot.
     pub(crate) fn pins(&self, hash: &BlobHash) -> bool {
         self.holding.pinned.contains_key(hash)
     }
 }
 
-impl Engine {
-    pub(super) fn look_at_holders(&mut self) {
-        (self.snapshots.holding.is_dirty, self.snapshots.is_dirty) = (true, true);
-        self.dirty.mark_blobs([]);
-    }
-
-    fn is_held_by(&self, node: &NodeKey, snapshot: &Snapshot) -> bool {
-        self.snapshots.reports.get(node).is_some_and(|report| report.held.contains(&snapshot.content.root))
-    }
-
+impl Snapshots {
     /// Decides which blobs of snapshots this node keeps. Returns those that the store has to look at.
-    pub(crate) fn settle_pins(&mut self, is_all: bool) -> Vec<BlobHash> {
-        let (counts, holding) = (self.cluster.copies.counts(), &mut self.snapshots.holding);
+    pub(crate) fn settle_pins(&mut self, cluster: &ClusterState, is_all: bool) -> Vec<BlobHash> {
+        let (counts, holding) = (cluster.copies.counts(), &mut self.holding);
         let is_dirty = std::mem::take(&mut holding.is_dirty) || is_all || counts != holding.counts;
-        let is_idle = self.snapshots.documents.is_empty() && holding.kept.is_empty() && holding.held.is_empty();
-        if !self.cluster.copies.is_known() || is_idle {
+        let is_idle = cluster.snapshots.documents.is_empty() && holding.kept.is_empty() && holding.held.is_empty();
+        if !cluster.copies.is_known() || is_idle {
             return Vec::new();
         }
-        let mut changed = if is_dirty { self.choose_pins() } else { Vec::new() };
-        changed.extend(self.next_fetches());
-        let missing = self.snapshots.holding.missing.keys().filter(|hash| self.cluster.copies.has_failed(hash));
-        let trouble =
-            missing.filter_map(|hash| self.cluster.copies.trouble(hash, &"a pack")).map(|it| one_line(&it)).next();
-        self.snapshots.is_dirty |= trouble != self.snapshots.holding.trouble;
-        self.snapshots.holding.trouble = trouble;
+        let mut changed = if is_dirty { self.choose_pins(cluster) } else { Vec::new() };
+        changed.extend(self.next_fetches(cluster));
+        let missing = self.holding.missing.keys().filter(|hash| cluster.copies.has_failed(hash));
+        let trouble = missing.filter_map(|hash| cluster.copies.trouble(hash, &"a pack")).map(|it| one_line(&it)).next();
+        self.is_dirty |= trouble != self.holding.trouble;
+        self.holding.trouble = trouble;
         changed
     }
 
-    fn choose_pins(&mut self) -> Vec<BlobHash> {
-        let all = self.blob_holders();
+    fn choose_pins(&mut self, cluster: &ClusterState) -> Vec<BlobHash> {
+        let all = cluster.blob_holders();
         let mut kept: Vec<(Arc<Snapshot>, Interest)> = Vec::new();
-        for document in self.snapshots.documents.values().filter(|it| it.stage != Stage::Released) {
+        for document in cluster.snapshots.documents.values().filter(|it| it.stage != Stage::Released) {
             let snapshot = &document.snapshot;
-            let chosen = if snapshot.on_nodes { self.cluster.chosen_holders(snapshot, &all) } else { continue };
+            let chosen = if snapshot.on_nodes { cluster.chosen_holders(snapshot, &all) } else { continue };
             let has_it =
-                |node: &NodeKey| self.cluster.nodes.reachable().contains(node) && self.is_held_by(node, snapshot);
+                |node: &NodeKey| cluster.nodes.reachable().contains(node) && cluster.is_held_by(node, snapshot);
             let is_safe = (!chosen.is_empty() && chosen.iter().all(has_it)) || bug!(SnapshotsNotHandedOver);
             let interest = match document.stage {
-                Stage::Copying if chosen.contains(&self.cluster.me) => Interest::Fetch,
-                _ if chosen.contains(&self.cluster.me) => Interest::Repair,
+                Stage::Copying if chosen.contains(&cluster.me) => Interest::Fetch,
+                _ if chosen.contains(&cluster.me) => Interest::Repair,
                 // This node may have packs of its parent, which can be deleted at any time.
                 Stage::Copying => Interest::Keep,
                 Stage::Complete if is_safe => continue,
-                _ if self.cluster.copies.holds(&snapshot.content.root) => Interest::Keep,
+                _ if cluster.copies.holds(&snapshot.content.root) => Interest::Keep,
                 _ => continue,
             };
             kept.push((snapshot.clone(), interest));
         }
         let roots = kept.iter().map(|(snapshot, interest)| (snapshot.content.root, *interest)).collect();
-        let (copies, holding) = (&self.cluster.copies, &mut self.snapshots.holding);
+        let (copies, holding) = (&cluster.copies, &mut self.holding);
         let has_lost = std::mem::replace(&mut holding.counts, copies.counts()).1 != copies.counts().1;
         let mut changed = Vec::new();
         let held_before = holding.held.clone();
@@ -153,92 +150,96 @@ impl Engine {
                 holding.held.insert(root);
             }
         }
-        self.snapshots.is_dirty |= holding.held != held_before;
+        self.is_dirty |= holding.held != held_before;
         changed
     }
 
     /// The missing blobs that are being fetched or come next, those of new snapshots first.
-    fn next_fetches(&self) -> Vec<BlobHash> {
+    fn next_fetches(&self, cluster: &ClusterState) -> Vec<BlobHash> {
         let is_offered =
-            |hash: &&BlobHash| self.cluster.reports.holders(hash).any(|it| self.cluster.nodes.reachable().contains(it));
+            |hash: &&BlobHash| cluster.reports.holders(hash).any(|it| cluster.nodes.reachable().contains(it));
         let of = |interest| {
-            let missing = self.snapshots.holding.missing.iter().filter(move |(_, it)| **it == interest);
+            let missing = self.holding.missing.iter().filter(move |(_, it)| **it == interest);
             missing.map(|(hash, _)| hash).filter(is_offered).take(FETCHES_MAX)
         };
-        let running = self.cluster.copies.active().filter(|hash| self.cluster.copies.is_fetching(hash));
-        let running = running.filter(|hash| self.snapshots.holding.missing.contains_key(hash));
+        let running = cluster.copies.active().filter(|hash| cluster.copies.is_fetching(hash));
+        let running = running.filter(|hash| self.holding.missing.contains_key(hash));
         running.chain(of(Interest::Fetch).chain(of(Interest::Repair)).copied()).collect()
     }
 
     /// Adds the blobs among `scope` that this node keeps or fetches for snapshots.
-    pub(crate) fn add_pins(&self, scope: Option<&BTreeSet<BlobHash>>, needs: &mut BTreeMap<BlobHash, Need>) {
-        let Holding { pinned, missing, .. } = &self.snapshots.holding;
+    pub(crate) fn add_pins(
+        &self,
+        cluster: &ClusterState,
+        scope: Option<&BTreeSet<BlobHash>>,
+        needs: &mut BTreeMap<BlobHash, Need>,
+    ) {
+        let Holding { pinned, missing, .. } = &self.holding;
         let meant: Vec<&BlobHash> = scope.map_or_else(|| pinned.keys().collect(), |scope| scope.iter().collect());
-        for hash in meant.into_iter().filter(|hash| self.cluster.copies.holds(hash)).copied().chain(self.next_fetches())
+        for hash in
+            meant.into_iter().filter(|hash| cluster.copies.holds(hash)).copied().chain(self.next_fetches(cluster))
         {
             let Some(size) = pinned.get(&hash) else { continue };
-            let holders =
-                self.cluster.reports.holders(&hash).filter(|node| self.cluster.nodes.reachable().contains(node));
+            let holders = cluster.reports.holders(&hash).filter(|node| cluster.nodes.reachable().contains(node));
             let is_repair = missing.get(&hash) == Some(&Interest::Repair);
             needs.insert(hash, Need { size: *size, holders: holders.copied().collect(), is_repair, ..Need::default() });
         }
     }
+}
 
-    /// Completes new snapshots once their holders have them. Returns `None` while it is worth waiting.
-    pub(super) fn await_holders(
-        &mut self,
-        keys: &[DocKey],
-        copied: &mut Copied,
-        measures: bool,
-        out: &mut Out,
-    ) -> Option<Result<(), String>> {
-        let all = self.blob_holders();
-        let (mut lacking, mut is_enough) = (Vec::new(), true);
-        for key in keys {
-            let Some(document) = self.snapshots.documents.get(key).filter(|it| it.stage != Stage::Released) else {
-                return Some(Err("it was deleted before it was complete".to_owned()));
-            };
-            let snapshot = &document.snapshot;
-            let chosen = if snapshot.on_nodes { self.cluster.chosen_holders(snapshot, &all) } else { continue };
-            let (with, without): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.is_held_by(it, snapshot));
-            is_enough &= !with.is_empty() || !snapshot.buckets.is_empty();
-            lacking.extend(without.into_iter().map(|node| (node, snapshot.clone())));
+/// Completes new snapshots once their holders have them. Returns `None` while it is worth waiting.
+pub(super) fn await_holders(
+    cluster: &ClusterState,
+    keys: &[DocKey],
+    copied: &mut Copied,
+    measures: bool,
+    out: &mut Out,
+) -> Option<Result<(), String>> {
+    let all = cluster.blob_holders();
+    let (mut lacking, mut is_enough) = (Vec::new(), true);
+    for key in keys {
+        let Some(document) = cluster.snapshots.documents.get(key).filter(|it| it.stage != Stage::Released) else {
+            return Some(Err("it was deleted before it was complete".to_owned()));
+        };
+        let snapshot = &document.snapshot;
+        let chosen = if snapshot.on_nodes { cluster.chosen_holders(snapshot, &all) } else { continue };
+        let (with, without): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| cluster.is_held_by(it, snapshot));
+        is_enough &= !with.is_empty() || !snapshot.buckets.is_empty();
+        lacking.extend(without.into_iter().map(|node| (node, snapshot.clone())));
+    }
+    if measures {
+        let lacks = |(node, snapshot): &(NodeKey, Arc<Snapshot>)| {
+            snapshot.content.blobs.iter().filter(|it| cluster.reports.holders(&it.hash).all(|it| it != node)).count()
+        };
+        let missing = lacking.iter().map(lacks).sum();
+        if missing < copied.missing {
+            *copied = Copied { missing, since: cluster.now.mono };
         }
-        if measures {
-            let lacks = |(node, snapshot): &(NodeKey, Arc<Snapshot>)| {
-                snapshot
-                    .content
-                    .blobs
-                    .iter()
-                    .filter(|it| self.cluster.reports.holders(&it.hash).all(|it| it != node))
-                    .count()
-            };
-            let missing = lacking.iter().map(lacks).sum();
-            if missing < copied.missing {
-                *copied = Copied { missing, since: self.cluster.now.mono };
-            }
+    }
+    let stalled = cluster.now.mono.since(copied.since);
+    if (is_enough && (lacking.is_empty() || stalled >= STRAGGLER_AWAITED_FOR)) || bug!(SnapshotCompleteEarly) {
+        keys.iter().for_each(|key| out.edit_document(key, Edit::CompleteCurrent));
+        return Some(Ok(()));
+    }
+    let mut blobs = lacking.iter().flat_map(|(_, snapshot)| &snapshot.content.blobs);
+    let is_gone = |hash: &BlobHash| !cluster.copies.holds(hash) && cluster.reports.holders(hash).next().is_none();
+    if measures && stalled >= STRAGGLER_AWAITED_FOR && blobs.any(|blob| is_gone(&blob.hash)) {
+        return Some(Err("the snapshot that it shares data with was deleted or lost in the meantime".to_owned()));
+    }
+    let trouble = |node: &NodeKey| cluster.snapshots.reports.get(node)?.trouble.as_ref();
+    let limit = if lacking.iter().all(|it| trouble(&it.0).is_some()) { STRAGGLER_AWAITED_FOR } else { STALLED_AFTER };
+    (stalled >= limit).then(|| match lacking.first() {
+        Some((node, _)) => {
+            let why = trouble(node).map_or("it makes no progress", String::as_str);
+            Err(one_line(&format!("node `{}` has not stored it: {why}", cluster.shown(node))))
         }
-        let stalled = self.cluster.now.mono.since(copied.since);
-        if (is_enough && (lacking.is_empty() || stalled >= STRAGGLER_AWAITED_FOR)) || bug!(SnapshotCompleteEarly) {
-            keys.iter().for_each(|key| self.complete_snapshot(key, out));
-            return Some(Ok(()));
-        }
-        let mut blobs = lacking.iter().flat_map(|(_, snapshot)| &snapshot.content.blobs);
-        let is_gone =
-            |hash: &BlobHash| !self.cluster.copies.holds(hash) && self.cluster.reports.holders(hash).next().is_none();
-        if measures && stalled >= STRAGGLER_AWAITED_FOR && blobs.any(|blob| is_gone(&blob.hash)) {
-            return Some(Err("the snapshot that it shares data with was deleted or lost in the meantime".to_owned()));
-        }
-        let trouble = |node: &NodeKey| self.snapshots.reports.get(node)?.trouble.as_ref();
-        let limit =
-            if lacking.iter().all(|it| trouble(&it.0).is_some()) { STRAGGLER_AWAITED_FOR } else { STALLED_AFTER };
-        (stalled >= limit).then(|| match lacking.first() {
-            Some((node, _)) => {
-                let why = trouble(node).map_or("it makes no progress", String::as_str);
-                Err(one_line(&format!("node `{}` has not stored it: {why}", self.cluster.shown(node))))
-            }
-            None => Err("no node can hold it".to_owned()),
-        })
+        None => Err("no node can hold it".to_owned()),
+    })
+}
+
+impl ClusterState {
+    fn is_held_by(&self, node: &NodeKey, snapshot: &Snapshot) -> bool {
+        self.snapshots.reports.get(node).is_some_and(|report| report.held.contains(&snapshot.content.root))
     }
 
     /// What the departure of a member does to the snapshots that no bucket has. `fate` judges a set of holders.
@@ -257,16 +258,14 @@ impl Engine {
         let consequence = |((subject, fate), count): ((String, Fate), usize)| {
             let what = format!("{count} of the snapshots of `{subject}`");
             let message = match fate {
-                Fate::Lost => format!("only `{}` has {what}, which would be lost", self.cluster.shown(node)),
+                Fate::Lost => format!("only `{}` has {what}, which would be lost", self.shown(node)),
                 _ => format!("other nodes copy {what}"),
             };
             Consequence { fate, kind: Kind::Blob, subject, message, needs_force: fate == Fate::Lost }
         };
         counts.into_iter().map(consequence).collect()
     }
-}
 
-impl ClusterState {
     /// The nodes whose loss would also destroy the volume of a snapshot.
     pub(super) fn volume_nodes(&self, snapshot: &Snapshot) -> BTreeSet<NodeKey> {
         let service = &snapshot.volume.instance.service;

@@ -4,7 +4,7 @@
 //! keeper through it with the messages of `task`. The result is a catalog document. `holding` copies its blobs to other
 //! nodes, and `tidy` removes what is no longer needed. `view` and `problems` report.
 
-mod requests;
+pub(crate) mod requests;
 mod schedule;
 
 mod attempts;
@@ -24,21 +24,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName, VolumeId};
-use narun_core::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
-use narun_crdt::roster::{Record, Subject};
+use narun_crdt::roster::{Record, Roster, Subject};
 use narun_crdt::snapshot::{Cause, Report, Snapshot, SnapshotId, State};
 use narun_spec::backup::Backup;
 use narun_spec::{CronScope, Placement, RunMode};
 
+use crate::ClusterState;
+use crate::components::Component;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 pub use requests::{Ordered, Request, Take};
-
-/// How often a turn settles what its own changes have made dirty. The next turn does the rest.
-const ROUNDS_MAX: usize = 8;
 
 /// How often the rules that depend on ages and on other parts of the engine are applied, while there are snapshots.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -59,10 +57,16 @@ impl Source {
     }
 }
 
+/// The documents of all snapshots, and what the nodes report about them.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotTable {
     documents: BTreeMap<DocKey, Document>,
     reports: BTreeMap<NodeKey, Report>,
+}
+
+/// The snapshots that this node takes, holds and removes.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshots {
     attempts: attempts::Attempts,
     schedule: schedule::Schedule,
     holding: holding::Holding,
@@ -89,7 +93,40 @@ enum Stage {
     Released,
 }
 
-impl Snapshots {
+impl SnapshotTable {
+    /// Reads the document of a snapshot.
+    pub(crate) fn update(&mut self, key: &DocKey, document: Option<&narun_crdt::document::Content>) {
+        let document = document.and_then(|content| {
+            let stage = match content.current? {
+                revision if content.released.contains(&revision) => Stage::Released,
+                revision if content.completed.contains(&revision) => Stage::Complete,
+                _ => Stage::Copying,
+            };
+            Some(Document { snapshot: Arc::new(current(content)?), stage })
+        });
+        match document {
+            Some(document) => self.documents.insert(key.clone(), document),
+            None => self.documents.remove(key),
+        };
+    }
+
+    /// Reads a record of any subject. Returns whether it affects the holders of snapshots.
+    pub(crate) fn take(&mut self, record: &Record) -> bool {
+        if record.subject != Subject::snapshots() {
+            return record.subject == Subject::volumes() && !self.documents.is_empty();
+        }
+        match minicbor::decode(&record.content) {
+            Ok(report) => self.reports.insert(record.node, report),
+            Err(_) => self.reports.remove(&record.node),
+        };
+        true
+    }
+
+    /// Drops the reports of the nodes that the roster has dropped.
+    pub(crate) fn retain_reports(&mut self, roster: &Roster) {
+        self.reports.retain(|node, _| roster.subjects_of(node).next().is_some());
+    }
+
     /// All complete snapshots, in no particular order.
     pub(crate) fn complete(&self) -> impl Iterator<Item = &Arc<Snapshot>> {
         self.documents.values().filter(|it| it.stage == Stage::Complete).map(|it| &it.snapshot)
@@ -107,16 +144,65 @@ impl Snapshots {
     pub(crate) fn with_id(&self, id: SnapshotId) -> impl Iterator<Item = &Arc<Snapshot>> {
         self.complete().filter(move |it| it.id == id)
     }
+}
 
-    /// Notes a change of something that snapshots depend on.
-    pub(crate) fn look(&mut self) {
-        self.is_dirty = true;
+impl Component for Snapshots {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_due = self.due.is_some_and(|due| due <= cluster.now.mono);
+        let is_slot = self.schedule.next_slot.is_some_and(|slot| slot <= cluster.now.wall);
+        self.is_dirty |= is_due || is_slot || out.dirty.nodes || out.dirty.files || out.dirty.view;
+        if !self.is_dirty && !out.dirty.rows.is_empty() {
+            self.settle_backup_schedules(cluster, out);
+        }
+        for _ in 0..crate::components::ROUNDS_MAX {
+            self.settle_attempts(cluster, out);
+            // What an attempt has changed must be visible before its documents are judged.
+            if out.is_state_outdated() || !std::mem::take(&mut self.is_dirty) {
+                return;
+            }
+            self.due = (!cluster.snapshots.documents.is_empty()).then(|| cluster.now.mono + LOOK_EVERY);
+            self.accept_orders(cluster);
+            self.settle_backup_schedules(cluster, out);
+            self.tidy_snapshots(cluster, out);
+            self.report_snapshots(cluster, out);
+            self.update_view(cluster, out);
+            if out.is_state_outdated() {
+                return;
+            }
+        }
     }
 
-    pub(crate) fn next_deadline(&self, now: Now) -> Option<Mono> {
+    fn recompute(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if !self.is_dirty {
+            self.report_snapshots(cluster, out);
+            self.update_view(cluster, out);
+        }
+    }
+
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        let now = cluster.now;
         let slot = self.schedule.next_slot.map(|at: Wall| now.mono + at.since(now.wall));
         let deadlines = [self.is_dirty.then_some(now.mono), self.due, slot, self.attempts.next_deadline()];
         Some(deadlines.into_iter().flatten().min()?.max(now.mono + Duration::from_millis(1)))
+    }
+}
+
+impl Snapshots {
+    /// Notes a change of something that this component depends on.
+    pub(crate) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// Continues from what the previous process has reported.
+    pub(crate) fn restore(&mut self, cluster: &ClusterState) {
+        let own = cluster.snapshots.reports.get(&cluster.me).cloned().unwrap_or_default();
+        self.holding.held = own.held;
+        self.attempts.remember(own.attempts);
+        self.orders_changed();
+    }
+
+    pub(crate) fn orders_changed(&mut self) {
+        (self.has_orders, self.is_dirty) = (true, true);
     }
 
     fn wake_at(&mut self, at: Mono) {
@@ -124,104 +210,44 @@ impl Snapshots {
     }
 }
 
-impl Engine {
-    /// Reads a document if it is about snapshots.
-    pub(crate) fn snapshot_document_changed(&mut self, key: &DocKey) {
-        if key.is_snapshot() {
-            let document = self.cluster.catalog.get(key).map(|entry| entry.content()).and_then(|content| {
-                let stage = match content.current? {
-                    revision if content.released.contains(&revision) => Stage::Released,
-                    revision if content.completed.contains(&revision) => Stage::Complete,
-                    _ => Stage::Copying,
-                };
-                Some(Document { snapshot: Arc::new(current(content)?), stage })
-            });
-            match document {
-                Some(document) => self.snapshots.documents.insert(key.clone(), document),
-                None => self.snapshots.documents.remove(key),
-            };
-            self.look_at_holders();
-        } else if *key == DocKey::snapshot_orders(&self.cluster.me) {
-            (self.snapshots.has_orders, self.snapshots.is_dirty) = (true, true);
-        }
-    }
-
-    /// Reads a record if snapshots depend on it.
-    pub(crate) fn snapshot_record_changed(&mut self, record: &Record) {
-        if record.subject == Subject::snapshots() {
-            match minicbor::decode(&record.content) {
-                Ok(report) => self.snapshots.reports.insert(record.node, report),
-                Err(_) => self.snapshots.reports.remove(&record.node),
-            };
-            self.look_at_holders();
-        } else if record.subject == Subject::volumes() && !self.snapshots.documents.is_empty() {
-            self.look_at_holders();
-        }
-    }
-
-    /// Reads the documents and records after a restart.
-    pub(crate) fn restore_snapshots(&mut self) {
-        let keys: Vec<DocKey> =
-            self.cluster.catalog.iter().map(|(key, _)| key).filter(|it| it.is_snapshot()).cloned().collect();
-        for key in keys.iter().chain([&DocKey::snapshot_orders(&self.cluster.me)]) {
-            self.snapshot_document_changed(key);
-        }
-        let nodes = self.cluster.roster.subjects().filter(|(_, subject)| **subject == Subject::snapshots());
-        let reports = nodes.filter_map(|(node, subject)| Some((*node, self.cluster.roster.read(node, subject)?)));
-        self.snapshots.reports = reports.collect();
-        let own = self.snapshots.reports.get(&self.cluster.me).cloned().unwrap_or_default();
-        self.snapshots.holding.held = own.held;
-        self.snapshots.attempts.remember(own.attempts);
-    }
-
-    pub(crate) fn settle_snapshots(&mut self, out: &mut Out) {
-        let all = &mut self.snapshots;
-        let is_due = all.due.is_some_and(|due| due <= self.cluster.now.mono);
-        let is_slot = all.schedule.next_slot.is_some_and(|slot| slot <= self.cluster.now.wall);
-        all.is_dirty |= is_due || is_slot || self.dirty.nodes || self.dirty.files || self.dirty.view;
-        if !self.snapshots.is_dirty && !self.dirty.rows.is_empty() {
-            self.settle_backup_schedules(out);
-        }
-        for _ in 0..ROUNDS_MAX {
-            self.settle_attempts(out);
-            if !self.dirty.services.is_empty() || self.dirty.has_blobs() {
-                self.settle_services(out);
-            }
-            if !std::mem::take(&mut self.snapshots.is_dirty) {
-                return;
-            }
-            self.snapshots.due = (!self.snapshots.documents.is_empty()).then(|| self.cluster.now.mono + LOOK_EVERY);
-            self.accept_orders();
-            self.settle_backup_schedules(out);
-            self.tidy_snapshots(out);
-            self.report_snapshots(out);
-            self.show_snapshots();
-        }
-        self.snapshots.is_dirty = true;
-    }
-
-    fn report_snapshots(&mut self, out: &mut Out) {
+impl Snapshots {
+    fn report_snapshots(&mut self, cluster: &ClusterState, out: &mut Out) {
         let report = Report {
-            held: self.snapshots.holding.held.clone(),
-            attempts: self.snapshots.attempts.reported(),
-            trouble: self.snapshots.holding.trouble.clone(),
-            unpruned: self.snapshots.unpruned(),
+            held: self.holding.held.clone(),
+            attempts: self.attempts.reported(),
+            trouble: self.holding.trouble.clone(),
+            unpruned: self.unpruned(cluster),
         };
-        if self.cluster.nodes.is_member(&self.cluster.me) {
-            self.publish(Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()), out);
+        if cluster.nodes.is_member(&cluster.me) {
+            out.publish(cluster, Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()));
         }
     }
+}
 
+/// Writes a snapshot's document, or a new revision of it.
+fn write_snapshot(cluster: &ClusterState, snapshot: &Snapshot, out: &mut Out) -> DocKey {
+    let is_same = |it: &Document| it.snapshot.id == snapshot.id && it.snapshot.volume == snapshot.volume;
+    let known = cluster.snapshots.documents.iter().find(|(_, it)| is_same(it)).map(|(key, _)| key.clone());
+    let mut keys = (0..).map(|number| DocKey::snapshot(&cluster.me, number));
+    let key = known
+        .or_else(|| keys.find(|key| cluster.catalog.get(key).is_none() && !out.edits(key)))
+        .expect("the range has no end");
+    let body = minicbor::to_vec(snapshot).expect("encoding into memory cannot fail");
+    out.put_document(&key, body);
+    key
+}
+
+impl ClusterState {
     /// The members that have every blob of a snapshot, also those that are down.
     pub(crate) fn snapshot_holders(&self, snapshot: &Snapshot) -> Vec<NodeKey> {
         let holding = self.snapshots.reports.iter().filter(|(_, it)| it.held.contains(&snapshot.content.root));
-        holding.map(|(node, _)| *node).filter(|node| self.cluster.nodes.is_member(node)).collect()
+        holding.map(|(node, _)| *node).filter(|node| self.nodes.is_member(node)).collect()
     }
 
     pub(crate) fn snapshot_source(&self, snapshot: &Arc<Snapshot>) -> Source {
         Source {
             snapshot: snapshot.clone(),
-            holders: self.snapshot_holders(snapshot).into_iter().filter(|node| self.cluster.is_up(node)).collect(),
+            holders: self.snapshot_holders(snapshot).into_iter().filter(|node| self.is_up(node)).collect(),
             buckets: snapshot.buckets.iter().filter(|name| self.has_target(name.as_str())).cloned().collect(),
         }
     }
@@ -235,47 +261,21 @@ impl Engine {
 
     /// The complete snapshots of the volume on a node, oldest first.
     fn series(&self, node: &NodeKey, volume: &VolumeId) -> Vec<&Arc<Snapshot>> {
-        let is_per_node = self.cluster.is_per_node(&volume.instance.service);
+        let is_per_node = self.is_per_node(&volume.instance.service);
         self.snapshots.of(volume).filter(|it| !is_per_node || it.node == *node).collect()
     }
 
     /// Whether a node has the copy of a volume that its service uses, or would use.
     fn is_home(&self, node: &NodeKey, volume: &VolumeId) -> bool {
-        let Some(service) = self.cluster.services.get(&volume.instance.service) else { return false };
+        let Some(service) = self.services.get(&volume.instance.service) else { return false };
         let nodes: Vec<_> = self.volumes_of(service).filter(|(_, held)| held.id == *volume).map(|it| it.0).collect();
         let is_chosen = || {
-            let claims = self
-                .cluster
-                .reports
-                .incumbents(&service.name, service.current.launch_hash, |it| self.cluster.nodes.boot(it));
+            let claims = self.reports.incumbents(&service.name, service.current.launch_hash, |it| self.nodes.boot(it));
             self.homes(service, &claims).get(&volume.instance.index) == Some(node)
         };
-        nodes.contains(&node) && (nodes.len() == 1 || self.cluster.is_per_node(&service.name) || is_chosen())
+        nodes.contains(&node) && (nodes.len() == 1 || self.is_per_node(&service.name) || is_chosen())
     }
 
-    /// Writes a snapshot's document, or a new revision of it.
-    fn write_snapshot(&mut self, snapshot: &Snapshot, out: &mut Out) -> DocKey {
-        let is_same = |it: &Document| it.snapshot.id == snapshot.id && it.snapshot.volume == snapshot.volume;
-        let known = self.snapshots.documents.iter().find(|(_, it)| is_same(it)).map(|(key, _)| key.clone());
-        let mut keys = (0..).map(|number| DocKey::snapshot(&self.cluster.me, number));
-        let key =
-            known.or_else(|| keys.find(|key| self.cluster.catalog.get(key).is_none())).expect("the range has no end");
-        let body = minicbor::to_vec(snapshot).expect("encoding into memory cannot fail");
-        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-        key
-    }
-
-    fn complete_snapshot(&mut self, key: &DocKey, out: &mut Out) {
-        let Some(revision) = self.cluster.catalog.get(key).and_then(|entry| entry.content().current) else { return };
-        let delta = self.cluster.catalog.complete(key, self.cluster.actor(), revision);
-        self.document_changed(key, out);
-        self.spread_document(delta, out);
-    }
-}
-
-impl ClusterState {
     /// Whether this node knows enough to take, complete and delete snapshots.
     fn may_change_snapshots(&self) -> bool {
         self.caught_up && !self.is_ending && self.instances.is_known() && self.copies.is_known()

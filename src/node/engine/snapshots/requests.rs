@@ -15,12 +15,16 @@ use narun_spec::backup::{Consistency, Targets};
 use narun_spec::{RunMode, ServiceSpec};
 
 use super::Stage;
-use crate::Engine;
+use super::tidy::release_snapshot;
+use super::write_snapshot;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::WhichVolumes;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::snapshots::Snapshots;
 
 /// How long an order is valid. A node that was away must not freeze a program for a client that has long given up.
 const ORDER_VALID_FOR: Duration = Duration::from_secs(600);
@@ -62,59 +66,84 @@ pub struct Ordered {
     pub volumes: Vec<VolumeName>,
 }
 
-impl Engine {
-    pub(crate) fn snapshot_request(&mut self, request: Request, out: &mut Out) -> Answer {
-        match request {
-            Request::Take(take) => self.order_snapshots(&take, out),
-            Request::Delete { id, volume } => self.delete_snapshots(id, volume.as_ref(), out),
-            Request::Adopt(snapshot) => {
-                let is_new = self.snapshots.with_id(snapshot.id).all(|known| known.volume != snapshot.volume);
-                if is_new {
-                    let key = self.write_snapshot(&snapshot, out);
-                    self.complete_snapshot(&key, out);
-                }
-                Ok(Response::SnapshotsChanged(is_new.into()))
+impl Snapshots {
+    /// Queues the valid orders for this node.
+    pub(super) fn accept_orders(&mut self, cluster: &ClusterState) {
+        if !std::mem::take(&mut self.has_orders) {
+            return;
+        }
+        let document = cluster.catalog.get(&DocKey::snapshot_orders(&cluster.me));
+        let bodies = document.into_iter().flat_map(|entry| entry.content().revisions.values());
+        let orders = bodies.flat_map(|body| minicbor::decode::<Vec<Order>>(body).unwrap_or_default());
+        let now = cluster.now.wall;
+        let valid: Vec<Order> = orders.filter(|it| now.since(it.at).max(it.at.since(now)) < ORDER_VALID_FOR).collect();
+        valid.into_iter().for_each(|order| self.accept(cluster, order));
+    }
+}
+
+pub(crate) fn snapshot_request(cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
+    match request {
+        Request::Take(take) => order_snapshots(cluster, &take, out),
+        Request::Delete { id, volume } => delete_snapshots(cluster, id, volume.as_ref(), out),
+        Request::Adopt(snapshot) => {
+            let is_new = cluster.snapshots.with_id(snapshot.id).all(|known| known.volume != snapshot.volume);
+            if is_new {
+                let key = write_snapshot(cluster, &snapshot, out);
+                out.edit_document(&key, Edit::CompleteCurrent);
             }
+            Ok(Response::SnapshotsChanged(is_new.into()))
         }
     }
+}
 
-    fn order_snapshots(&mut self, take: &Take, out: &mut Out) -> Answer {
-        self.cluster.all_know("snapshots", Feature::Snapshots)?;
-        self.check_targets(&Targets::named(take.to.clone()))?;
-        let (mut orders, mut ordered) = (BTreeMap::<NodeKey, Vec<Order>>::new(), Vec::new());
-        for ((node, instance), volumes) in self.volumes_to_snapshot(take)? {
-            let Some(name) = self.cluster.name_of(&node).cloned() else { continue };
-            let id = SnapshotId(self.rng.random());
-            ordered.push(Ordered {
-                id,
-                instance,
-                node: name,
-                volumes: volumes.iter().map(|it| it.name.clone()).collect(),
-            });
-            orders.entry(node).or_default().push(Order {
-                id,
-                volumes,
-                to: take.to.clone(),
-                consistency: take.consistency.map(|it| it.word().to_owned()),
-                at: self.cluster.now.wall,
-                cause: take.cause,
-                is_full: take.is_full,
-            });
-        }
-        for (node, orders) in orders {
-            let key = DocKey::snapshot_orders(&node);
-            let body = minicbor::to_vec(orders).expect("encoding into memory cannot fail");
-            let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
-        Ok(Response::SnapshotsOrdered(ordered))
+fn order_snapshots(cluster: &ClusterState, take: &Take, out: &mut Out) -> Answer {
+    cluster.all_know("snapshots", Feature::Snapshots)?;
+    cluster.check_targets(&Targets::named(take.to.clone()))?;
+    let (mut orders, mut ordered) = (BTreeMap::<NodeKey, Vec<Order>>::new(), Vec::new());
+    for ((node, instance), volumes) in cluster.volumes_to_snapshot(take)? {
+        let Some(name) = cluster.name_of(&node).cloned() else { continue };
+        let id = SnapshotId(out.rng.random());
+        ordered.push(Ordered { id, instance, node: name, volumes: volumes.iter().map(|it| it.name.clone()).collect() });
+        orders.entry(node).or_default().push(Order {
+            id,
+            volumes,
+            to: take.to.clone(),
+            consistency: take.consistency.map(|it| it.word().to_owned()),
+            at: cluster.now.wall,
+            cause: take.cause,
+            is_full: take.is_full,
+        });
     }
+    for (node, orders) in orders {
+        let key = DocKey::snapshot_orders(&node);
+        let body = minicbor::to_vec(orders).expect("encoding into memory cannot fail");
+        out.put_document(&key, body);
+    }
+    Ok(Response::SnapshotsOrdered(ordered))
+}
 
+fn delete_snapshots(cluster: &ClusterState, id: SnapshotId, volume: Option<&VolumeName>, out: &mut Out) -> Answer {
+    let is_meant = |it: &Snapshot| it.id == id && volume.is_none_or(|name| *name == it.volume.name);
+    let meant =
+        cluster.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Complete && is_meant(&it.snapshot));
+    let keys: Vec<DocKey> = meant.map(|(key, _)| key.clone()).collect();
+    let user = if cluster.transfers.uses(&id) {
+        Some("a restore or a move")
+    } else {
+        cluster.pinned_snapshots().contains(&id.to_string()).then_some("a backup of the cluster")
+    };
+    if let Some(user) = user.filter(|_| !keys.is_empty()) {
+        return Err(Refusal::new(RefusalCode::Conflict, format!("snapshot `{id}` is needed for {user}")));
+    }
+    keys.iter().for_each(|key| release_snapshot(cluster, key, out));
+    Ok(Response::SnapshotsChanged(keys.len()))
+}
+
+impl ClusterState {
     fn volumes_to_snapshot(&self, take: &Take) -> Result<BTreeMap<(NodeKey, InstanceId), Vec<VolumeId>>, Refusal> {
         let WhichVolumes { service: name, index, name: volume, node, unused: _ } = &take.which;
-        let node = node.as_ref().map(|name| self.cluster.member(name).map(|member| member.key)).transpose()?;
-        let service = self.cluster.services.get(name);
+        let node = node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
+        let service = self.services.get(name);
         if take.consistency == Some(Consistency::Stop)
             && service.is_some_and(|service| service.current.spec.mode != RunMode::Service)
         {
@@ -140,8 +169,8 @@ impl Engine {
 
     fn check_volume_for_snapshot(&self, node: &NodeKey, volume: &VolumeId, cause: Cause) -> Result<(), Refusal> {
         let requested = self.series(node, volume).into_iter().filter(|it| it.cause == Cause::Request);
-        if !self.cluster.is_up(node) {
-            let text = format!("`{volume}` is on `{}`, which is down", self.cluster.shown(node));
+        if !self.is_up(node) {
+            let text = format!("`{volume}` is on `{}`, which is down", self.shown(node));
             Err(Refusal::new(RefusalCode::Unavailable, text))
         } else if self.is_transferring(&volume.instance) {
             Err(Refusal::new(RefusalCode::Conflict, format!("`{volume}` is being restored or moved")))
@@ -152,36 +181,6 @@ impl Engine {
         } else {
             Ok(())
         }
-    }
-
-    /// Queues the valid orders for this node.
-    pub(super) fn accept_orders(&mut self) {
-        if !std::mem::take(&mut self.snapshots.has_orders) {
-            return;
-        }
-        let document = self.cluster.catalog.get(&DocKey::snapshot_orders(&self.cluster.me));
-        let bodies = document.into_iter().flat_map(|entry| entry.content().revisions.values());
-        let orders = bodies.flat_map(|body| minicbor::decode::<Vec<Order>>(body).unwrap_or_default());
-        let now = self.cluster.now.wall;
-        let valid: Vec<Order> = orders.filter(|it| now.since(it.at).max(it.at.since(now)) < ORDER_VALID_FOR).collect();
-        valid.into_iter().for_each(|order| self.accept(order));
-    }
-
-    fn delete_snapshots(&mut self, id: SnapshotId, volume: Option<&VolumeName>, out: &mut Out) -> Answer {
-        let is_meant = |it: &Snapshot| it.id == id && volume.is_none_or(|name| *name == it.volume.name);
-        let meant =
-            self.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Complete && is_meant(&it.snapshot));
-        let keys: Vec<DocKey> = meant.map(|(key, _)| key.clone()).collect();
-        let user = if self.transfers.uses(&id) {
-            Some("a restore or a move")
-        } else {
-            self.pinned_snapshots().contains(&id.to_string()).then_some("a backup of the cluster")
-        };
-        if let Some(user) = user.filter(|_| !keys.is_empty()) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("snapshot `{id}` is needed for {user}")));
-        }
-        keys.iter().for_each(|key| self.release_snapshot(key, out));
-        Ok(Response::SnapshotsChanged(keys.len()))
     }
 
     /// Refuses a specification whose backups go to a target that does not exist.

@@ -16,9 +16,10 @@ use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::time::Slot;
 
 use super::{LOOK_EVERY, Stage};
-use crate::Engine;
+use crate::ClusterState;
 use crate::ledger_calls::Call;
 use crate::out::Out;
+use crate::snapshots::Snapshots;
 
 /// The pause after a claim that the ledger has not decided.
 const CLAIM_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -51,83 +52,90 @@ enum Next {
     Nothing,
 }
 
-impl Engine {
-    pub(super) fn settle_backup_schedules(&mut self, out: &mut Out) {
-        let (now, me) = (self.cluster.now, self.cluster.me);
-        let scheduled = self.cluster.reports.volumes_on(&me).iter().filter_map(|held| {
-            let schedule = self.cluster.backup_of(&held.id)?.slots(&held.id.instance.service)?;
+impl Snapshots {
+    pub(super) fn settle_backup_schedules(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let (now, me) = (cluster.now, cluster.me);
+        let scheduled = cluster.reports.volumes_on(&me).iter().filter_map(|held| {
+            let schedule = cluster.backup_of(&held.id)?.slots(&held.id.instance.service)?;
             let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
             Some((held.id.clone(), slot, schedule.next_after(now.wall)))
         });
         let scheduled: Vec<_> = scheduled.collect();
-        self.snapshots.schedule.next_slot = scheduled.iter().filter_map(|(.., next)| *next).min();
-        let mut before = std::mem::take(&mut self.snapshots.schedule.slots);
+        self.schedule.next_slot = scheduled.iter().filter_map(|(.., next)| *next).min();
+        let mut before = std::mem::take(&mut self.schedule.slots);
         let mut due: BTreeMap<(InstanceId, Wall), Vec<VolumeId>> = BTreeMap::new();
         for (volume, slot, _) in scheduled {
             let Some(slot) = slot else { continue };
             let known = before.remove(&volume).filter(|known| known.slot == slot);
             let mut progress = known.unwrap_or(Progress { slot, attempts: 0, next: Next::Claim(now.mono) });
             if let Next::Claim(at) = progress.next {
-                if self.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
+                if cluster.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
                     progress.next = Next::Nothing;
-                } else if at <= now.mono && self.is_free_for_slot(&volume, slot) {
+                } else if at <= now.mono && self.is_free_for_slot(cluster, &volume, slot) {
                     due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
                     progress.next = Next::Asked;
                 } else {
-                    self.snapshots.wake_at(if at > now.mono { at } else { now.mono + LOOK_EVERY });
+                    self.wake_at(if at > now.mono { at } else { now.mono + LOOK_EVERY });
                 }
             }
-            self.snapshots.schedule.slots.insert(volume, progress);
+            self.schedule.slots.insert(volume, progress);
         }
         for ((instance, slot), volumes) in due {
-            if self.cluster.is_per_node(&instance.service) {
+            if cluster.is_per_node(&instance.service) {
                 // No other node can have these volumes, and the stored document of a snapshot names its slot.
-                self.begin_slot(volumes, slot);
+                self.begin_slot(cluster, volumes, slot, out);
                 continue;
             }
             let claim = Command::ClaimBackup { volumes: volumes.clone(), slot: Slot::at(slot), node: me };
-            self.call(Call::Backup(volumes, slot), Question::Propose(claim), out);
+            out.call(Call::Backup(volumes, slot), Question::Propose(claim));
         }
     }
 
-    pub(super) fn is_free_for_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
+    pub(super) fn is_free_for_slot(&self, cluster: &ClusterState, volume: &VolumeId, slot: Wall) -> bool {
         // The snapshot of an attempt that was interrupted may still be completed.
-        let copying = self.snapshots.documents.values().filter(|it| it.stage == Stage::Copying);
-        let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == self.cluster.me && it.volume == *volume);
+        let copying = cluster.snapshots.documents.values().filter(|it| it.stage == Stage::Copying);
+        let mut own = copying.map(|it| &it.snapshot).filter(|it| it.node == cluster.me && it.volume == *volume);
         !own.any(|it| it.cause == Cause::Slot(slot))
-            && self.cluster.may_change_snapshots()
-            && (self.cluster.is_per_node(&volume.instance.service) || self.cluster.runs.runner().is_upgraded())
-            && self.is_home(&self.cluster.me, volume)
-            && !self.is_transferring(&volume.instance)
-            && !self.snapshots.attempts.has(&volume.instance)
+            && cluster.may_change_snapshots()
+            && (cluster.is_per_node(&volume.instance.service) || cluster.runs.runner().is_upgraded())
+            && cluster.is_home(&cluster.me, volume)
+            && !cluster.is_transferring(&volume.instance)
+            && !self.attempts.has(&volume.instance)
     }
 
-    pub(crate) fn backup_claimed(&mut self, volumes: Vec<VolumeId>, slot: Wall, answer: &Answer) {
+    pub(crate) fn backup_claimed(
+        &mut self,
+        cluster: &ClusterState,
+        volumes: Vec<VolumeId>,
+        slot: Wall,
+        answer: &Answer,
+        out: &mut Out,
+    ) {
         match answer {
-            Answer::Applied { reply: Reply::Done, .. } => self.begin_slot(volumes, slot),
+            Answer::Applied { reply: Reply::Done, .. } => self.begin_slot(cluster, volumes, slot, out),
             Answer::Applied { reply: Reply::Refused(CommandError::Cursor(_)), .. } => {
                 self.advance_slot(&volumes, slot, |progress| progress.next = Next::Nothing);
             }
             _ => {
-                let next = Next::Claim(self.cluster.now.mono + CLAIM_AGAIN_AFTER);
+                let next = Next::Claim(cluster.now.mono + CLAIM_AGAIN_AFTER);
                 self.advance_slot(&volumes, slot, |progress| progress.next = next);
             }
         }
     }
 
-    fn begin_slot(&mut self, volumes: Vec<VolumeId>, slot: Wall) {
-        let retry = Next::Claim(self.cluster.now.mono + RETRY_AFTER);
+    fn begin_slot(&mut self, cluster: &ClusterState, volumes: Vec<VolumeId>, slot: Wall, out: &mut Out) {
+        let retry = Next::Claim(cluster.now.mono + RETRY_AFTER);
         self.advance_slot(&volumes, slot, |progress| {
             progress.attempts += 1;
             progress.next = if progress.attempts < ATTEMPTS_MAX { retry } else { Next::Nothing };
         });
-        let (id, at, cause) = (SnapshotId(self.rng.random()), self.cluster.now.wall, Cause::Slot(slot));
-        self.accept(Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });
+        let (id, at, cause) = (SnapshotId(out.rng.random()), cluster.now.wall, Cause::Slot(slot));
+        self.accept(cluster, Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });
     }
 
     fn advance_slot(&mut self, volumes: &[VolumeId], slot: Wall, change: impl Fn(&mut Progress)) {
-        let slots = self.snapshots.schedule.slots.iter_mut();
+        let slots = self.schedule.slots.iter_mut();
         slots.filter(|(volume, it)| volumes.contains(volume) && it.slot == slot).for_each(|(_, it)| change(it));
-        self.snapshots.is_dirty = true;
+        self.is_dirty = true;
     }
 }

@@ -118,7 +118,7 @@ fn a_failure_at_any_step_thaws_the_instance_runs_after_and_leaves_nothing() {
         assert_eq!(is_complete, failing == "nothing", "{failing}: {:?}", state(&node, id));
         let local: Vec<bool> = node.engine.view().snapshots.all.iter().map(|it| it.is_local).collect();
         assert_eq!(local, if is_complete { vec![true] } else { vec![] });
-        assert!(!node.engine.is_paused_for_snapshot(&name("db")));
+        assert!(!node.engine.components.snapshots.is_paused_for_snapshot(&node.engine.cluster, &name("db")));
     }
 }
 
@@ -163,7 +163,7 @@ fn an_order_is_carried_out_once_even_if_the_node_restarts() {
 #[test]
 fn a_backup_that_waits_for_the_ledger_is_overdue() {
     let mut node = database("{schedule: '@hourly'}", "");
-    let codes = |node: &Node| node.engine.snapshot_problems().into_iter().map(|it| it.code).collect::<Vec<_>>();
+    let codes = |node: &Node| node.engine.cluster.snapshot_problems().into_iter().map(|it| it.code).collect::<Vec<_>>();
     assert!(codes(&node).is_empty());
     node.jump(Duration::from_secs(2 * 3_600));
     assert_eq!(codes(&node), [ProblemCode::BackupOverdue]);
@@ -186,7 +186,7 @@ fn retention_keeps_the_last_snapshot_of_a_lost_volume() {
         node.request(crate::input::Request::Snapshots(Request::Adopt(Box::new(snapshot)))).unwrap();
     }
     node.wait(Duration::from_secs(1));
-    let kept: Vec<_> = node.engine.snapshots.of(&own.volume).map(|it| it.id).collect();
+    let kept: Vec<_> = node.engine.cluster.snapshots.of(&own.volume).map(|it| it.id).collect();
     assert_eq!(kept, [own.id, SnapshotId([2; 6]), SnapshotId([4; 6])]);
 }
 
@@ -197,7 +197,17 @@ fn volume() -> VolumeId {
 /// Starts a snapshot whose root is `PACK`, and which shares the pack `shared` with its parent.
 fn share(node: &mut Node, cause: Cause, shared: Blob) -> SnapshotId {
     let id = SnapshotId([1; 6]);
-    node.engine.take_snapshot(id, vec![volume()], cause, Consistency::None);
+    let (volumes, consistency) = (vec![volume()], Some(Consistency::None.word().to_owned()));
+    let order = narun_crdt::snapshot::Order {
+        id,
+        volumes,
+        to: Vec::new(),
+        consistency,
+        at: node.now.wall,
+        cause,
+        is_full: false,
+    };
+    node.engine.components.snapshots.accept(&node.engine.cluster, order);
     node.wait(Duration::from_millis(10));
     assert_eq!(serve(node, "", "finish"), ["read", "finish"]);
     let content = Content { root: PACK.hash, blobs: vec![PACK, shared], files: 1, size: 1, added: 10 };
@@ -239,9 +249,9 @@ fn a_node_that_is_no_holder_keeps_the_shared_packs_while_a_snapshot_is_copied() 
     b.input(Input::Blob(BlobEvent::Stored(SHARED.hash, SHARED.size)));
     exchange(&mut a, &mut b);
     share(&mut a, Cause::Move(NodeKey([7; 32])), SHARED);
-    assert!(!b.engine.snapshots.pins(&SHARED.hash));
+    assert!(!b.engine.components.snapshots.pins(&SHARED.hash));
     exchange(&mut a, &mut b);
-    assert!(b.engine.snapshots.pins(&SHARED.hash));
+    assert!(b.engine.components.snapshots.pins(&SHARED.hash));
 }
 
 #[test]
@@ -260,8 +270,15 @@ fn a_snapshot_fails_soon_if_no_node_has_a_shared_pack() {
 fn a_slot_is_not_taken_again_while_its_interrupted_snapshot_may_be_completed() {
     let mut node = database("{}", PER_NODE);
     share(&mut node, Cause::Slot(Wall(1)), SHARED);
-    node.engine.snapshots.attempts = attempts::Attempts::default();
-    assert_eq!([1, 2].map(|slot| node.engine.is_free_for_slot(&volume(), Wall(slot))), [false, true]);
+    node.engine.components.snapshots.attempts = attempts::Attempts::default();
+    assert_eq!(
+        [1, 2].map(|slot| node.engine.components.snapshots.is_free_for_slot(
+            &node.engine.cluster,
+            &volume(),
+            Wall(slot)
+        )),
+        [false, true]
+    );
 }
 
 #[test]
@@ -289,7 +306,7 @@ fn failed_pruning_is_a_problem_until_a_retry_succeeds() {
         node.input(Input::Snapshots(Event::Forgotten(result.clone())));
         // The problem lasts while the retry runs.
         node.jump(Duration::from_secs(1_000));
-        let problems = node.engine.snapshot_problems();
+        let problems = node.engine.cluster.snapshot_problems();
         let found: Vec<_> = problems.into_iter().map(|it| (it.code, it.message.contains("access denied"))).collect();
         assert_eq!(found, Vec::from_iter(result.is_err().then_some((ProblemCode::BackupPruneFailed, true))));
     }
@@ -300,12 +317,12 @@ fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it()
     let mut node = database("{}", "");
     let id = in_bucket(&mut node, Cause::Backup);
     node.jump(Duration::from_secs(24 * 3_600));
-    assert_eq!(node.engine.snapshots.with_id(id).count(), 1);
+    assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), 1);
     for (snapshots, kept) in [(vec![id], 1), (Vec::new(), 0)] {
         let (at, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new());
         let backups = Some(vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }]);
         ask(&mut node, crate::targets::Request::Report { name: name("s3"), run: None, backups }).unwrap();
         node.wait(Duration::from_secs(1));
-        assert_eq!(node.engine.snapshots.with_id(id).count(), kept);
+        assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), kept);
     }
 }

@@ -14,9 +14,10 @@ use narun_crdt::snapshot::{Cause, Snapshot, SnapshotId};
 
 use super::task::Task;
 use super::{Document, Snapshots, Stage};
+use crate::ClusterState;
 use crate::effect::Effect;
+use crate::mutation::Edit;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// How long the snapshot of a move is kept without a move that uses it. Their documents may arrive in any order.
 const MOVE_KEPT_FOR: Duration = Duration::from_secs(120);
@@ -42,56 +43,106 @@ pub(super) struct Forgetting {
 }
 
 impl Snapshots {
-    pub(super) fn unpruned(&self) -> BTreeMap<VolumeId, String> {
+    pub(super) fn unpruned(&self, cluster: &ClusterState) -> BTreeMap<VolumeId, String> {
         let all = self.forgetting.failed.iter().filter_map(|(key, (_, error))| {
-            let document = self.documents.get(key).filter(|it| it.stage == Stage::Released)?;
+            let document = cluster.snapshots.documents.get(key).filter(|it| it.stage == Stage::Released)?;
             Some((document.snapshot.volume.clone(), error.clone()))
         });
         all.collect::<BTreeMap<_, _>>().into_iter().take(UNPRUNED_MAX).collect()
     }
 }
 
-impl Engine {
-    pub(super) fn tidy_snapshots(&mut self, out: &mut Out) {
-        self.expire_attempts();
+impl Snapshots {
+    pub(super) fn tidy_snapshots(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.expire_attempts(cluster);
         // The last changes of a leaving node may reach no member, which would then list what the bucket has removed.
-        let is_leaving =
-            self.handover.announced().contains(&self.cluster.me) || !self.cluster.nodes.is_member(&self.cluster.me);
-        if !self.cluster.may_change_snapshots() || is_leaving || self.snapshots.documents.is_empty() {
+        let is_leaving = cluster.departures.announced().contains(&cluster.me) || !cluster.nodes.is_member(&cluster.me);
+        if !cluster.may_change_snapshots() || is_leaving || cluster.snapshots.documents.is_empty() {
             return;
         }
         let (mut whole, mut unneeded) = (Vec::new(), Vec::new());
-        let (pinned, expired) = (self.pinned_snapshots(), self.expired());
-        let is_all_connected = || self.cluster.nodes.reachable().len() + 1 >= self.cluster.nodes.members().len();
-        for (key, Document { snapshot, stage }) in &self.snapshots.documents {
-            let age = self.cluster.now.wall.since(snapshot.at);
+        let (pinned, expired) = (cluster.pinned_snapshots(), cluster.expired());
+        let is_all_connected = || cluster.nodes.reachable().len() + 1 >= cluster.nodes.members().len();
+        for (key, Document { snapshot, stage }) in &cluster.snapshots.documents {
+            let age = cluster.now.wall.since(snapshot.at);
             let is_unneeded = match (stage, snapshot.cause) {
-                _ if self.snapshots.attempts.uses(snapshot.id) || self.transfers.uses(&snapshot.id) => false,
+                _ if self.attempts.uses(snapshot.id) || cluster.transfers.uses(&snapshot.id) => false,
                 // The node may have reported success just before it was lost.
-                (Stage::Copying, _) if self.adopts(snapshot) => {
+                (Stage::Copying, _) if self.adopts(cluster, snapshot) => {
                     whole.push(key.clone());
                     false
                 }
                 (Stage::Copying, _) => {
                     let is_abandoned = is_all_connected() || age > INCOMPLETE_KEPT_FOR;
-                    is_abandoned && self.cluster.looks_after(snapshot) && !self.is_held_elsewhere(snapshot)
+                    is_abandoned && cluster.looks_after(snapshot) && !cluster.is_held_elsewhere(snapshot)
                 }
                 (Stage::Released, _) => false,
                 (Stage::Complete, _) if pinned.contains(&snapshot.id.to_string()) => false,
                 (Stage::Complete, Cause::Request) => false,
                 (Stage::Complete, Cause::Slot(_)) => expired.contains(&(&snapshot.volume, snapshot.id)),
-                (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && self.cluster.looks_after(snapshot),
+                (Stage::Complete, Cause::Move(_)) => age > MOVE_KEPT_FOR && cluster.looks_after(snapshot),
                 (Stage::Complete, Cause::Backup) => {
-                    self.backup_age(snapshot) > BACKUP_KEPT_FOR && self.cluster.looks_after(snapshot)
+                    cluster.backup_age(snapshot) > BACKUP_KEPT_FOR && cluster.looks_after(snapshot)
                 }
             };
             unneeded.extend(is_unneeded.then(|| key.clone()));
         }
-        whole.iter().for_each(|key| self.complete_snapshot(key, out));
-        unneeded.iter().for_each(|key| self.release_snapshot(key, out));
-        self.forget_in_buckets(out);
+        whole.iter().for_each(|key| out.edit_document(key, Edit::CompleteCurrent));
+        unneeded.iter().for_each(|key| release_snapshot(cluster, key, out));
+        self.forget_in_buckets(cluster, out);
     }
 
+    /// Whether this node completes a snapshot whose attempt has ended before its holders had it.
+    fn adopts(&self, cluster: &ClusterState, snapshot: &Snapshot) -> bool {
+        match snapshot.node == cluster.me {
+            true => cluster.is_held_elsewhere(snapshot) || !snapshot.buckets.is_empty(),
+            false => !cluster.is_up(&snapshot.node) && self.holding.held.contains(&snapshot.content.root),
+        }
+    }
+
+    fn forget_in_buckets(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        let documents = &cluster.snapshots.documents;
+        self.forgetting.failed.retain(|key, _| documents.get(key).is_some_and(|it| it.stage == Stage::Released));
+        let Forgetting { running: None, failed } = &self.forgetting else { return };
+        let is_due = |key: &DocKey| failed.get(key).is_none_or(|(at, _)| *at <= now);
+        let mut released = cluster.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
+        let next = released.find(|(key, it)| is_due(key) && cluster.looks_after(&it.snapshot));
+        let Some((key, Document { snapshot, .. })) = next else { return };
+        let buckets = cluster.snapshot_source(snapshot).buckets;
+        out.act_when_durable(Effect::Snapshots(Task::Forget {
+            id: snapshot.id,
+            volume: snapshot.volume.clone(),
+            buckets,
+        }));
+        self.forgetting.running = Some(key.clone());
+    }
+
+    pub(super) fn snapshot_forgotten(&mut self, cluster: &ClusterState, error: Option<&String>, out: &mut Out) {
+        let Some(key) = self.forgetting.running.take() else { return };
+        self.is_dirty = true;
+        self.forgetting.failed.remove(&key);
+        out.dirty.check_problems_by(cluster.now.mono);
+        if let Some(error) = error {
+            self.forgetting.failed.insert(key, (cluster.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
+        } else if cluster.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
+            out.delete_document(&key);
+        }
+    }
+}
+
+/// Deletes a snapshot. The document stays until the buckets have removed theirs.
+pub(super) fn release_snapshot(cluster: &ClusterState, key: &DocKey, out: &mut Out) {
+    let has_buckets = cluster.snapshots.documents.get(key).is_some_and(|it| !it.snapshot.buckets.is_empty());
+    match cluster.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
+        Some(revision) => {
+            out.edit_document(key, Edit::Release((&[revision]).to_vec()));
+        }
+        None => out.delete_document(key),
+    }
+}
+
+impl ClusterState {
     /// The age of a snapshot for a backup of the cluster, as of the latest backup that has listed the bucket.
     ///
     /// A backup names its snapshots only at its end, and both sides of a partition may write the target's document. So
@@ -102,27 +153,17 @@ impl Engine {
             let newest = target.history.backups.iter().map(|backup| backup.at).max().unwrap_or(snapshot.at);
             target.open_run().map_or(newest, |run| run.started.min(newest))
         });
-        listed.min().unwrap_or(self.cluster.now.wall).since(snapshot.at)
+        listed.min().unwrap_or(self.now.wall).since(snapshot.at)
     }
 
     fn is_held_elsewhere(&self, snapshot: &Snapshot) -> bool {
         self.snapshot_holders(snapshot).iter().any(|node| *node != snapshot.node)
     }
 
-    /// Whether this node completes a snapshot whose attempt has ended before its holders had it.
-    fn adopts(&self, snapshot: &Snapshot) -> bool {
-        match snapshot.node == self.cluster.me {
-            true => self.is_held_elsewhere(snapshot) || !snapshot.buckets.is_empty(),
-            false => {
-                !self.cluster.is_up(&snapshot.node) && self.snapshots.holding.held.contains(&snapshot.content.root)
-            }
-        }
-    }
-
     /// Whether a snapshot is of a volume that its node has lost or deleted, and that no transfer has restored.
     fn is_of_lost_volume(&self, snapshot: &Snapshot) -> bool {
         let Snapshot { volume, node, .. } = snapshot;
-        self.cluster.services.get(&volume.instance.service).is_some_and(|service| {
+        self.services.get(&volume.instance.service).is_some_and(|service| {
             self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume)
                 && self.transferred(service).all(|(index, _)| index != volume.instance.index)
         })
@@ -131,11 +172,11 @@ impl Engine {
     /// The scheduled snapshots of this node's volumes that retention does not keep.
     fn expired(&self) -> BTreeSet<(&VolumeId, SnapshotId)> {
         let mut expired = BTreeSet::new();
-        for volume in self.cluster.reports.volumes_on(&self.cluster.me).iter().map(|held| &held.id) {
-            let Some(backup) = self.cluster.backup_of(volume).filter(|_| self.is_home(&self.cluster.me, volume)) else {
+        for volume in self.reports.volumes_on(&self.me).iter().map(|held| &held.id) {
+            let Some(backup) = self.backup_of(volume).filter(|_| self.is_home(&self.me, volume)) else {
                 continue;
             };
-            let mut series = self.series(&self.cluster.me, volume);
+            let mut series = self.series(&self.me, volume);
             series.retain(|it| matches!(it.cause, Cause::Slot(_)) && !self.is_of_lost_data(it));
             let times: Vec<Wall> = series.iter().map(|it| it.at).collect();
             let kept = backup.keep.selects(&times, backup.timezone);
@@ -152,58 +193,6 @@ impl Engine {
         expired
     }
 
-    /// Deletes a snapshot. The document stays until the buckets have removed theirs.
-    pub(super) fn release_snapshot(&mut self, key: &DocKey, out: &mut Out) {
-        let has_buckets = self.snapshots.documents.get(key).is_some_and(|it| !it.snapshot.buckets.is_empty());
-        match self.cluster.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
-            Some(revision) => {
-                let delta = self.cluster.catalog.release(key, self.cluster.actor(), &[revision]);
-                self.document_changed(key, out);
-                self.spread_document(delta, out);
-            }
-            None => self.delete_snapshot_document(key, out),
-        }
-    }
-
-    fn delete_snapshot_document(&mut self, key: &DocKey, out: &mut Out) {
-        if let Some(delta) = self.cluster.catalog.delete(key, self.cluster.actor(), self.cluster.now.wall) {
-            self.document_changed(key, out);
-            self.spread_document(delta, out);
-        }
-    }
-
-    fn forget_in_buckets(&mut self, out: &mut Out) {
-        let now = self.cluster.now.mono;
-        let Snapshots { documents, forgetting, .. } = &mut self.snapshots;
-        forgetting.failed.retain(|key, _| documents.get(key).is_some_and(|it| it.stage == Stage::Released));
-        let Forgetting { running: None, failed } = &self.snapshots.forgetting else { return };
-        let is_due = |key: &DocKey| failed.get(key).is_none_or(|(at, _)| *at <= now);
-        let mut released = self.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
-        let next = released.find(|(key, it)| is_due(key) && self.cluster.looks_after(&it.snapshot));
-        let Some((key, Document { snapshot, .. })) = next else { return };
-        let buckets = self.snapshot_source(snapshot).buckets;
-        out.act_when_durable(Effect::Snapshots(Task::Forget {
-            id: snapshot.id,
-            volume: snapshot.volume.clone(),
-            buckets,
-        }));
-        self.snapshots.forgetting.running = Some(key.clone());
-    }
-
-    pub(super) fn snapshot_forgotten(&mut self, error: Option<&String>, out: &mut Out) {
-        let Some(key) = self.snapshots.forgetting.running.take() else { return };
-        self.snapshots.is_dirty = true;
-        self.snapshots.forgetting.failed.remove(&key);
-        self.checkup.hurry(self.cluster.now.mono);
-        if let Some(error) = error {
-            self.snapshots.forgetting.failed.insert(key, (self.cluster.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
-        } else if self.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
-            self.delete_snapshot_document(&key, out);
-        }
-    }
-}
-
-impl ClusterState {
     /// Whether this node does what a snapshot needs: it has taken the snapshot, or stands in for a former member.
     fn looks_after(&self, snapshot: &Snapshot) -> bool {
         let members = self.nodes.members().values().filter(|member| member.role.carries_work());

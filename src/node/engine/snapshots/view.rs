@@ -8,7 +8,8 @@ use narun_crdt::access::Grant;
 use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
 
 use super::{Snapshots, Source, Stage};
-use crate::Engine;
+use crate::ClusterState;
+use crate::out::Out;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotsView {
@@ -64,37 +65,36 @@ impl Snapshots {
     }
 }
 
-impl Engine {
-    pub(super) fn show_snapshots(&mut self) {
-        self.snapshots.reports.retain(|node, _| self.cluster.roster.subjects_of(node).next().is_some());
-        let listed = self.snapshots.complete().filter(|it| !matches!(it.cause, Cause::Move(_)));
-        let mut all: Vec<SnapshotView> = listed.map(|snapshot| self.snapshot_view(snapshot)).collect();
+impl Snapshots {
+    pub(super) fn update_view(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let listed = cluster.snapshots.complete().filter(|it| !matches!(it.cause, Cause::Move(_)));
+        let mut all: Vec<SnapshotView> = listed.map(|snapshot| cluster.snapshot_view(snapshot)).collect();
         all.sort_by_key(|it| (it.source.snapshot.at, it.source.snapshot.id, it.source.snapshot.volume.name.clone()));
         let mut attempts = Vec::new();
-        for (node, report) in &self.snapshots.reports {
-            let Some(name) = self.cluster.name_of(node) else { continue };
+        for (node, report) in &cluster.snapshots.reports {
+            let Some(name) = cluster.name_of(node) else { continue };
             for attempt in report.attempts.iter().filter(|it| !matches!(it.cause, Cause::Move(_))) {
                 let state = match &attempt.state {
-                    state if state.is_open() && !self.cluster.is_up(node) => {
-                        State::Failed(format!("node `{name}` is down"))
-                    }
+                    state if state.is_open() && !cluster.is_up(node) => State::Failed(format!("node `{name}` is down")),
                     state => state.clone(),
                 };
                 attempts.push((name.clone(), Attempt { state, ..attempt.clone() }));
             }
         }
         attempts.sort_by_key(|(_, attempt)| attempt.started);
-        let kept = self.snapshots.documents.values().filter(|it| it.stage != Stage::Released);
+        let kept = cluster.snapshots.documents.values().filter(|it| it.stage != Stage::Released);
         let in_buckets = kept.map(|it| it.snapshot.clone()).filter(|it| !it.buckets.is_empty()).collect();
         let view = SnapshotsView { all, attempts, in_buckets };
-        if view != *self.snapshots.view {
-            self.snapshots.view = Arc::new(view);
-            self.dirty.problems = true;
+        if view != *self.view {
+            self.view = Arc::new(view);
+            out.dirty.problems = true;
         }
     }
+}
 
+impl ClusterState {
     fn snapshot_view(&self, snapshot: &Arc<Snapshot>) -> SnapshotView {
-        let named = |node| Some((self.cluster.name_of(&node)?.clone(), self.cluster.is_up(&node)));
+        let named = |node| Some((self.name_of(&node)?.clone(), self.is_up(&node)));
         let mut holders: Vec<_> = self.snapshot_holders(snapshot).into_iter().filter_map(named).collect();
         holders.sort();
         let (is_local, is_of_lost_data) = (self.is_local(snapshot), self.is_of_lost_data(snapshot));
@@ -102,7 +102,7 @@ impl Engine {
     }
 
     pub(super) fn is_local(&self, snapshot: &Arc<Snapshot>) -> bool {
-        let (holders, homes) = (self.snapshot_holders(snapshot), self.cluster.volume_nodes(snapshot));
+        let (holders, homes) = (self.snapshot_holders(snapshot), self.volume_nodes(snapshot));
         !holders.is_empty()
             && holders.iter().all(|node| homes.contains(node))
             && self.snapshot_source(snapshot).buckets.is_empty()

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_blobs_core::plan::Sweep;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
@@ -11,10 +10,12 @@ use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::state::{Record, Standing, Version};
 use narun_ledger_core::states::StateRow;
 
+use crate::ClusterState;
 use crate::blobs::demand::Use;
+use crate::mutation::Edit;
 use crate::out::Out;
+use crate::states::StateTable;
 use crate::view::{Problem, ProblemCode};
-use crate::{ClusterState, Engine};
 
 /// What a state's document says. All lists are newest first.
 #[derive(Clone, Debug, Default)]
@@ -91,11 +92,10 @@ impl History {
     }
 }
 
-impl Engine {
-    /// Handles a change of a state's document.
-    pub(crate) fn state_changed(&mut self, name: &ServiceName) {
-        let key = DocKey::state(name);
-        let history = self.cluster.catalog.get(&key).map(|entry| History::of(entry.content()));
+impl StateTable {
+    /// Reads a state's document. Returns the blobs that it refers to.
+    pub(crate) fn update(&mut self, name: &ServiceName, document: Option<&Content>) -> Vec<Use> {
+        let history = document.map(History::of);
         let uses = history.iter().flat_map(History::all).map(|Version { content, author, .. }| Use {
             hash: content.blob,
             size: content.blob_size,
@@ -103,105 +103,95 @@ impl Engine {
             to_run: false,
             parts: Vec::new(),
         });
-        self.keep_images(&key, uses.collect());
-        for version in self.states.of.remove(name).iter().flat_map(History::live) {
-            self.states.everywhere.remove(&version.content.blob);
+        let uses = uses.collect();
+        for version in self.of.remove(name).iter().flat_map(History::live) {
+            self.everywhere.remove(&version.content.blob);
         }
-        self.states.everywhere.extend(history.iter().flat_map(History::live).map(|version| version.content.blob));
-        self.states.of.extend(history.map(|history| (name.clone(), history)));
+        self.everywhere.extend(history.iter().flat_map(History::live).map(|version| version.content.blob));
+        self.of.extend(history.map(|history| (name.clone(), history)));
+        uses
     }
 
-    /// Reads the documents after a restart.
-    pub(crate) fn restore_states(&mut self) {
-        for name in self.cluster.catalog.iter().filter_map(|(key, _)| key.as_state()).collect::<Vec<_>>() {
-            self.state_changed(&name);
+    pub(crate) fn refers_to(&self, name: &ServiceName, blob: &BlobHash) -> bool {
+        self.of.get(name).into_iter().flat_map(History::all).any(|version| version.content.blob == *blob)
+    }
+}
+
+/// Records in the catalog what the ledger has decided, unless the catalog knows that or something later.
+pub(super) fn learn_of_state(cluster: &ClusterState, name: &ServiceName, row: &StateRow, out: &mut Out) {
+    let history = cluster.states.of.get(name);
+    if row.number <= history.map_or(0, |history| history.number) {
+        return;
+    }
+    let key = DocKey::state(name);
+    match &row.version {
+        Some(version) => record_version(cluster, name, version.clone(), Standing::Committed, out),
+        // Any other versions are from after the deletion.
+        None if history.is_none_or(|history| history.versions.is_empty()) => {}
+        None => {
+            // A deleted document keeps its revisions, which the next write would otherwise bring back.
+            let deleted = cluster.revisions_of_state(&key, |record| record.version.number <= row.number);
+            out.edit_document(&key, Edit::Release((&Vec::from_iter(deleted)).to_vec()));
+            out.delete_document(&key);
         }
     }
+}
 
+pub(super) fn record_version(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    version: Version,
+    standing: Standing,
+    out: &mut Out,
+) {
+    let key = DocKey::state(name);
+    let history = cluster.states.of.get(name);
+    let needed = history.into_iter().flat_map(|history| history.versions.first().into_iter().chain(&history.unsaved));
+    let needed: BTreeSet<BlobHash> = needed.map(|version| version.content.blob).collect();
+    let in_use = cluster.revisions_of_state(&key, |record| {
+        record.standing != Standing::Staged && needed.contains(&record.version.content.blob)
+    });
+    let record = Record { version, standing };
+    out.edit_document(&key, Edit::Put { body: Box::new(move |_| record.encode()), in_use });
+}
+
+/// Discards the unsaved versions that `is_settled` selects.
+pub(super) fn discard_unsaved(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    is_settled: impl Fn(&Version) -> bool,
+    out: &mut Out,
+) {
+    let unsaved = cluster.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
+    let blobs: BTreeSet<BlobHash> = unsaved.filter(|one| is_settled(one)).map(|one| one.content.blob).collect();
+    release_versions(cluster, name, &blobs, out);
+}
+
+/// Discards a version that can no longer become current, unless it is committed or kept as unsaved.
+pub(super) fn unstage(cluster: &ClusterState, name: &ServiceName, blob: BlobHash, out: &mut Out) {
+    if cluster.states.of.get(name).is_some_and(|history| history.staged.iter().any(|one| one.content.blob == blob)) {
+        release_versions(cluster, name, &BTreeSet::from([blob]), out);
+    }
+}
+
+fn release_versions(cluster: &ClusterState, name: &ServiceName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
+    let key = DocKey::state(name);
+    let revisions = cluster.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
+    if !revisions.is_empty() {
+        out.edit_document(&key, Edit::Release((&Vec::from_iter(revisions)).to_vec()));
+    }
+}
+
+impl ClusterState {
     /// Whether this node keeps a blob of a state, whichever nodes hold its replicas.
     pub(crate) fn keeps_state_blob(&self, hash: &BlobHash) -> bool {
-        self.states.everywhere.contains(hash) && self.cluster.carries_states()
+        self.states.everywhere.contains(hash) && self.carries_states()
     }
 
     /// The blobs of all states, each with its size.
     pub(crate) fn state_blobs(&self) -> impl Iterator<Item = (&ServiceName, BlobHash, u64)> {
         let all = self.states.of.iter().flat_map(|(name, history)| history.all().map(move |one| (name, &one.content)));
         all.map(|(name, content)| (name, content.blob, content.blob_size))
-    }
-
-    /// Records in the catalog what the ledger has decided, unless the catalog knows that or something later.
-    pub(super) fn learn_of_state(&mut self, name: &ServiceName, row: &StateRow, out: &mut Out) {
-        let history = self.states.of.get(name);
-        if row.number <= history.map_or(0, |history| history.number) {
-            return;
-        }
-        let key = DocKey::state(name);
-        match &row.version {
-            Some(version) => self.record_version(name, version.clone(), Standing::Committed, out),
-            // Any other versions are from after the deletion.
-            None if history.is_none_or(|history| history.versions.is_empty()) => {}
-            None => {
-                // A deleted document keeps its revisions, which the next write would otherwise bring back.
-                let deleted = self.cluster.revisions_of_state(&key, |record| record.version.number <= row.number);
-                let delta = self.cluster.catalog.release(&key, self.cluster.actor(), &Vec::from_iter(deleted));
-                self.document_changed(&key, out);
-                self.spread_document(delta, out);
-                if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
-                    self.document_changed(&key, out);
-                    self.spread_document(delta, out);
-                }
-            }
-        }
-    }
-
-    pub(super) fn record_version(&mut self, name: &ServiceName, version: Version, standing: Standing, out: &mut Out) {
-        let key = DocKey::state(name);
-        let history = self.states.of.get(name);
-        let needed =
-            history.into_iter().flat_map(|history| history.versions.first().into_iter().chain(&history.unsaved));
-        let needed: BTreeSet<BlobHash> = needed.map(|version| version.content.blob).collect();
-        let in_use = self.cluster.revisions_of_state(&key, |record| {
-            record.standing != Standing::Staged && needed.contains(&record.version.content.blob)
-        });
-        let record = Record { version, standing };
-        let (_, delta) =
-            self.cluster.catalog.put_revision_beside(&key, self.cluster.actor(), &in_use, |_| record.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
-    }
-
-    /// Discards the unsaved versions that `is_settled` selects.
-    pub(super) fn discard_unsaved(&mut self, name: &ServiceName, is_settled: impl Fn(&Version) -> bool, out: &mut Out) {
-        let unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
-        let blobs: BTreeSet<BlobHash> = unsaved.filter(|one| is_settled(one)).map(|one| one.content.blob).collect();
-        self.release_versions(name, &blobs, out);
-    }
-
-    /// Discards a version that can no longer become current, unless it is committed or kept as unsaved.
-    pub(super) fn unstage(&mut self, name: &ServiceName, blob: BlobHash, out: &mut Out) {
-        if self.states.of.get(name).is_some_and(|history| history.staged.iter().any(|one| one.content.blob == blob)) {
-            self.release_versions(name, &BTreeSet::from([blob]), out);
-        }
-    }
-
-    /// Removes the blob of a write that has left no version. The store would keep it for hours, as it keeps an upload
-    /// whose deploy may follow. No other write can have this blob, because encryption is randomized.
-    pub(super) fn remove_unused_upload(&mut self, upload: Option<(ServiceName, BlobHash)>, out: &mut Out) {
-        let Some((name, blob)) = upload.filter(|(_, blob)| self.cluster.copies.holds(blob)) else { return };
-        if !self.states.of.get(&name).into_iter().flat_map(History::all).any(|one| one.content.blob == blob) {
-            out.act(self.cluster.copies.sweep(blob, Sweep::Blob));
-            self.dirty.mark_blobs([blob]);
-        }
-    }
-
-    fn release_versions(&mut self, name: &ServiceName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
-        let key = DocKey::state(name);
-        let revisions = self.cluster.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
-        if !revisions.is_empty() {
-            let delta = self.cluster.catalog.release(&key, self.cluster.actor(), &Vec::from_iter(revisions));
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
     }
 
     /// Refuses to let a tool work with a state that lacks the changes of a step. It would create them again.
@@ -216,9 +206,7 @@ impl Engine {
             Some(Problem { subject: name.to_string(), code: ProblemCode::StateUnsaved, message, hint })
         })
     }
-}
 
-impl ClusterState {
     pub(super) fn carries_states(&self) -> bool {
         self.nodes.members().get(&self.me).is_some_and(|member| member.role.carries_work())
     }

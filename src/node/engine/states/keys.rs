@@ -14,30 +14,35 @@ use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::KEY_AREA;
 
 use super::StateResponse;
+use super::writes::respond_when_stored;
+use crate::ClusterState;
 use crate::data::secrets::Readability;
+use crate::data::secrets::put_secret;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
-impl Engine {
-    pub(super) fn key_for_writing(&mut self) -> Result<StateResponse, Refusal> {
-        self.cluster.check_carries_states()?;
-        let names: BTreeSet<&SecretName> = self.cluster.secrets.internal(KEY_AREA).map(|(name, _)| name).collect();
-        if let Some(sealed) = names.into_iter().find_map(|name| self.cluster.state_key(name).ok()) {
-            return Ok(StateResponse::Key(sealed));
-        }
-        let name = SecretName::internal(KEY_AREA, &format!("{:016x}", self.rng.random::<u64>()));
-        let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
-        let (version, readers) = self.next_sealing(&new)?;
-        Ok(StateResponse::NewKey { name, version, readers })
+pub(super) fn key_for_writing(cluster: &ClusterState, out: &mut Out) -> Result<StateResponse, Refusal> {
+    cluster.check_carries_states()?;
+    let names: BTreeSet<&SecretName> = cluster.secrets.internal(KEY_AREA).map(|(name, _)| name).collect();
+    if let Some(sealed) = names.into_iter().find_map(|name| cluster.state_key(name).ok()) {
+        return Ok(StateResponse::Key(sealed));
     }
+    let name = SecretName::internal(KEY_AREA, &format!("{:016x}", out.rng.random::<u64>()));
+    let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
+    let (version, readers) = cluster.next_sealing(&new)?;
+    Ok(StateResponse::NewKey { name, version, readers })
+}
 
-    pub(super) fn put_state_key(&mut self, id: u64, sealed: SealedSecret, out: &mut Out) -> Result<(), Refusal> {
-        let key = DocKey::secret(&sealed.new.name);
-        self.put_secret(sealed, out)?;
-        self.respond_when_stored(id, key, StateResponse::Done, out);
-        Ok(())
-    }
+pub(super) fn put_state_key(
+    cluster: &ClusterState,
+    id: u64,
+    sealed: SealedSecret,
+    out: &mut Out,
+) -> Result<(), Refusal> {
+    let key = DocKey::secret(&sealed.new.name);
+    put_secret(cluster, sealed, out)?;
+    respond_when_stored(cluster, id, key, StateResponse::Done, out);
+    Ok(())
 }
 
 impl ClusterState {

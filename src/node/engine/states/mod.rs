@@ -27,12 +27,18 @@ use narun_ledger_core::machine::STATES_MAX;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
 
+use self::history::learn_of_state;
+use self::history::unstage;
+use self::keys::key_for_writing;
+use self::keys::put_state_key;
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::components::Component;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::ledger_calls::Call;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 use history::History;
 use writes::Copying;
 
@@ -89,9 +95,10 @@ pub struct Write {
 }
 
 impl Write {
-    /// The write's blob, with the state that may come to refer to it.
-    fn upload(&self, name: &ServiceName) -> Option<(ServiceName, BlobHash)> {
-        self.content.as_ref().map(|content| (name.clone(), content.blob))
+    /// Removes the write's blob if it leaves no version. The store would keep it for hours, as it keeps an upload whose
+    /// deploy may follow. No other write can have this blob, because encryption is randomized.
+    fn cleanup(&self, name: &ServiceName) -> Option<Mutation> {
+        self.content.as_ref().map(|content| Mutation::DiscardUpload(name.clone(), content.blob))
     }
 }
 
@@ -157,11 +164,17 @@ impl StateRequest {
     }
 }
 
+/// The versions of all states.
 #[derive(Debug, Default)]
-pub(crate) struct States {
+pub(crate) struct StateTable {
     of: BTreeMap<ServiceName, History>,
     /// The blobs of which every node keeps a copy, so that the backup of any node has all states.
     everywhere: BTreeSet<BlobHash>,
+}
+
+/// The requests about states that this node is serving.
+#[derive(Debug, Default)]
+pub(crate) struct StateRequests {
     /// The requests that wait for the ledger, by their IDs.
     asking: BTreeMap<u64, Asking>,
     /// The changes that are sent again later.
@@ -195,8 +208,16 @@ impl Asking {
     }
 }
 
-impl States {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+impl Component for StateRequests {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let due: Vec<_> = self.postponed.extract_if(.., |_, (until, _)| *until <= cluster.now.mono).collect();
+        for (id, (_, asking)) in due {
+            self.ask_about_state(id, asking, out);
+        }
+        self.commit_copied_states(cluster, out);
+    }
+
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
         let postponed = self.postponed.values().map(|(until, _)| *until);
         self.copying.values().map(|copying| copying.until).chain(postponed).min()
     }
@@ -211,13 +232,20 @@ fn no_such_state(name: &ServiceName) -> Refusal {
     Refusal::new(RefusalCode::NotFound, format!("there is no state `{name}`")).hint("see `narun state list`")
 }
 
-impl Engine {
+impl StateRequests {
     /// `token` is the ID of the caller's token, unless the caller has all rights.
-    pub(crate) fn state_request(&mut self, id: u64, request: StateRequest, token: Option<&str>, out: &mut Out) {
-        let step = token.and_then(|token| self.cluster.state_step(token)).map(|(attempt, _)| attempt);
-        let upload = if let StateRequest::Write(name, write) = &request { write.upload(name) } else { None };
-        if let Some(answer) = self.begin_state_request(id, request, step, out).transpose() {
-            self.remove_unused_upload(upload, out);
+    pub(crate) fn state_request(
+        &mut self,
+        cluster: &ClusterState,
+        id: u64,
+        request: StateRequest,
+        token: Option<&str>,
+        out: &mut Out,
+    ) {
+        let step = token.and_then(|token| cluster.state_step(token)).map(|(attempt, _)| attempt);
+        let cleanup = if let StateRequest::Write(name, write) = &request { write.cleanup(name) } else { None };
+        if let Some(answer) = self.begin_state_request(cluster, id, request, step, out).transpose() {
+            cleanup.into_iter().for_each(|cleanup| out.mutate(cleanup));
             out.answer(id, answer.map(|response| Response::States(Box::new(response))));
         }
     }
@@ -225,30 +253,31 @@ impl Engine {
     /// `None` if the response follows later.
     fn begin_state_request(
         &mut self,
+        cluster: &ClusterState,
         id: u64,
         request: StateRequest,
         step: Option<StepAttempt>,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {
-        step.map_or(Ok(()), |step| self.cluster.check_step_request(step.attempt, &request))?;
-        match (self.cluster.all_know("Terraform states", Feature::States), &request) {
-            (Err(_), StateRequest::List(name)) => return self.list_states(name.as_ref(), None).map(Some),
+        step.map_or(Ok(()), |step| cluster.check_step_request(step.attempt, &request))?;
+        match (cluster.all_know("Terraform states", Feature::States), &request) {
+            (Err(_), StateRequest::List(name)) => return cluster.list_states(name.as_ref(), None).map(Some),
             (known, _) => known?,
         }
-        if self.states.asking.len() + self.states.postponed.len() + self.states.copying.len() >= OPEN_MAX {
+        if self.asking.len() + self.postponed.len() + self.copying.len() >= OPEN_MAX {
             let text = format!("this node is already serving {OPEN_MAX} requests for states");
             return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again"));
         }
         let asking = match request {
             StateRequest::List(name) => Asking::List(name),
             StateRequest::Read(name, Which::Current) => Asking::Read(name),
-            StateRequest::Read(name, which) => return self.find_version(&name, which).map(Some),
-            StateRequest::Key(_) => return self.key_for_writing().map(Some),
-            StateRequest::PutKey(_, sealed) => return self.put_state_key(id, sealed, out).map(|()| None),
+            StateRequest::Read(name, which) => return cluster.find_version(&name, which).map(Some),
+            StateRequest::Key(_) => return key_for_writing(cluster, out).map(Some),
+            StateRequest::PutKey(_, sealed) => return put_state_key(cluster, id, sealed, out).map(|()| None),
             StateRequest::Write(name, write) => Asking::Write(name, write, step),
             StateRequest::Lock { name, id, operation, by } => {
-                self.check_saved(&name)?;
-                let lock = StateLock { id, operation, by, at: self.cluster.now.wall, step };
+                cluster.check_saved(&name)?;
+                let lock = StateLock { id, operation, by, at: cluster.now.wall, step };
                 Asking::change(name, StateChange::Lock(lock), BTreeSet::new())
             }
             StateRequest::Unlock(name, id) => {
@@ -263,15 +292,6 @@ impl Engine {
         Ok(None)
     }
 
-    pub(crate) fn settle_states(&mut self, out: &mut Out) {
-        let now = self.cluster.now.mono;
-        let due: Vec<_> = self.states.postponed.extract_if(.., |_, (until, _)| *until <= now).collect();
-        for (id, (_, asking)) in due {
-            self.ask_about_state(id, asking, out);
-        }
-        self.commit_copied_states(out);
-    }
-
     fn ask_about_state(&mut self, id: u64, asking: Asking, out: &mut Out) {
         let question = match &asking {
             Asking::List(name) => Question::States(name.clone()),
@@ -280,25 +300,38 @@ impl Engine {
                 Question::Propose(Command::ChangeState { name: name.clone(), change: Box::new(change.clone()) })
             }
         };
-        self.states.asking.insert(id, asking);
-        self.call(Call::State(id), question, out);
+        self.asking.insert(id, asking);
+        out.call(Call::State(id), question);
     }
 
-    pub(crate) fn state_answered(&mut self, id: u64, answer: Answer, out: &mut Out) {
-        let Some(asking) = self.states.asking.remove(&id) else { return };
+    /// Records what a response of the ledger says about states. This must be applied before the request continues.
+    pub(crate) fn record_decisions(&self, cluster: &ClusterState, id: u64, answer: &Answer, out: &mut Out) {
+        match (self.asking.get(&id), answer) {
+            (Some(_), Answer::States(rows)) => {
+                rows.iter().for_each(|(name, row)| learn_of_state(cluster, name, row, out))
+            }
+            (Some(Asking::Change { name, .. }), Answer::Applied { reply: Reply::State(row, _), .. }) => {
+                learn_of_state(cluster, name, row, out);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn state_answered(&mut self, cluster: &ClusterState, id: u64, answer: Answer, out: &mut Out) {
+        let Some(asking) = self.asking.remove(&id) else { return };
         let rows = if let Answer::States(rows) = &answer { Some(rows) } else { None };
-        rows.into_iter().flatten().for_each(|(name, row)| self.learn_of_state(name, row, out));
+
         let response = match asking {
-            Asking::List(name) => self.list_states(name.as_ref(), rows).map(Some),
-            Asking::Read(name) if rows.is_some() => self.find_version(&name, Which::Current).map(Some),
+            Asking::List(name) => cluster.list_states(name.as_ref(), rows).map(Some),
+            Asking::Read(name) if rows.is_some() => cluster.find_version(&name, Which::Current).map(Some),
             Asking::Read(name) => Err(unavailable().hint(format!(
                 "`narun state show {name}` lists the versions that this node knows, and `--version` pulls one"
             ))),
             Asking::Write(name, write, step) => {
                 let row = rows.map(|rows| rows.get(&name).cloned().unwrap_or_default());
-                let upload = write.upload(&name);
-                let begun = self.begin_write(id, name, (write, step), row.as_ref(), out);
-                self.remove_unused_upload(upload, out);
+                let cleanup = write.cleanup(&name);
+                let begun = self.begin_write(cluster, id, name, (write, step), row.as_ref(), out);
+                cleanup.into_iter().for_each(|cleanup| out.mutate(cleanup));
                 begun
             }
             Asking::Change { name, change, tries, discards } if answer == Answer::Unknown && tries < TRIES_MAX => {
@@ -308,7 +341,7 @@ impl Engine {
                 if answer == Answer::NotAllowed && tries < TRIES_BEFORE_UPGRADE_MAX =>
             {
                 let again = Asking::Change { name, change, tries: tries + 1, discards };
-                self.states.postponed.insert(id, (self.cluster.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
+                self.postponed.insert(id, (cluster.now.mono + TRY_BEFORE_UPGRADE_EVERY, again));
                 return;
             }
             Asking::Change { name, change, discards, tries } => {
@@ -318,8 +351,8 @@ impl Engine {
                     StateChange::Write { version: Some(version), .. } if is_final => Some(version.content.blob),
                     _ => None,
                 };
-                let outcome = self.state_changed_in_ledger(id, &name, change, discards, answer, out);
-                staged.into_iter().for_each(|blob| self.unstage(&name, blob, out));
+                let outcome = self.state_changed_in_ledger(cluster, id, &name, change, discards, answer, out);
+                staged.into_iter().for_each(|blob| unstage(cluster, &name, blob, out));
                 outcome
             }
         };
@@ -330,6 +363,7 @@ impl Engine {
 
     fn state_changed_in_ledger(
         &mut self,
+        cluster: &ClusterState,
         id: u64,
         name: &ServiceName,
         change: StateChange,
@@ -339,7 +373,6 @@ impl Engine {
     ) -> Result<Option<StateResponse>, Refusal> {
         let outcome = match answer {
             Answer::Applied { reply: Reply::State(row, conflict), .. } => {
-                self.learn_of_state(name, &row, out);
                 conflict.map_or(Ok(StateResponse::Done), |conflict| in_conflict(name, conflict, *row))
             }
             Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
@@ -351,14 +384,16 @@ impl Engine {
         let StateChange::Write { number, version, step, .. } = change else { return outcome.map(Some) };
         match (outcome, version) {
             (Ok(StateResponse::Done), _) => {
-                self.finish_write(id, name, (number, true), (discards, step), out);
+                self.finish_write(cluster, id, name, (number, true), (discards, step), out);
                 Ok(None)
             }
-            (outcome, Some(version)) => self.fail_write(name, *version, step, outcome, out).map(Some),
+            (outcome, Some(version)) => self.fail_write(cluster, name, *version, step, outcome, out).map(Some),
             (outcome, None) => outcome.map(Some),
         }
     }
+}
 
+impl ClusterState {
     /// `rows` is `None` if the ledger did not respond.
     fn list_states(
         &self,
@@ -370,7 +405,7 @@ impl Engine {
             let History { versions, unsaved, .. } = self.states.of.get(name).cloned().unwrap_or_default();
             let lock = rows.and_then(|rows| rows.get(name)?.lock.clone());
             let interrupted = rows.and_then(|rows| rows.get(name)?.interrupted.clone());
-            let copies = versions.first().map_or(0, |version| self.cluster.holders_of_version(version).len());
+            let copies = versions.first().map_or(0, |version| self.holders_of_version(version).len());
             let exists = !versions.is_empty() || !unsaved.is_empty() || lock.is_some() || interrupted.is_some();
             exists.then(|| StateView { name: name.clone(), versions, unsaved, lock, interrupted, copies })
         };
@@ -396,15 +431,13 @@ impl Engine {
             }
             Which::Unsaved => history.unsaved.first().ok_or_else(|| missing("unsaved version"))?,
         };
-        let mut holders = self.cluster.holders_of_version(version);
+        let mut holders = self.holders_of_version(version);
         holders.insert(version.author);
-        holders.retain(|node| *node != self.cluster.me && self.cluster.is_up(node));
-        let key = self.cluster.state_key(&version.content.key)?;
+        holders.retain(|node| *node != self.me && self.is_up(node));
+        let key = self.state_key(&version.content.key)?;
         Ok(StateResponse::Found { version: Box::new(version.clone()), key, holders: holders.into_iter().collect() })
     }
-}
 
-impl ClusterState {
     /// The members that have a version's blob.
     fn holders_of_version(&self, version: &Version) -> BTreeSet<NodeKey> {
         let blob = &version.content.blob;

@@ -42,6 +42,6 @@ fn a_write_that_leaves_no_version_leaves_no_blob() {
 
     // Only the ledger refuses this write, after it was staged.
     assert!(!write(&mut solo, unlocked.clone(), Some("released")));
-    assert_eq!(solo.node.engine.state_blobs().map(|(_, blob, _)| blob).collect::<Vec<_>>(), [current.blob]);
-    assert!(!solo.node.engine.keeps_state_blob(&unlocked.blob));
+    assert_eq!(solo.node.engine.cluster.state_blobs().map(|(_, blob, _)| blob).collect::<Vec<_>>(), [current.blob]);
+    assert!(!solo.node.engine.cluster.keeps_state_blob(&unlocked.blob));
 }

@@ -13,14 +13,19 @@ use std::time::Duration;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
-use narun_crdt::catalog::{DocKey, DocState};
+use narun_crdt::catalog::DocKey;
 use narun_crdt::state::{Standing, StateContent, Version};
 use narun_ledger_core::states::{StateChange, StateRow, StepAttempt};
 
+use super::history::discard_unsaved;
+use super::history::record_version;
+use super::history::unstage;
 use super::{Asking, StateResponse, Write, in_conflict, no_such_state, unavailable};
+use crate::ClusterState;
 use crate::effect::Response;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::states::StateRequests;
 
 /// How many nodes have a version before its write is acknowledged. Two of them may fail at once.
 const COPIES: usize = 3;
@@ -58,17 +63,18 @@ fn check_successor(name: &ServiceName, current: &StateContent, new: Option<&Stat
     Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("`narun state {verb} --force` overrides this check")))
 }
 
-impl Engine {
+impl StateRequests {
     /// `row` is `None` if the ledger did not respond. Returns `None` if the response follows later.
     pub(super) fn begin_write(
         &mut self,
+        cluster: &ClusterState,
         id: u64,
         name: ServiceName,
         (write, step): (Write, Option<StepAttempt>),
         row: Option<&StateRow>,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {
-        let history = self.states.of.get(&name).cloned().unwrap_or_default();
+        let history = cluster.states.of.get(&name).cloned().unwrap_or_default();
         let last = row.map_or(0, |row| row.number).max(history.number);
         let current = history.versions.first().map(|version| &version.content);
         let Write { content, lock, force, by } = write;
@@ -77,7 +83,7 @@ impl Engine {
             false => BTreeSet::new(),
         };
         if row.is_some() && current.zip(content.as_ref()).is_some_and(|(current, new)| current.digest == new.digest) {
-            self.finish_write(id, &name, (last, false), (discards, step), out);
+            self.finish_write(cluster, id, &name, (last, false), (discards, step), out);
             return Ok(None);
         }
         let objection = match row {
@@ -94,19 +100,21 @@ impl Engine {
             }
             Some(_) if force => None,
             Some(_) => {
-                let saved = if content.is_none() { self.check_saved(&name) } else { Ok(()) };
+                let saved = if content.is_none() { cluster.check_saved(&name) } else { Ok(()) };
                 let follows = current.map_or(Ok(()), |current| check_successor(&name, current, content.as_ref()));
                 saved.and(follows).err().map(Err)
             }
         };
-        let (number, author, at, job) = (last + 1, self.cluster.me, self.cluster.now.wall, step.map(|step| step.job));
+        let (number, author, at, job) = (last + 1, cluster.me, cluster.now.wall, step.map(|step| step.job));
         match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
-            (Some(version), Some(objection)) => return self.fail_write(&name, version, step, objection, out).map(Some),
+            (Some(version), Some(objection)) => {
+                return self.fail_write(cluster, &name, version, step, objection, out).map(Some);
+            }
             (None, Some(objection)) => return objection.map(Some),
             (Some(version), None) => {
-                self.record_version(&name, version.clone(), Standing::Staged, out);
-                let until = self.cluster.now.mono + COPIED_WITHIN;
-                self.states.copying.insert(id, Copying { name, version, lock, step, discards, until });
+                record_version(cluster, &name, version.clone(), Standing::Staged, out);
+                let until = cluster.now.mono + COPIED_WITHIN;
+                self.copying.insert(id, Copying { name, version, lock, step, discards, until });
             }
             (None, None) => {
                 let change = StateChange::Write { number, version: None, lock, step };
@@ -117,20 +125,15 @@ impl Engine {
     }
 
     /// Commits the versions that have their copies, and fails those that have waited too long.
-    pub(super) fn commit_copied_states(&mut self, out: &mut Out) {
-        for id in self.states.copying.keys().copied().collect::<Vec<_>>() {
-            let (copying, wanted) = (&self.states.copying[&id], self.cluster.copies_wanted());
-            let have = self
-                .cluster
-                .holders_of_version(&copying.version)
-                .iter()
-                .filter(|node| self.cluster.is_up(node))
-                .count();
+    pub(super) fn commit_copied_states(&mut self, cluster: &ClusterState, out: &mut Out) {
+        for id in self.copying.keys().copied().collect::<Vec<_>>() {
+            let (copying, wanted) = (&self.copying[&id], cluster.copies_wanted());
+            let have = cluster.holders_of_version(&copying.version).iter().filter(|node| cluster.is_up(node)).count();
             let is_copied = have >= wanted || bug!(StateNotCopied);
-            if !is_copied && self.cluster.now.mono < copying.until {
+            if !is_copied && cluster.now.mono < copying.until {
                 continue;
             }
-            let Some(Copying { name, version, lock, step, discards, .. }) = self.states.copying.remove(&id) else {
+            let Some(Copying { name, version, lock, step, discards, .. }) = self.copying.remove(&id) else {
                 continue;
             };
             if is_copied {
@@ -141,9 +144,10 @@ impl Engine {
                 let text = format!("only {have} of {wanted} nodes have stored the state `{name}` in time");
                 let refusal = Refusal::new(RefusalCode::TimedOut, text).hint("`narun status` shows their problems");
                 let blob = version.content.blob;
-                let failed = self.fail_write(&name, version, step, Err(refusal), out);
-                self.unstage(&name, blob, out);
-                out.reply(id, failed.map(|response| Response::States(Box::new(response))));
+                let failed = self.fail_write(cluster, &name, version, step, Err(refusal), out);
+                unstage(cluster, &name, blob, out);
+                // The next failure may concern the same history.
+                return out.reply(id, failed.map(|response| Response::States(Box::new(response))));
             }
         }
     }
@@ -151,58 +155,53 @@ impl Engine {
     /// Responds to a write whose content is current. Discards the unsaved versions that it settles.
     pub(super) fn finish_write(
         &mut self,
+        cluster: &ClusterState,
         id: u64,
         name: &ServiceName,
         (number, changed): (u64, bool),
         (mut discards, step): (BTreeSet<BlobHash>, Option<StepAttempt>),
         out: &mut Out,
     ) {
-        let own = step.and_then(|step| self.states.unsaved_of.remove(&step.attempt));
-        discards.extend(self.states.of.get(name).into_iter().flat_map(|history| history.saved(own)));
-        self.discard_unsaved(name, |unsaved| discards.contains(&unsaved.content.blob), out);
-        self.respond_when_stored(id, DocKey::state(name), StateResponse::Written { number, changed }, out);
+        let own = step.and_then(|step| self.unsaved_of.remove(&step.attempt));
+        discards.extend(cluster.states.of.get(name).into_iter().flat_map(|history| history.saved(own)));
+        discard_unsaved(cluster, name, |unsaved| discards.contains(&unsaved.content.blob), out);
+        respond_when_stored(cluster, id, DocKey::state(name), StateResponse::Written { number, changed }, out);
     }
 
     /// Keeps the version if a step wrote it, and returns `objection`.
     pub(super) fn fail_write(
         &mut self,
+        cluster: &ClusterState,
         name: &ServiceName,
         version: Version,
         step: Option<StepAttempt>,
         objection: Result<StateResponse, Refusal>,
         out: &mut Out,
     ) -> Result<StateResponse, Refusal> {
-        let mut unsaved = self.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
+        let mut unsaved = cluster.states.of.get(name).into_iter().flat_map(|history| &history.unsaved);
         let is_repeated =
             unsaved.any(|known| known.job == version.job && known.content.digest == version.content.digest);
         if let Some(step) = step.filter(|_| !is_repeated) {
             let blob = version.content.blob;
-            self.states.unsaved_of.retain(|_, blob| self.states.everywhere.contains(blob));
-            let earlier = self.states.unsaved_of.insert(step.attempt, blob).filter(|earlier| *earlier != blob);
-            self.record_version(name, version, Standing::Unsaved, out);
-            self.discard_unsaved(name, |unsaved| Some(unsaved.content.blob) == earlier, out);
+            self.unsaved_of.retain(|_, blob| cluster.states.everywhere.contains(blob));
+            let earlier = self.unsaved_of.insert(step.attempt, blob).filter(|earlier| *earlier != blob);
+            record_version(cluster, name, version, Standing::Unsaved, out);
+            discard_unsaved(cluster, name, |unsaved| Some(unsaved.content.blob) == earlier, out);
         }
         objection
     }
+}
 
-    /// Responds once enough nodes have stored a document as it is now.
-    pub(super) fn respond_when_stored(&mut self, id: u64, key: DocKey, response: StateResponse, out: &mut Out) {
-        let (wanted, response) = (self.cluster.copies_wanted(), Response::States(Box::new(response)));
-        let epoch = self.cluster.catalog.get(&key).map(|entry| entry.epoch()).filter(|_| wanted > 1);
-        let Some((epoch, whole)) = epoch.zip(self.cluster.catalog.since(&DocState::nothing(key.clone()))) else {
-            return out.reply(id, Ok(response));
-        };
-        let news = self.spread_document_and(whole, true, out);
-        self.acks.wait(
-            self.cluster.now.mono,
-            id,
-            news,
-            wanted as u32,
-            self.cluster.now.mono + ACKNOWLEDGED_WITHIN,
-            response,
-        );
-        self.acks.watch(id, key, epoch);
-    }
+/// Responds once enough nodes have stored a document as it is now.
+pub(super) fn respond_when_stored(
+    cluster: &ClusterState,
+    id: u64,
+    key: DocKey,
+    response: StateResponse,
+    out: &mut Out,
+) {
+    let (copies, response) = (cluster.copies_wanted() as u32, Box::new(Response::States(Box::new(response))));
+    out.mutate(Mutation::ReplyWhenStored { request: id, key, copies, within: ACKNOWLEDGED_WITHIN, response });
 }
 
 impl ClusterState {

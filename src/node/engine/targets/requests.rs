@@ -7,6 +7,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::target::{Backup, KEY_AREA, Location, RunState, Target, Timing, secret_of};
 use narun_ledger_core::survey::Survey;
@@ -14,11 +15,16 @@ use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
+use super::runs::back_up_now;
+use super::runs::record_backup;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::data::secrets::Readability;
+use crate::data::secrets::change_secret;
+use crate::data::secrets::delete_secret;
+use crate::data::secrets::put_secret;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of targets. Every node stores their keys.
 const TARGETS_MAX: usize = 16;
@@ -80,46 +86,114 @@ fn invalid(text: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Invalid, text)
 }
 
-impl Engine {
-    pub(crate) fn backup_target_request(&mut self, request: Request, out: &mut Out) -> Result<Response, Refusal> {
-        match request {
-            Request::Put { name, may_replace, sealed } => {
-                self.check_backup_target(&name, may_replace)?;
-                if let Some((location, key_name, sealed)) = sealed.map(|boxed| *boxed) {
-                    self.put_backup_target(&name, (location, key_name), sealed, out)?;
-                }
+pub(crate) fn backup_target_request(
+    cluster: &ClusterState,
+    request: Request,
+    out: &mut Out,
+) -> Result<Response, Refusal> {
+    match request {
+        Request::Put { name, may_replace, sealed } => {
+            cluster.check_backup_target(&name, may_replace)?;
+            if let Some((location, key_name, sealed)) = sealed.map(|boxed| *boxed) {
+                put_backup_target(cluster, &name, (location, key_name), sealed, out)?;
             }
-            Request::Schedule { name, expression, timezone, keep } => {
-                let old = self.backup_target(&name)?.target.clone();
-                let schedule = self.cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
-                let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
-                let keep = keep.ok_or_else(|| invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
-                let description = Some(Target { schedule, keep, ..old }.to_description());
-                self.change_secret(
-                    NewSecret { name: secret_of(&name), description, services: None, nodes: None },
-                    out,
-                )?;
-            }
-            Request::Delete { name, force } => return self.delete_backup_target(&name, force, out),
-            Request::Open(name) => {
-                return self.backup_target(&name).map(|_| self.cluster.sealed_keys([&secret_of(&name)]));
-            }
-            Request::Keys => {
-                let mut keys: Vec<_> =
-                    self.cluster.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
-                // The caller creates the first key. An old member that joins later must not block existing backups.
-                if keys.is_empty() {
-                    self.cluster.all_know("snapshots", Feature::Snapshots)?;
-                }
-                keys.sort();
-                return Ok(self.cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
-            }
-            Request::BackUp(name) => return self.back_up_now(&name, out).map(Response::Started),
-            Request::Report { name, run, backups } => self.record_backup(&name, run, backups, out)?,
         }
-        Ok(Response::Done)
+        Request::Schedule { name, expression, timezone, keep } => {
+            let old = cluster.backup_target(&name)?.target.clone();
+            let schedule = cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
+            let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
+            let keep = keep.ok_or_else(|| invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
+            let description = Some(Target { schedule, keep, ..old }.to_description());
+            change_secret(
+                cluster,
+                NewSecret { name: secret_of(&name), description, services: None, nodes: None },
+                out,
+            )?;
+        }
+        Request::Delete { name, force } => return delete_backup_target(cluster, &name, force, out),
+        Request::Open(name) => {
+            return cluster.backup_target(&name).map(|_| cluster.sealed_keys([&secret_of(&name)]));
+        }
+        Request::Keys => {
+            let mut keys: Vec<_> = cluster.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
+            // The caller creates the first key. An old member that joins later must not block existing backups.
+            if keys.is_empty() {
+                cluster.all_know("snapshots", Feature::Snapshots)?;
+            }
+            keys.sort();
+            return Ok(cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
+        }
+        Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
+        Request::Report { name, run, backups } => record_backup(cluster, &name, run, backups, out)?,
     }
+    Ok(Response::Done)
+}
 
+fn put_backup_target(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    (location, key_name): (Location, String),
+    mut sealed: SealedSecret,
+    out: &mut Out,
+) -> Result<(), Refusal> {
+    let old = cluster.targets.all.get(name).map(|known| &known.target);
+    // The records of snapshots name the target, so it must continue to have them.
+    if old.is_some_and(|old| old.key_name != key_name) {
+        let text = format!("`{location}` does not have the backups of the target `{name}`");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("delete the target first, or choose another name"));
+    }
+    // Each name would apply its own retention to the same backups.
+    let is_twin = |(other, known): &(&ServiceName, &TargetView)| *other != name && known.target.key_name == key_name;
+    if let Some((other, _)) = cluster.targets.all.iter().find(is_twin) {
+        return Err(Refusal::new(RefusalCode::Conflict, format!("`{location}` already is the target `{other}`")));
+    }
+    let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
+    sealed.new.description = Some(Target { location, key_name, schedule, keep }.to_description());
+    put_secret(cluster, sealed, out).map(drop)
+}
+
+/// Deletes a target and the records of the snapshots that only it has. The bucket keeps its content.
+fn delete_backup_target(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    force: bool,
+    out: &mut Out,
+) -> Result<Response, Refusal> {
+    if !cluster.targets.all.contains_key(name) {
+        return Ok(Response::Deleted { existed: false });
+    }
+    let users = cluster.services.iter().filter(|service| {
+        let mut backups = service.current.spec.volumes.iter().filter_map(|volume| volume.backup.as_ref());
+        backups.any(|backup| backup.to.buckets.contains(name))
+    });
+    let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).collect();
+    let only_here = cluster.snapshots.complete().filter(|it| !it.on_nodes && it.buckets == std::slice::from_ref(name));
+    let only_here: Vec<_> = only_here.map(|it| (it.id, it.volume.name.clone())).collect();
+    if !force && !users.is_empty() {
+        let text = format!("the backups of {} go to `{name}`", users.join(", "));
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("remove it from `backup.to` first, or use `--force`; those backups then fail"));
+    }
+    if !force && !only_here.is_empty() {
+        let text = format!("{} of the cluster's snapshots are stored only in `{name}`", only_here.len());
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("with `--force`, the cluster forgets them; they stay in the bucket"));
+    }
+    delete_secret(cluster, &secret_of(name), true, &Survey::default(), out)?;
+    let key = DocKey::backups(name);
+    out.delete_document(&key);
+    // A released document would make its node delete the snapshot from a target that is added again. A snapshot
+    // that a restore is reading stays, and is reported as lost.
+    let is_dropped = |it: Snapshot| !cluster.transfers.uses(&it.id) && only_here.contains(&(it.id, it.volume.name));
+    let documents = cluster.catalog.iter().filter(|(key, _)| key.kind() == DocKind::Snapshot);
+    let dropped = documents.filter(|(_, entry)| current(entry.content()).is_some_and(is_dropped));
+    for key in dropped.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        out.delete_document(&key);
+    }
+    Ok(Response::Deleted { existed: true })
+}
+
+impl ClusterState {
     pub(super) fn backup_target(&self, name: &ServiceName) -> Result<&TargetView, Refusal> {
         self.targets.all.get(name).ok_or_else(|| {
             Refusal::new(RefusalCode::NotFound, format!("no backup target is named `{name}`"))
@@ -128,7 +202,7 @@ impl Engine {
     }
 
     fn check_backup_target(&self, name: &ServiceName, may_replace: bool) -> Result<(), Refusal> {
-        self.cluster.all_know("backup targets", Feature::Snapshots)?;
+        self.all_know("backup targets", Feature::Snapshots)?;
         match self.targets.all.contains_key(name) {
             _ if name.as_str() == NODES => {
                 Err(invalid(format!("the name `{NODES}` is reserved for the cluster's nodes")))
@@ -144,76 +218,6 @@ impl Engine {
         }
     }
 
-    fn put_backup_target(
-        &mut self,
-        name: &ServiceName,
-        (location, key_name): (Location, String),
-        mut sealed: SealedSecret,
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let old = self.targets.all.get(name).map(|known| &known.target);
-        // The records of snapshots name the target, so it must continue to have them.
-        if old.is_some_and(|old| old.key_name != key_name) {
-            let text = format!("`{location}` does not have the backups of the target `{name}`");
-            return Err(
-                Refusal::new(RefusalCode::Conflict, text).hint("delete the target first, or choose another name")
-            );
-        }
-        // Each name would apply its own retention to the same backups.
-        let is_twin =
-            |(other, known): &(&ServiceName, &TargetView)| *other != name && known.target.key_name == key_name;
-        if let Some((other, _)) = self.targets.all.iter().find(is_twin) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{location}` already is the target `{other}`")));
-        }
-        let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
-        sealed.new.description = Some(Target { location, key_name, schedule, keep }.to_description());
-        self.put_secret(sealed, out).map(drop)
-    }
-
-    /// Deletes a target and the records of the snapshots that only it has. The bucket keeps its content.
-    fn delete_backup_target(&mut self, name: &ServiceName, force: bool, out: &mut Out) -> Result<Response, Refusal> {
-        if !self.targets.all.contains_key(name) {
-            return Ok(Response::Deleted { existed: false });
-        }
-        let users = self.cluster.services.iter().filter(|service| {
-            let mut backups = service.current.spec.volumes.iter().filter_map(|volume| volume.backup.as_ref());
-            backups.any(|backup| backup.to.buckets.contains(name))
-        });
-        let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).collect();
-        let only_here = self.snapshots.complete().filter(|it| !it.on_nodes && it.buckets == std::slice::from_ref(name));
-        let only_here: Vec<_> = only_here.map(|it| (it.id, it.volume.name.clone())).collect();
-        if !force && !users.is_empty() {
-            let text = format!("the backups of {} go to `{name}`", users.join(", "));
-            return Err(Refusal::new(RefusalCode::Conflict, text)
-                .hint("remove it from `backup.to` first, or use `--force`; those backups then fail"));
-        }
-        if !force && !only_here.is_empty() {
-            let text = format!("{} of the cluster's snapshots are stored only in `{name}`", only_here.len());
-            return Err(Refusal::new(RefusalCode::Conflict, text)
-                .hint("with `--force`, the cluster forgets them; they stay in the bucket"));
-        }
-        self.delete_secret(&secret_of(name), true, &Survey::default(), out)?;
-        let key = DocKey::backups(name);
-        if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
-            self.document_changed(&key, out);
-            self.spread_document(delta, out);
-        }
-        // A released document would make its node delete the snapshot from a target that is added again. A snapshot
-        // that a restore is reading stays, and is reported as lost.
-        let is_dropped = |it: Snapshot| !self.transfers.uses(&it.id) && only_here.contains(&(it.id, it.volume.name));
-        let documents = self.cluster.catalog.iter().filter(|(key, _)| key.is_snapshot());
-        let dropped = documents.filter(|(_, entry)| current(entry.content()).is_some_and(is_dropped));
-        for key in dropped.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            if let Some(delta) = self.cluster.catalog.delete(&key, self.cluster.actor(), self.cluster.now.wall) {
-                self.document_changed(&key, out);
-                self.spread_document(delta, out);
-            }
-        }
-        Ok(Response::Deleted { existed: true })
-    }
-}
-
-impl ClusterState {
     fn sealed_keys<'a>(&self, names: impl IntoIterator<Item = &'a SecretName>) -> Response {
         let (mut readable, mut is_more_coming) = (Vec::new(), false);
         for name in names {

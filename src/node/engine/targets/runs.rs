@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_core::time::Wall;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::SnapshotId;
@@ -17,9 +17,10 @@ use narun_crdt::target::{Backup, History, Run, RunState};
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
+use crate::ClusterState;
+use crate::components::Component;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
-use crate::{ClusterState, Engine};
 
 /// How often a node looks whether the node of an open or due run has failed.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
@@ -49,101 +50,104 @@ impl TargetView {
     }
 }
 
-impl Engine {
-    pub(crate) fn settle_cluster_backups(&mut self, out: &mut Out) {
-        let now = self.cluster.now.wall;
-        if self.targets.due.is_none_or(|due| due > now) {
+/// Starts the scheduled backups of the cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterBackups {
+    /// When to look for due and abandoned runs. `None` if there is nothing to look for.
+    due: Option<Wall>,
+}
+
+impl Component for ClusterBackups {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.wall;
+        if self.due.is_none_or(|due| due > now) {
             return;
         }
-        let is_mine =
-            self.cluster.caught_up && !self.cluster.is_ending && self.cluster.backup_node() == Some(self.cluster.me);
-        for (name, known) in self.targets.view().iter().filter(|_| is_mine) {
+        let is_mine = cluster.caught_up && !cluster.is_ending && cluster.backup_node() == Some(cluster.me);
+        for (name, known) in cluster.targets.all.iter().filter(|_| is_mine) {
             match (known.open_run(), known.next_attempt(name)) {
-                (Some(run), _) if !self.cluster.is_up(&run.node) => {
-                    let state = RunState::Failed(format!("node `{}` is down", self.cluster.shown(&run.node)));
-                    self.write_backups(
-                        name,
-                        History { last: Some(Run { state, ..run.clone() }), ..known.history.clone() },
-                        out,
-                    );
+                (Some(run), _) if !cluster.is_up(&run.node) => {
+                    let state = RunState::Failed(format!("node `{}` is down", cluster.shown(&run.node)));
+                    let last = Some(Run { state, ..run.clone() });
+                    write_backups(name, History { last, ..known.history.clone() }, out);
                 }
-                (None, Some((at, attempt))) if at <= now => {
-                    drop(self.start_backup(name, self.cluster.me, attempt, out))
-                }
+                (None, Some((at, attempt))) if at <= now => _ = start_backup(cluster, name, cluster.me, attempt, out),
                 _ => {}
             }
         }
-        let next = self.targets.all.iter().filter_map(|(name, known)| {
+        let next = cluster.targets.all.iter().filter_map(|(name, known)| {
             let at = if known.open_run().is_some() { now } else { known.next_attempt(name)?.0 };
             Some(if at > now { at } else { now.plus(LOOK_EVERY) })
         });
-        self.targets.due = next.min();
+        self.due = next.min();
     }
 
-    pub(super) fn back_up_now(&mut self, name: &ServiceName, out: &mut Out) -> Result<SnapshotId, Refusal> {
-        if let Some(run) = self.backup_target(name)?.open_run().filter(|run| self.cluster.is_up(&run.node)) {
-            let text = format!(
-                "a backup to `{name}` has been running on `{}` since {}",
-                self.cluster.shown(&run.node),
-                run.started
-            );
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun backup-target list` shows its state"));
-        }
-        // Which secrets a backup has depends on its node, so a user's own node is preferred.
-        let own = self
-            .cluster
-            .nodes
-            .members()
-            .get(&self.cluster.me)
-            .filter(|member| member.role.carries_work())
-            .map(|it| it.key);
-        let node = own.or_else(|| self.cluster.backup_node());
-        let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "no node that runs services is up"))?;
-        // The user sees a failure, so it is not retried.
-        Ok(self.start_backup(name, node, ATTEMPTS_MAX, out))
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        Some(cluster.now.mono + self.due?.since(cluster.now.wall).max(Duration::from_millis(1)))
     }
+}
 
-    fn start_backup(&mut self, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
-        let id = SnapshotId(self.rng.random());
-        let boot = (node == self.cluster.me).then(|| self.view().me.boot);
-        let run = Run { id, node, started: self.cluster.now.wall, attempt, state: RunState::Volumes, boot };
-        let backups = self.targets.all[name].history.backups.clone();
-        self.write_backups(name, History { backups, last: Some(run) }, out);
-        id
+impl ClusterBackups {
+    /// Notes a change of something that this component depends on.
+    pub(crate) fn mark_dirty(&mut self) {
+        self.due = Some(Wall(0));
     }
+}
 
-    pub(super) fn record_backup(
-        &mut self,
-        name: &ServiceName,
-        run: Option<(SnapshotId, RunState)>,
-        backups: Option<Vec<Backup>>,
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let mut history = self.backup_target(name)?.history.clone();
-        history.backups = backups.unwrap_or(history.backups);
-        // A later run may have replaced the one that reports.
-        if let Some((last, (_, state))) = history.last.as_mut().zip(run).filter(|(last, (id, _))| last.id == *id) {
-            last.state = match state {
-                RunState::Failed(error) => RunState::Failed(one_line(&error)),
-                state => state,
-            };
-        }
-        self.write_backups(name, history, out);
-        Ok(())
+pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Result<SnapshotId, Refusal> {
+    if let Some(run) = cluster.backup_target(name)?.open_run().filter(|run| cluster.is_up(&run.node)) {
+        let text =
+            format!("a backup to `{name}` has been running on `{}` since {}", cluster.shown(&run.node), run.started);
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun backup-target list` shows its state"));
     }
+    // Which secrets a backup has depends on its node, so a user's own node is preferred.
+    let own = cluster.nodes.members().get(&cluster.me).filter(|member| member.role.carries_work()).map(|it| it.key);
+    let node = own.or_else(|| cluster.backup_node());
+    let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "no node that runs services is up"))?;
+    // The user sees a failure, so it is not retried.
+    Ok(start_backup(cluster, name, node, ATTEMPTS_MAX, out))
+}
 
-    fn write_backups(&mut self, name: &ServiceName, history: History, out: &mut Out) {
-        let (key, body) = (DocKey::backups(name), minicbor::to_vec(history).expect("encoding into memory cannot fail"));
-        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| body);
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+fn start_backup(cluster: &ClusterState, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
+    let id = SnapshotId(out.rng.random());
+    let boot = (node == cluster.me).then(|| cluster.view().me.boot);
+    let run = Run { id, node, started: cluster.now.wall, attempt, state: RunState::Volumes, boot };
+    let backups = cluster.targets.all[name].history.backups.clone();
+    write_backups(name, History { backups, last: Some(run) }, out);
+    id
+}
+
+pub(super) fn record_backup(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    run: Option<(SnapshotId, RunState)>,
+    backups: Option<Vec<Backup>>,
+    out: &mut Out,
+) -> Result<(), Refusal> {
+    let mut history = cluster.backup_target(name)?.history.clone();
+    history.backups = backups.unwrap_or(history.backups);
+    // A later run may have replaced the one that reports.
+    if let Some((last, (_, state))) = history.last.as_mut().zip(run).filter(|(last, (id, _))| last.id == *id) {
+        last.state = match state {
+            RunState::Failed(error) => RunState::Failed(one_line(&error)),
+            state => state,
+        };
     }
+    write_backups(name, history, out);
+    Ok(())
+}
 
+fn write_backups(name: &ServiceName, history: History, out: &mut Out) {
+    let (key, body) = (DocKey::backups(name), minicbor::to_vec(history).expect("encoding into memory cannot fail"));
+    out.put_document(&key, body);
+}
+
+impl ClusterState {
     /// The failed and overdue backups of the targets that have a schedule.
     pub(crate) fn cluster_backup_problems(&self) -> impl Iterator<Item = Problem> {
         let scheduled = self.targets.all.iter().filter(|(_, known)| known.target.schedule.is_some());
         scheduled.filter_map(|(name, known)| {
-            let overdue = known.next_attempt(name).filter(|(at, _)| self.cluster.now.wall.since(*at) > OVERDUE_AFTER);
+            let overdue = known.next_attempt(name).filter(|(at, _)| self.now.wall.since(*at) > OVERDUE_AFTER);
             let (code, what) = match (known.history.last.as_ref().map(|run| &run.state), overdue) {
                 (Some(RunState::Failed(error)), _) => (ProblemCode::ClusterBackupFailed, format!("failed: {error}")),
                 (_, Some((at, _))) => (ProblemCode::ClusterBackupOverdue, format!("was due at {at}")),
@@ -157,9 +161,7 @@ impl Engine {
             Some(Problem { subject: name.to_string(), code, message, hint })
         })
     }
-}
 
-impl ClusterState {
     fn backup_node(&self) -> Option<NodeKey> {
         let able = self.nodes.members().values().filter(|member| member.role.carries_work());
         able.map(|member| member.key).filter(|node| self.is_up(node)).min()

@@ -22,7 +22,7 @@ pub(crate) fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal
 
 pub(crate) fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
     let new = NewSecret { name: secret_of(&name(target)), description: None, services: None, nodes: None };
-    let (version, readers) = node.engine.next_sealing(&new)?;
+    let (version, readers) = node.engine.cluster.next_sealing(&new)?;
     let sealed =
         SealedSecret { new, version, readers: readers.into_iter().map(|(it, _)| it).collect(), sealed: vec![1] };
     let sealed = Some(Box::new((Location::parse("s3://bucket", None, None).unwrap(), key.to_owned(), sealed)));
@@ -37,7 +37,7 @@ fn schedule(node: &mut Node, expression: &str) -> Result<Response, Refusal> {
 }
 
 fn last(node: &Node) -> Option<Run> {
-    node.engine.targets.all[&name("s3")].history.last.clone()
+    node.engine.cluster.targets.all[&name("s3")].history.last.clone()
 }
 
 fn finish(node: &mut Node, state: RunState) {
@@ -56,7 +56,10 @@ fn a_name_keeps_its_backups_and_backups_have_one_name() {
         assert!(put(&mut node, target, key, may_replace).is_err(), "{target} {key}");
     }
     put(&mut node, "s3", "key", true).unwrap();
-    assert!(node.engine.targets.all[&name("s3")].target.schedule.is_some() && schedule(&mut node, "nightly").is_err());
+    assert!(
+        node.engine.cluster.targets.all[&name("s3")].target.schedule.is_some()
+            && schedule(&mut node, "nightly").is_err()
+    );
     for existed in [true, false] {
         assert_eq!(
             ask(&mut node, Request::Delete { name: name("s3"), force: false }),
@@ -70,20 +73,20 @@ fn a_failed_scheduled_backup_is_a_problem_and_is_retried_twice() {
     let mut node = Node::founder();
     put(&mut node, "s3", "key", false).unwrap();
     schedule(&mut node, "0 3 * * *").unwrap();
-    let (slot, _) = node.engine.targets.all[&name("s3")].next_attempt(&name("s3")).unwrap();
+    let (slot, _) = node.engine.cluster.targets.all[&name("s3")].next_attempt(&name("s3")).unwrap();
     assert_eq!(last(&node), None);
     node.jump(slot.since(node.now.wall));
     for attempt in 1..=3 {
         assert_eq!(last(&node).map(|run| (run.attempt, run.state)), Some((attempt, RunState::Volumes)));
         assert!(ask(&mut node, Request::BackUp(name("s3"))).is_err(), "one run at a time");
         finish(&mut node, RunState::Failed("no space".to_owned()));
-        assert!(node.engine.cluster_backup_problems().any(|problem| problem.message.contains("no space")));
+        assert!(node.engine.cluster.cluster_backup_problems().any(|problem| problem.message.contains("no space")));
         node.jump(RETRY_AFTER);
     }
     assert!(!last(&node).unwrap().state.is_open());
     node.jump(24 * HOUR);
     finish(&mut node, RunState::Complete);
-    assert_eq!((last(&node).unwrap().attempt, node.engine.cluster_backup_problems().count()), (1, 0));
+    assert_eq!((last(&node).unwrap().attempt, node.engine.cluster.cluster_backup_problems().count()), (1, 0));
 }
 
 #[test]
@@ -118,7 +121,7 @@ fn a_member_of_an_earlier_version_blocks_only_the_first_key_of_snapshots() {
         if has_key {
             let name = SecretName::internal(KEY_AREA, "first");
             let new = NewSecret { name, description: None, services: None, nodes: None };
-            let (version, readers) = a.engine.next_sealing(&new).unwrap();
+            let (version, readers) = a.engine.cluster.next_sealing(&new).unwrap();
             let readers = readers.into_iter().map(|(it, _)| it).collect();
             a.request(input::Request::PutSecret(Box::new(SealedSecret { new, version, readers, sealed: vec![1] })))
                 .unwrap();

@@ -14,7 +14,7 @@ pub(crate) mod connect;
 pub(crate) mod names;
 pub(crate) mod proxy;
 mod proxy_plan;
-mod settings;
+pub(crate) mod settings;
 mod table;
 pub mod view;
 
@@ -33,7 +33,7 @@ use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
 use narun_spec::traffic::Tls;
 
-use crate::Engine;
+use crate::services::Service;
 
 pub(crate) use table::LocalRun;
 
@@ -56,18 +56,14 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
+    /// Updates the index after a change of a service's document.
+    pub(crate) fn update_service(&mut self, name: &ServiceName, service: Option<&Service>) {
+        self.set_routes(name, service.map(|service| &service.current));
+        self.set_targets(name, service);
+    }
+
     /// A number that changes whenever the routes may have changed.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
-    }
-}
-
-impl Engine {
-    /// Updates the index after a change of a service's document.
-    pub(crate) fn index_traffic(&mut self, name: &ServiceName) {
-        let service = self.cluster.services.get(name);
-        self.cluster.traffic.set_routes(name, service.map(|service| &service.current));
-        self.cluster.traffic.set_targets(name, service);
-        self.names.service_changed(name, service);
     }
 }

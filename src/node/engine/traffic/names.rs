@@ -17,7 +17,7 @@ use narun_core::ports::{GivenPort, Published};
 use narun_spec::container::HostAddress;
 use narun_spec::{Port, ServiceSpec};
 
-use crate::Engine;
+use crate::ClusterState;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::{Rev, Service, Services};
@@ -31,6 +31,15 @@ pub(crate) struct NameIndex {
 }
 
 impl NameIndex {
+    /// Emits the directory if it has changed, and returns whether it has. This must precede the launches that use it.
+    pub(crate) fn settle(&mut self, services: &Services, proxy_port: u16, out: &mut Out) -> bool {
+        let new = std::mem::take(&mut self.is_stale).then(|| directory(services, &self.callers, proxy_port));
+        let Some(new) = new.filter(|new| *new != *self.directory) else { return false };
+        self.directory = Arc::new(new);
+        out.act(Effect::Names(Arc::clone(&self.directory)));
+        true
+    }
+
     pub(crate) fn service_changed(&mut self, name: &ServiceName, service: Option<&Service>) {
         if service.is_some_and(|service| with_own_network(service).next().is_some()) {
             self.callers.insert(name.clone());
@@ -41,20 +50,7 @@ impl NameIndex {
     }
 }
 
-impl Engine {
-    /// Emits the directory if it has changed. This must precede the launches that use it.
-    pub(crate) fn settle_names(&mut self, out: &mut Out) {
-        if !std::mem::take(&mut self.names.is_stale) {
-            return;
-        }
-        let directory = directory(&self.cluster.services, &self.names.callers, self.cluster.config.proxy.names_port);
-        if directory != *self.names.directory {
-            self.names.directory = Arc::new(directory);
-            self.dirty.traffic = true;
-            out.act(Effect::Names(Arc::clone(&self.names.directory)));
-        }
-    }
-
+impl ClusterState {
     /// Whether a service has a name in the network of some instance, on any node.
     pub(crate) fn is_named(&self, name: &ServiceName) -> bool {
         self.names.directory.addresses.contains_key(name)
@@ -62,7 +58,7 @@ impl Engine {
 
     /// The services by virtual address, if this node can give instances their own networks.
     pub(crate) fn named_services(&self) -> BTreeMap<Ipv4Addr, ServiceName> {
-        let addresses = self.names.directory.addresses.iter().filter(|_| self.cluster.config.capacity.is_root);
+        let addresses = self.names.directory.addresses.iter().filter(|_| self.config.capacity.is_root);
         addresses.map(|(service, address)| (*address, service.clone())).collect()
     }
 }

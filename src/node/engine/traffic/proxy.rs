@@ -18,15 +18,16 @@ use rand::RngExt;
 use narun_core::backoff::Backoff;
 use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
 use narun_core::plan::{GivenSocket, Kept, ProcessEvent, Stop};
-use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
+use narun_core::proxy::PROXY_SERVICE;
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
 use narun_core::traffic::{Backend, LocalPorts, Place, Status, Table};
 use narun_crdt::roster::HostProblem;
 
 use super::proxy_plan;
-use crate::Engine;
-use crate::certificates::ForProxy;
+use crate::ClusterState;
+use crate::certificates::{Certificates, ForProxy};
+use crate::components::Component;
 use crate::effect::{Effect, ProxyControl};
 use crate::instances::drain::NodeDrain;
 use crate::out::Out;
@@ -85,15 +86,28 @@ enum Failure {
     Silent,
 }
 
+#[derive(Debug, Default)]
+pub(crate) struct ProxyHealth {
+    /// Whether the proxy of this version serves, or none is needed.
+    pub(crate) is_settled: bool,
+    pub(crate) problem: Option<String>,
+}
+
+impl Component for Proxies {
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by].into_iter().flatten().min()
+    }
+}
+
 impl Proxies {
+    pub(crate) fn health(&self) -> ProxyHealth {
+        let is_waiting = self.responds_by.is_some() || self.retry_at.is_some() || self.is_held_back;
+        ProxyHealth { is_settled: self.failure.is_none() && !is_waiting, problem: self.problem().map(|it| it.message) }
+    }
+
     /// Whether any run of the proxy exists.
     pub(crate) fn is_running(&self) -> bool {
         !self.runs.is_empty()
-    }
-
-    /// Whether the proxy of this version serves, or none is needed.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.failure.is_none() && self.responds_by.is_none() && self.retry_at.is_none() && !self.is_held_back
     }
 
     /// Whether the proxy uses the files and logs of this name.
@@ -108,7 +122,7 @@ impl Proxies {
     }
 
     /// The ACME challenges that every run answers, among the runs that accept connections.
-    fn challenges(&self) -> BTreeSet<String> {
+    pub(crate) fn challenges(&self) -> BTreeSet<String> {
         let statuses = self.runs.values().filter(|run| !run.is_retiring).filter_map(|run| run.status.as_ref());
         statuses.map(|status| status.challenges.clone()).reduce(|all, more| &all & &more).unwrap_or_default()
     }
@@ -129,10 +143,6 @@ impl Proxies {
             Failure::Silent => ("the proxy does not respond to its node".to_owned(), see_log),
         };
         Some(HostProblem { message, hint })
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by].into_iter().flatten().min()
     }
 
     /// The largest set of sockets with which no start has failed lately. It includes the wanted sockets that a run
@@ -165,43 +175,48 @@ impl Proxies {
     }
 }
 
-impl Engine {
+impl Proxies {
     /// Applies keeper events that concern the proxy, and returns any other event.
-    pub(crate) fn apply_proxy_process(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+    pub(crate) fn apply_proxy_process(
+        &mut self,
+        cluster: &ClusterState,
+        event: ProcessEvent,
+        out: &mut Out,
+    ) -> Option<ProcessEvent> {
         match event {
             ProcessEvent::Holding(mut kept) => {
                 let mut found: Vec<Kept> = kept.extract_if(.., |kept| kept.plan.is_proxy()).collect();
                 found.sort_by_key(|kept| kept.started_at);
-                found.iter().for_each(|kept| self.proxies.adopt(kept, self.cluster.now.mono, out));
-                self.dirty.traffic = true;
+                found.iter().for_each(|kept| self.adopt(kept, cluster.now.mono, out));
+                out.dirty.traffic = true;
                 return Some(ProcessEvent::Holding(kept));
             }
             ProcessEvent::KeeperLost => {
-                for run in self.proxies.runs.keys().copied().collect::<Vec<_>>() {
-                    self.proxy_ended(run, out);
+                for run in self.runs.keys().copied().collect::<Vec<_>>() {
+                    self.proxy_ended(cluster, run, out);
                 }
                 return Some(event);
             }
-            ProcessEvent::Launched { run, .. } if self.proxies.runs.contains_key(&run) => {}
-            ProcessEvent::Lost { run } if self.proxies.runs.contains_key(&run) => _ = self.proxy_ended(run, out),
-            ProcessEvent::LaunchFailed { run, error } if self.proxies.runs.contains_key(&run) => {
-                let sockets = self.proxies.runs[&run].sockets.clone();
-                if self.proxy_ended(run, out).is_some() {
-                    let delay = self.proxies.backoff.next_delay(&mut self.rng);
-                    self.proxies.refused_until = Some(self.cluster.now.mono + delay.min(RETRIED_WITHIN));
-                    if self.proxies.wanted.as_ref() == Some(&sockets) {
-                        self.set_proxy_failure(Some(Failure::NotStarted(error)));
+            ProcessEvent::Launched { run, .. } if self.runs.contains_key(&run) => {}
+            ProcessEvent::Lost { run } if self.runs.contains_key(&run) => _ = self.proxy_ended(cluster, run, out),
+            ProcessEvent::LaunchFailed { run, error } if self.runs.contains_key(&run) => {
+                let sockets = self.runs[&run].sockets.clone();
+                if self.proxy_ended(cluster, run, out).is_some() {
+                    let delay = self.backoff.next_delay(&mut out.rng);
+                    self.refused_until = Some(cluster.now.mono + delay.min(RETRIED_WITHIN));
+                    if self.wanted.as_ref() == Some(&sockets) {
+                        self.set_proxy_failure(Some(Failure::NotStarted(error)), out);
                     }
-                    self.proxies.refused.push(sockets);
+                    self.refused.push(sockets);
                 }
             }
-            ProcessEvent::Exited { run, ended } if self.proxies.runs.contains_key(&run) => {
+            ProcessEvent::Exited { run, ended } if self.runs.contains_key(&run) => {
                 out.act(Effect::Acknowledge { run });
-                if let Some(uptime) = self.proxy_ended(run, out) {
-                    let delay = self.proxies.backoff.failed(uptime, &mut self.rng);
-                    self.proxies.retry_at = Some(self.cluster.now.mono + delay.min(RESTARTED_WITHIN));
-                    if self.proxies.backoff.is_loop() && uptime < RESPONDS_WITHIN {
-                        self.set_proxy_failure(Some(Failure::KeepsExiting(Reason::of_exit(&ended).to_string())));
+                if let Some(uptime) = self.proxy_ended(cluster, run, out) {
+                    let delay = self.backoff.failed(uptime, &mut out.rng);
+                    self.retry_at = Some(cluster.now.mono + delay.min(RESTARTED_WITHIN));
+                    if self.backoff.is_loop() && uptime < RESPONDS_WITHIN {
+                        self.set_proxy_failure(Some(Failure::KeepsExiting(Reason::of_exit(&ended).to_string())), out);
                     }
                 }
             }
@@ -211,150 +226,155 @@ impl Engine {
     }
 
     /// Forgets a run. Returns its uptime, unless it was asked to stop.
-    fn proxy_ended(&mut self, id: RunId, out: &mut Out) -> Option<Duration> {
-        let run = self.proxies.runs.remove(&id)?;
+    fn proxy_ended(&mut self, cluster: &ClusterState, id: RunId, out: &mut Out) -> Option<Duration> {
+        let run = self.runs.remove(&id)?;
         out.act(Effect::Proxy(ProxyControl::Disconnect(id)));
-        self.proxy_changed();
-        self.proxies.responds_by.take_if(|_| !run.is_retiring);
-        (!run.is_retiring).then(|| self.cluster.now.mono.since(run.since))
+        self.proxy_changed(cluster, out);
+        self.responds_by.take_if(|_| !run.is_retiring);
+        (!run.is_retiring).then(|| cluster.now.mono.since(run.since))
     }
 
-    pub(crate) fn apply_proxy_status(&mut self, id: RunId, status: Status) {
-        let Some(run) = self.proxies.runs.get_mut(&id).filter(|run| run.status.as_ref() != Some(&status)) else {
+    pub(crate) fn apply_proxy_status(&mut self, cluster: &ClusterState, id: RunId, status: Status, out: &mut Out) {
+        let Some(run) = self.runs.get_mut(&id).filter(|run| run.status.as_ref() != Some(&status)) else {
             return;
         };
         run.is_retiring |= status.is_stopping;
         let is_first = run.status.replace(status).is_none();
-        let wanted = self.proxies.wanted.as_deref().unwrap_or_default();
+        let wanted = self.wanted.as_deref().unwrap_or_default();
         if is_first && !run.is_retiring && run.sockets.iter().all(|socket| wanted.contains(socket)) {
-            self.proxies.responds_by = None;
+            self.responds_by = None;
             if run.sockets == wanted {
-                self.set_proxy_failure(None);
+                self.set_proxy_failure(None, out);
             }
         }
-        self.proxy_changed();
+        self.proxy_changed(cluster, out);
     }
 
     /// Kills a run that hangs. Its exit is handled like a crash, and the problem lasts until its successor responds.
     pub(crate) fn apply_proxy_silence(&mut self, id: RunId, out: &mut Out) {
-        let Some(run) = self.proxies.runs.get(&id) else { return };
+        let Some(run) = self.runs.get(&id) else { return };
         if !run.is_retiring {
-            self.set_proxy_failure(Some(Failure::Silent));
+            self.set_proxy_failure(Some(Failure::Silent), out);
         }
         out.act(Effect::Kill { run: id });
     }
 
-    fn proxy_changed(&mut self) {
+    fn proxy_changed(&mut self, cluster: &ClusterState, out: &mut Out) {
         // The problem's message depends on the runs.
-        self.dirty.cluster |= self.proxies.failure.is_some();
-        self.dirty.traffic = true;
-        self.certificates.proxy_answers(self.proxies.challenges());
-        self.dirty.services.extend(self.cluster.instances.draining().map(|(instance, ..)| instance.service));
+        out.dirty.cluster |= self.failure.is_some();
+        out.dirty.traffic = true;
+
+        out.dirty.services.extend(cluster.instances.draining().map(|(instance, ..)| instance.service));
     }
 
-    fn set_proxy_failure(&mut self, failure: Option<Failure>) {
+    fn set_proxy_failure(&mut self, failure: Option<Failure>, out: &mut Out) {
         // The problem is part of this node's facts.
-        self.dirty.cluster |= self.proxies.failure != failure;
-        self.proxies.failure = failure;
+        out.dirty.cluster |= self.failure != failure;
+        self.failure = failure;
     }
 
     /// Handles the deadlines that have passed.
-    pub(crate) fn look_at_proxy(&mut self) {
-        let now = self.cluster.now.mono;
-        self.dirty.traffic |= self.proxies.retry_at.take_if(|at| *at <= now).is_some();
-        if self.proxies.refused_until.take_if(|at| *at <= now).is_some() {
-            self.proxies.refused.clear();
-            self.dirty.traffic = true;
+    pub(crate) fn look_at_proxy(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        out.dirty.traffic |= self.retry_at.take_if(|at| *at <= now).is_some();
+        if self.refused_until.take_if(|at| *at <= now).is_some() {
+            self.refused.clear();
+            out.dirty.traffic = true;
         }
-        if self.proxies.responds_by.take_if(|at| *at <= now).is_some() {
-            self.set_proxy_failure(Some(Failure::Silent));
+        if self.responds_by.take_if(|at| *at <= now).is_some() {
+            self.set_proxy_failure(Some(Failure::Silent), out);
         }
-        if self.proxies.unneeded_at.take_if(|at| *at <= now).is_some() {
-            (self.proxies.wanted, self.proxies.responds_by) = (None, None);
-            self.set_proxy_failure(None);
-            self.dirty.traffic = true;
+        if self.unneeded_at.take_if(|at| *at <= now).is_some() {
+            (self.wanted, self.responds_by) = (None, None);
+            self.set_proxy_failure(None, out);
+            out.dirty.traffic = true;
         }
     }
 
-    /// Starts, replaces or stops the proxy, and sends its keys and its table if they have changed.
-    pub(crate) fn settle_proxy(&mut self, out: &mut Out) {
-        let is_dirty = std::mem::take(&mut self.dirty.traffic) || (self.proxies.is_held_back && self.cluster.caught_up);
-        if is_dirty && self.cluster.instances.is_known() && self.node_drain != NodeDrain::Ended {
-            // What a restarted node knows of other nodes is older than the table that its proxy still has.
-            self.proxies.is_held_back = !self.cluster.caught_up && self.proxies.runs.values().any(|run| run.is_adopted);
-            if !self.proxies.is_held_back {
-                self.settle_proxy_runs(out);
-            }
-            self.cluster.instances.listens(&proxy_instance().service, self.proxies.wanted.is_some());
+    /// Starts, replaces or stops the proxy, and sends its table if that has changed. Returns whether the keeper must
+    /// keep the proxy's sockets open, or `None` if nothing has changed.
+    pub(crate) fn settle_proxy(&mut self, cluster: &ClusterState, is_dirty: bool, out: &mut Out) -> Option<bool> {
+        let is_dirty = is_dirty || (self.is_held_back && cluster.caught_up);
+        if !is_dirty || !cluster.instances.is_known() || cluster.node_drain == NodeDrain::Ended {
+            return None;
         }
-        let keys = self.certificates.for_proxy();
-        let is_ready = self.proxies.is_running() && self.proxies.table.is_some() && self.certificates.is_loaded();
-        if is_ready && self.proxies.keys.as_ref() != Some(keys) {
-            out.act_first(Effect::Proxy(ProxyControl::Keys(self.proxies.keys.insert(keys.clone()).clone())));
+        // What a restarted node knows of other nodes is older than the table that its proxy still has.
+        self.is_held_back = !cluster.caught_up && self.runs.values().any(|run| run.is_adopted);
+        if !self.is_held_back {
+            self.settle_proxy_runs(cluster, out);
         }
-        self.cluster.instances.tell_listening(out);
+        Some(self.wanted.is_some())
     }
 
-    fn settle_proxy_runs(&mut self, out: &mut Out) {
-        let is_needed =
-            self.needs_proxy() || (self.proxies.is_running() && self.cluster.instances.draining().next().is_some());
-        if !is_needed && self.proxies.wanted.is_none() && !self.proxies.is_running() {
-            (self.proxies.keys, self.proxies.table) = (None, None);
+    /// Sends the certificates if they have changed.
+    pub(crate) fn send_keys(&mut self, certificates: &Certificates, out: &mut Out) {
+        let keys = certificates.for_proxy();
+        let is_ready = self.is_running() && self.table.is_some() && certificates.is_loaded();
+        if is_ready && self.keys.as_ref() != Some(keys) {
+            out.act_first(Effect::Proxy(ProxyControl::Keys(self.keys.insert(keys.clone()).clone())));
+        }
+    }
+
+    fn settle_proxy_runs(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let is_needed = cluster.needs_proxy() || (self.is_running() && cluster.instances.draining().next().is_some());
+        if !is_needed && self.wanted.is_none() && !self.is_running() {
+            (self.keys, self.table) = (None, None);
             return;
         }
-        let table = self.table_with_drains();
+        let table = cluster.table_with_drains();
         if is_needed {
-            self.proxies.wanted = Some(proxy_plan::sockets(&self.cluster.config));
-            self.proxies.unneeded_at = None;
-        } else if self.proxies.wanted.is_some() {
-            self.proxies.unneeded_at.get_or_insert(self.cluster.now.mono + UNNEEDED_FOR);
+            self.wanted = Some(proxy_plan::sockets(&cluster.config));
+            self.unneeded_at = None;
+        } else if self.wanted.is_some() {
+            self.unneeded_at.get_or_insert(cluster.now.mono + UNNEEDED_FOR);
         }
-        match self.proxies.wanted.clone() {
+        match self.wanted.clone() {
             Some(wanted) if is_needed => {
-                if let Some(sockets) = self.proxies.obtainable(&wanted) {
-                    self.run_proxy(sockets, out);
+                if let Some(sockets) = self.obtainable(&wanted) {
+                    self.run_proxy(cluster, sockets, out);
                 }
             }
             Some(_) => {}
-            None => self.proxies.retire(|_, _| true, out),
+            None => self.retire(|_, _| true, out),
         }
         // A program that is launched in this turn may connect at once, so its addresses come first.
-        if self.proxies.table.as_deref() != Some(&table) {
-            out.act_first(Effect::Proxy(ProxyControl::Table(self.proxies.table.insert(Arc::new(table)).clone())));
+        if self.table.as_deref() != Some(&table) {
+            out.act_first(Effect::Proxy(ProxyControl::Table(self.table.insert(Arc::new(table)).clone())));
         }
     }
 
     /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.
-    fn run_proxy(&mut self, sockets: Vec<GivenSocket>, out: &mut Out) {
+    fn run_proxy(&mut self, cluster: &ClusterState, sockets: Vec<GivenSocket>, out: &mut Out) {
         let (now, launch_hash) =
-            (self.cluster.now.mono, proxy_plan::launch_hash(&self.cluster.config, &self.cluster.version, &sockets));
-        let proxies = &mut self.proxies;
-        let current = proxies.runs.iter().filter(|(_, run)| !run.is_retiring && run.launch_hash == launch_hash);
+            (cluster.now.mono, proxy_plan::launch_hash(&cluster.config, &cluster.version, &sockets));
+        let current = self.runs.iter().filter(|(_, run)| !run.is_retiring && run.launch_hash == launch_hash);
         match current.map(|(id, run)| (run.status.is_some(), *id)).max() {
-            Some((true, serving)) => proxies.retire(|id, _| *id != serving, out),
-            None if proxies.retry_at.is_none() => {
+            Some((true, serving)) => self.retire(|id, _| *id != serving, out),
+            None if self.retry_at.is_none() => {
                 // A port cannot be bound to another address while a run still listens on it.
                 let is_in_the_way = |held: &GivenSocket| {
                     let is_kept = sockets.iter().any(|new| new.address == held.address);
                     !is_kept && sockets.iter().any(|new| new.address.port() == held.address.port())
                 };
-                proxies.retire(|_, run| run.sockets.iter().any(is_in_the_way), out);
-                let id = RunId(self.rng.random());
-                let plan = proxy_plan::plan(&self.cluster.config, id, launch_hash, sockets.clone());
+                self.retire(|_, run| run.sockets.iter().any(is_in_the_way), out);
+                let id = RunId(out.rng.random());
+                let plan = proxy_plan::plan(&cluster.config, id, launch_hash, sockets.clone());
                 let run = Run { launch_hash, sockets, since: now, is_adopted: false, is_retiring: false, status: None };
-                proxies.runs.insert(id, run);
-                proxies.responds_by = Some(now + RESPONDS_WITHIN);
+                self.runs.insert(id, run);
+                self.responds_by = Some(now + RESPONDS_WITHIN);
                 out.act(Effect::Proxy(ProxyControl::Connect(id, proxy_plan::control_socket(&plan))));
                 out.act_first(Effect::Launch(Box::new(plan)));
             }
             Some((false, _)) | None => {}
         }
     }
+}
 
+impl ClusterState {
     /// The proxy's table. It lists every draining run, also one whose service or route is gone.
     fn table_with_drains(&self) -> Table {
-        let mut table = Table { ingress: self.cluster.config.proxy.ingress.clone(), ..self.proxy_table() };
-        for (instance, run, _) in self.cluster.instances.draining() {
+        let mut table = Table { ingress: self.config.proxy.ingress.clone(), ..self.proxy_table() };
+        for (instance, run, _) in self.instances.draining() {
             let backends = &mut table.services.entry(instance.service.clone()).or_default().backends;
             if !backends.iter().any(|backend| backend.run == run) {
                 backends.push(Backend { instance, run, place: Place::Local(LocalPorts::default()), is_draining: true });

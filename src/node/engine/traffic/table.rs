@@ -14,8 +14,8 @@ use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::traffic::{self as declared, Target, Tls};
 use narun_spec::{Placement, ServiceSpec};
 
+use crate::ClusterState;
 use crate::services::Service;
-use crate::{ClusterState, Engine};
 
 /// A ready or draining run on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,53 +29,51 @@ pub(crate) struct LocalRun {
     pub(crate) is_draining: bool,
 }
 
-impl Engine {
+impl ClusterState {
     /// Whether proxies may send requests or connections to a service.
     pub(crate) fn is_proxied(&self, name: &ServiceName) -> bool {
-        let mut routes = self.cluster.traffic.routed.get(name).into_iter().flat_map(|spec| &spec.traffic.routes);
+        let mut routes = self.traffic.routed.get(name).into_iter().flat_map(|spec| &spec.traffic.routes);
         routes.any(|route| matches!(route.target, Target::Forward { .. }))
-            || self.cluster.callers_of(name).next().is_some()
+            || self.callers_of(name).next().is_some()
             || self.is_named(name)
     }
 
     /// Whether this node has ingress, or runs a program that is reached or connects through a proxy.
     pub(crate) fn needs_proxy(&self) -> bool {
-        self.cluster.config.proxy.facts.is_ingress()
-            || self.cluster.connects_here().next().is_some()
-            || self.cluster.instances.services().any(|name| self.is_proxied(name))
+        self.config.proxy.facts.is_ingress()
+            || self.connects_here().next().is_some()
+            || self.instances.services().any(|name| self.is_proxied(name))
     }
 
     /// The table without the node's settings for ingress.
     pub(crate) fn proxy_table(&self) -> Table {
-        let routes = if self.cluster.config.proxy.facts.is_ingress() { self.cluster.routes() } else { Vec::new() };
-        let (addresses, names) = (self.cluster.addresses_here(), self.named_services());
+        let routes = if self.config.proxy.facts.is_ingress() { self.routes() } else { Vec::new() };
+        let (addresses, names) = (self.addresses_here(), self.named_services());
         let forwards = routes.iter().filter(|route| matches!(route.action, Action::Forward { .. }));
         let called: BTreeSet<&ServiceName> = (forwards.filter_map(|route| route.service.as_ref()))
             .chain(addresses.values().map(|address| &address.service))
             .chain(names.values())
             .collect();
-        let served = self.cluster.instances.services().filter(|name| !called.contains(name) && self.is_proxied(name));
-        let upstream = |name: &ServiceName| Some((name.clone(), self.cluster.upstream(name, called.contains(name))?));
+        let served = self.instances.services().filter(|name| !called.contains(name) && self.is_proxied(name));
+        let upstream = |name: &ServiceName| Some((name.clone(), self.upstream(name, called.contains(name))?));
         let services = called.iter().copied().chain(served).filter_map(upstream).collect();
-        let pages = if routes.is_empty() { BTreeMap::new() } else { self.cluster.traffic.pages.clone() };
+        let pages = if routes.is_empty() { BTreeMap::new() } else { self.traffic.pages.clone() };
         Table { routes, services, peers: self.proxy_peers(), addresses, names, pages, ingress: Ingress::default() }
     }
 
     /// The proxies of all other members. A proxy that is missing here is refused.
     fn proxy_peers(&self) -> BTreeMap<NodeName, Peer> {
         let peer = |member: &narun_crdt::admission::Peer| {
-            let facts = self.cluster.reports.facts(&member.key)?.proxy?;
+            let facts = self.reports.facts(&member.key)?.proxy?;
             let mut addresses: Vec<String> = Vec::new();
             for (host, _) in member.addresses.iter().filter_map(|address| address.rsplit_once(':')) {
                 addresses.extend(Some(format!("{host}:{}", facts.tunnel_port)).filter(|it| !addresses.contains(it)));
             }
-            Some((self.cluster.name_of(&member.key)?.clone(), Peer { key: facts.key, addresses }))
+            Some((self.name_of(&member.key)?.clone(), Peer { key: facts.key, addresses }))
         };
         self.peers.iter().filter_map(|member| peer(member)).collect()
     }
-}
 
-impl ClusterState {
     fn routes(&self) -> Vec<Route> {
         let api = self.traffic.api.as_ref().zip(self.config.proxy.api).map(|((host, tls), address)| Route {
             host: host.clone(),

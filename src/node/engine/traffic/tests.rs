@@ -83,7 +83,7 @@ fn routes_and_maintenance_change_the_table_and_replace_no_instance() {
     let mut node = ingress();
     deploy(&mut node, "a", &["shop.test"]).unwrap();
     node.serve();
-    let table = node.engine.proxy_table();
+    let table = node.engine.cluster.proxy_table();
     let http = Port::Named("http".into());
     assert!(matches!(&table.routes[0].action, Action::Forward { port, .. } if *port == http));
     let [backend] = &table.services[&name("a")].backends[..] else { panic!("{table:?}") };
@@ -98,7 +98,7 @@ fn routes_and_maintenance_change_the_table_and_replace_no_instance() {
     assert_eq!(set(&mut node, Some("soon")), Ok(Response::TrafficSet { changed: false }));
     deploy(&mut node, "a", &["new.test"]).unwrap();
     assert!(node.obey().iter().all(|plan| plan.is_proxy()));
-    let table = node.engine.proxy_table();
+    let table = node.engine.cluster.proxy_table();
     assert_eq!((table.routes[0].host.as_str(), &table.routes[0].action), ("new.test", &Action::Maintenance));
     assert_eq!(Node::start(1, None, node.stored.clone(), 100_000).engine.cluster.traffic.pages, table.pages);
     delete(&mut node, "a");
@@ -117,7 +117,7 @@ fn old_runs_keep_their_routes_while_a_rollout_renames_the_port() {
         deploy(&mut node, "{name: http}", "host: shop.test");
         node.serve();
         deploy(&mut node, ports, route);
-        let table = node.engine.proxy_table();
+        let table = node.engine.cluster.proxy_table();
         let Action::Forward { port, .. } = &table.routes[0].action else { panic!("{table:?}") };
         let Place::Local(ports) = &table.services[&name("a")].backends[0].place else { panic!("{table:?}") };
         ports.address(port)
@@ -156,9 +156,9 @@ fn a_node_needs_a_proxy_only_for_traffic() {
     let mut node = Node::founder();
     deploy(&mut node, "a", &[]).unwrap();
     node.serve();
-    assert!(!node.engine.needs_proxy());
+    assert!(!node.engine.cluster.needs_proxy());
     deploy(&mut node, "a", &["shop.test"]).unwrap();
-    assert!(node.engine.needs_proxy() && node.engine.proxy_table().routes.is_empty());
+    assert!(node.engine.cluster.needs_proxy() && node.engine.cluster.proxy_table().routes.is_empty());
     assert!(problems(&node).contains(&("a".into(), ProblemCode::NoIngress)));
 }
 
@@ -171,7 +171,7 @@ fn connect_gives_a_program_an_address_that_leads_to_its_target() {
     assert!(problems(&node).contains(&("web".into(), ProblemCode::NoConnectTarget)));
     deploy(&mut node, "db", &[]).unwrap();
     let plan = node.serve().into_iter().find(|plan| plan.instance.service == name("web")).unwrap();
-    let table = node.engine.proxy_table();
+    let table = node.engine.cluster.proxy_table();
     let (address, target) = table.addresses.first_key_value().unwrap();
     assert_eq!((&target.service, &target.port), (&name("db"), &Port::Named("http".into())));
     assert_eq!(plan.args, [format!("{address}:7000")]);
@@ -183,11 +183,11 @@ fn connect_gives_a_program_an_address_that_leads_to_its_target() {
     };
     assert!(impact.iter().any(|one| one.subject == "web" && one.fate == Fate::Stops), "{impact:?}");
     node.deploy("{name: web, tag: v2}").unwrap();
-    assert!(node.engine.is_proxied(&name("db")), "the old instance still connects");
+    assert!(node.engine.cluster.is_proxied(&name("db")), "the old instance still connects");
     node.serve();
     node.obey();
     node.serve();
-    assert!(!node.engine.is_proxied(&name("db")));
+    assert!(!node.engine.cluster.is_proxied(&name("db")));
 }
 
 #[test]

@@ -15,11 +15,12 @@ use narun_crdt::upgrade::{Action, Order, PowerOff, Stage};
 
 use super::UpgradeResponse;
 use super::task::Task;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Effect;
-use crate::out::Out;
+use crate::out::{Out, encode};
+use crate::upgrades::Upgrades;
 use crate::view::NodeStatus;
-use crate::{ClusterState, Engine};
 
 /// How long after its creation a node accepts an order. Gossip takes a second; the rest allows for wrong clocks.
 const VALID_FOR: Duration = Duration::from_secs(120);
@@ -63,65 +64,62 @@ impl HostOrders {
     }
 }
 
-impl Engine {
-    pub(super) fn order_node(
-        &mut self,
-        name: &NodeName,
-        action: Action,
-        out: &mut Out,
-    ) -> Result<UpgradeResponse, Refusal> {
-        let node = self.cluster.member(name)?.key;
-        let refuse =
-            |code, text: &str, hint: String| Err(Refusal::new(code, format!("node `{name}` {text}")).hint(hint));
-        let Some(facts) =
-            self.cluster.reports.facts(&node).filter(|_| self.cluster.nodes.status(&node).0 == NodeStatus::Alive)
-        else {
-            return refuse(RefusalCode::Unavailable, "is not reachable", "see `narun node list`".to_owned());
-        };
-        if !Feature::Upgrades.is_in(&facts.version) {
-            let text = "runs a version of narun that cannot restart or power off on request";
-            return refuse(RefusalCode::Unavailable, text, "upgrade it on its host first".to_owned());
-        }
-        if self.upgrades.progress(&node).is_some_and(|progress| progress.stage == Stage::Switching) {
-            return refuse(RefusalCode::Conflict, "is being upgraded", "see `narun upgrade --status`".to_owned());
-        }
-        if action == Action::PowerOff && self.cluster.node_settings.drained(&node).is_none() {
-            return refuse(RefusalCode::Conflict, "is not drained", format!("run `narun node drain {name}` first"));
-        }
-        let order = Order { id: self.rng.random(), action, started_at: facts.started_at, at: self.cluster.now.wall };
-        self.write_body(&DocKey::node_order(&node), Some(&order), out);
-        Ok(UpgradeResponse::Ordered(order))
-    }
-
-    pub(super) fn settle_host_orders(&mut self, out: &mut Out) {
-        let order = self.cluster.current_body::<Order>(&DocKey::node_order(&self.cluster.me)).filter(|order| {
-            let is_valid =
-                order.started_at == self.cluster.started_at && self.cluster.now.wall.since(order.at) < VALID_FOR;
-            is_valid && self.upgrades.orders.seen != Some(order.id) && !self.upgrades.own.is_under_way()
+impl Upgrades {
+    pub(super) fn settle_host_orders(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let order = super::current_body::<Order>(&cluster.catalog, &DocKey::node_order(&cluster.me)).filter(|order| {
+            let is_valid = order.started_at == cluster.started_at && cluster.now.wall.since(order.at) < VALID_FOR;
+            is_valid && self.orders.seen != Some(order.id) && !self.own.is_under_way()
         });
         if let Some(Order { id, action, .. }) = order {
-            self.upgrades.orders.seen = Some(id);
-            self.upgrades.orders.power_off = (action != Action::Restart).then_some((id, Phase::Waiting));
+            self.orders.seen = Some(id);
+            self.orders.power_off = (action != Action::Restart).then_some((id, Phase::Waiting));
             match action {
-                Action::Restart => self.leave_process(None),
+                Action::Restart => self.leave_process(cluster, None, out),
                 Action::PowerOff => {}
                 Action::PowerOffNow => self.power_off(out),
             }
         }
-        if !self.upgrades.orders.is_waiting() {
+        if !self.orders.is_waiting() {
             return;
         }
-        if self.cluster.node_settings.drained(&self.cluster.me).is_none() {
-            self.upgrades.orders.power_off = None;
-        } else if !self.cluster.runs.has_work() && !self.cluster.has_live_instances() {
+        if cluster.node_settings.drained(&cluster.me).is_none() {
+            self.orders.power_off = None;
+        } else if !cluster.runs.has_work() && !cluster.has_live_instances() {
             self.power_off(out);
         }
     }
 
     fn power_off(&mut self, out: &mut Out) {
-        self.upgrades.orders.set(Phase::Asked);
+        self.orders.set(Phase::Asked);
         out.act_when_durable(Effect::Upgrade(Box::new(Task::PowerOff)));
     }
+}
+
+pub(super) fn order_node(
+    cluster: &ClusterState,
+    name: &NodeName,
+    action: Action,
+    out: &mut Out,
+) -> Result<UpgradeResponse, Refusal> {
+    let node = cluster.member(name)?.key;
+    let refuse = |code, text: &str, hint: String| Err(Refusal::new(code, format!("node `{name}` {text}")).hint(hint));
+    let Some(facts) = cluster.reports.facts(&node).filter(|_| cluster.nodes.status(&node).0 == NodeStatus::Alive)
+    else {
+        return refuse(RefusalCode::Unavailable, "is not reachable", "see `narun node list`".to_owned());
+    };
+    if !Feature::Upgrades.is_in(&facts.version) {
+        let text = "runs a version of narun that cannot restart or power off on request";
+        return refuse(RefusalCode::Unavailable, text, "upgrade it on its host first".to_owned());
+    }
+    if cluster.upgrades.progress(&node).is_some_and(|progress| progress.stage == Stage::Switching) {
+        return refuse(RefusalCode::Conflict, "is being upgraded", "see `narun upgrade --status`".to_owned());
+    }
+    if action == Action::PowerOff && cluster.node_settings.drained(&node).is_none() {
+        return refuse(RefusalCode::Conflict, "is not drained", format!("run `narun node drain {name}` first"));
+    }
+    let order = Order { id: out.rng.random(), action, started_at: facts.started_at, at: cluster.now.wall };
+    out.put_document(&DocKey::node_order(&node), encode(order));
+    Ok(UpgradeResponse::Ordered(order))
 }
 
 impl ClusterState {

@@ -20,9 +20,11 @@ use narun_crdt::certificate::one_line;
 use narun_crdt::upgrade::{Progress, Stage};
 
 use super::task::{Boot, Candidate, Failure, Task, Trial};
+use crate::ClusterState;
 use crate::effect::Effect;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::upgrades::Upgrades;
 
 /// How long a new binary has to become healthy. It usually needs an election and a lease, which take a few seconds.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
@@ -89,83 +91,61 @@ impl Own {
     }
 }
 
-impl Engine {
-    /// The binary that this node is to run, if it is newer than its own.
-    pub(super) fn candidate(&self) -> Option<Candidate> {
-        let upgrade = self.upgrades.current.as_ref()?;
-        let binary = upgrade.binaries.iter().find(|binary| binary.platform == self.cluster.config.platform)?;
-        let is_newer = self.cluster.version.parse::<Version>().is_ok_and(|own| own < upgrade.version);
-        is_newer.then(|| Candidate { upgrade: upgrade.id, version: upgrade.version.clone(), hash: binary.hash })
-    }
-
+impl Upgrades {
     /// Starts to replace this process.
-    pub(super) fn leave_process(&mut self, to: Option<Candidate>) {
-        self.cluster.runs.stop_claiming();
-        self.upgrades.own = Own::Leaving { to, since: self.cluster.now.mono };
+    pub(super) fn leave_process(&mut self, cluster: &ClusterState, to: Option<Candidate>, out: &mut Out) {
+        out.mutate(Mutation::StopClaiming);
+        self.own = Own::Leaving { to, since: cluster.now.mono };
     }
 
-    pub(super) fn settle_own_upgrade(&mut self, out: &mut Out) {
+    pub(super) fn settle_own_upgrade(&mut self, cluster: &ClusterState, out: &mut Out) {
         // A node that is told to stop must not start again.
-        if self.cluster.is_ending || self.shutdown_drain != Default::default() {
+        if cluster.is_ending || cluster.shutdown_drain != Default::default() {
             return;
         }
-        let now = self.cluster.now.mono;
-        match &self.upgrades.own {
+        let now = cluster.now.mono;
+        match &self.own {
             Own::Replaced(_) | Own::Confirming(_) => {}
-            Own::OnTrial { .. } => self.settle_trial(out),
+            Own::OnTrial { .. } => self.settle_trial(cluster, out),
             Own::Leaving { to, since } => {
                 let waited = now.since(*since);
-                if waited >= QUIET_WITHIN || (waited >= ANNOUNCED_FOR && !self.cluster.runs.is_starting_runs()) {
-                    let task = to.clone().map_or(Task::Restart, |to| Task::Switch(self.trial_for(to)));
-                    self.upgrades.own = Own::Replaced(to.as_ref().map(|to| to.upgrade));
+                if waited >= QUIET_WITHIN || (waited >= ANNOUNCED_FOR && !cluster.runs.is_starting_runs()) {
+                    let task = to.clone().map_or(Task::Restart, |to| Task::Switch(cluster.trial_for(to)));
+                    self.own = Own::Replaced(to.as_ref().map(|to| to.upgrade));
                     out.act_when_durable(Effect::Upgrade(Box::new(task)));
                 }
             }
-            Own::Idle | Own::Testing(_) | Own::Ready(_) | Own::Failed(_) => self.settle_preparation(out),
+            Own::Idle | Own::Testing(_) | Own::Ready(_) | Own::Failed(_) => self.settle_preparation(cluster, out),
         }
     }
 
-    fn settle_preparation(&mut self, out: &mut Out) {
+    fn settle_preparation(&mut self, cluster: &ClusterState, out: &mut Out) {
         // The upgrade may have been cancelled while this node was down.
-        let Some(candidate) = self.candidate().filter(|_| self.cluster.caught_up) else { return };
-        match &self.upgrades.own {
+        let Some(candidate) = cluster.candidate().filter(|_| cluster.caught_up) else { return };
+        match &self.own {
             Own::Testing(_) => {}
             Own::Failed(failure) if failure.upgrade == candidate.upgrade => {}
             Own::Ready(upgrade) if *upgrade == candidate.upgrade => {
-                let current = self.upgrades.current.as_ref();
-                if current.is_some_and(|upgrade| self.lineup(upgrade).is_turn_of(&self.cluster.me))
-                    && self.take_turn(out)
+                let current = cluster.upgrades.current.as_ref();
+                if current.is_some_and(|upgrade| cluster.lineup(upgrade).is_turn_of(&cluster.me))
+                    && self.take_turn(cluster, out)
                 {
-                    self.leave_process(Some(candidate));
+                    self.leave_process(cluster, Some(candidate), out);
                 }
             }
-            _ if self.cluster.copies.is_executable(&candidate.hash) => {
-                self.upgrades.own = Own::Testing(candidate.upgrade);
+            _ if cluster.copies.is_executable(&candidate.hash) => {
+                self.own = Own::Testing(candidate.upgrade);
                 out.act(Effect::Upgrade(Box::new(Task::Test(candidate))));
             }
             _ => {}
         }
     }
 
-    fn trial_for(&self, candidate: Candidate) -> Trial {
-        // A singleton stops with this process, and its next start may take longer than the trial.
-        let is_singleton =
-            |id: &InstanceId| self.cluster.services.get(&id.service).is_some_and(|it| it.current.spec.singleton);
-        let ready = self.cluster.own_instances().filter(|((id, _), is_ready)| *is_ready && !is_singleton(id));
-        let ready = ready.map(|(instance, _)| instance).collect();
-        Trial {
-            candidate,
-            previous: self.cluster.version.clone(),
-            ready,
-            had_proxy_problem: self.proxies.problem().is_some(),
-        }
-    }
-
-    fn settle_trial(&mut self, out: &mut Out) {
-        let Own::OnTrial { trial, until, healthy_since } = &self.upgrades.own else { return };
-        let now = self.cluster.now.mono;
+    fn settle_trial(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let Own::OnTrial { trial, until, healthy_since } = &self.own else { return };
+        let now = cluster.now.mono;
         let (trial, until, since) = (trial.clone(), *until, healthy_since.unwrap_or(now));
-        self.upgrades.own = match self.why_unhealthy(&trial.ready, trial.had_proxy_problem) {
+        self.own = match cluster.why_unhealthy(&trial.ready, trial.had_proxy_problem) {
             None if now.since(since) >= HEALTHY_FOR => {
                 out.act_when_durable(Effect::Upgrade(Box::new(Task::Confirm)));
                 Own::Confirming(trial)
@@ -180,29 +160,9 @@ impl Engine {
         };
     }
 
-    /// What this process does not yet do as well as the one before it.
-    fn why_unhealthy(&self, ready: &BTreeSet<(InstanceId, BlobHash)>, had_proxy_problem: bool) -> Option<String> {
-        if !self.cluster.instances.is_known() {
-            return Some("its keeper does not respond".to_owned());
-        }
-        if !self.cluster.caught_up || !self.cluster.nodes.is_heard() {
-            return Some("it reaches no other member".to_owned());
-        }
-        if self.cluster.runs.runner().sure_until().is_none_or(|until| until <= self.cluster.now.mono) {
-            return Some("it has no session in the ledger".to_owned());
-        }
-        if !had_proxy_problem && !self.proxies.is_settled() {
-            return Some(self.proxies.problem().map_or_else(|| "its proxy does not serve".to_owned(), |it| it.message));
-        }
-        // An instance that a deploy has replaced or moved in the meantime is no longer listed.
-        let mut unready =
-            self.cluster.own_instances().filter(|(instance, is_ready)| !is_ready && ready.contains(instance));
-        unready.next().map(|((instance, _), _)| format!("instance `{instance}` is no longer ready"))
-    }
-
-    pub(super) fn own_progress(&self) -> Option<Progress> {
+    pub(super) fn own_progress(&self, cluster: &ClusterState) -> Option<Progress> {
         let progress = |upgrade, stage, reason: Option<&str>| Progress { upgrade, stage, reason: reason.map(one_line) };
-        match &self.upgrades.own {
+        match &self.own {
             Own::Leaving { to: Some(Candidate { upgrade, .. }), .. }
             | Own::Replaced(Some(upgrade))
             | Own::OnTrial { trial: Trial { candidate: Candidate { upgrade, .. }, .. }, .. }
@@ -210,15 +170,11 @@ impl Engine {
                 Some(progress(*upgrade, Stage::Switching, None))
             }
             own => {
-                let Candidate { upgrade, hash, .. } = self.candidate()?;
+                let Candidate { upgrade, hash, .. } = cluster.candidate()?;
                 Some(match own {
                     Own::Ready(ready) if *ready == upgrade => progress(upgrade, Stage::Ready, None),
                     Own::Failed(it) if it.upgrade == upgrade => progress(upgrade, Stage::Failed, Some(&it.reason)),
-                    _ => progress(
-                        upgrade,
-                        Stage::Preparing,
-                        self.cluster.copies.trouble(&hash, &"the binary").as_deref(),
-                    ),
+                    _ => progress(upgrade, Stage::Preparing, cluster.copies.trouble(&hash, &"the binary").as_deref()),
                 })
             }
         }
@@ -226,6 +182,41 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// The binary that this node is to run, if it is newer than its own.
+    pub(super) fn candidate(&self) -> Option<Candidate> {
+        let upgrade = self.upgrades.current.as_ref()?;
+        let binary = upgrade.binaries.iter().find(|binary| binary.platform == self.config.platform)?;
+        let is_newer = self.version.parse::<Version>().is_ok_and(|own| own < upgrade.version);
+        is_newer.then(|| Candidate { upgrade: upgrade.id, version: upgrade.version.clone(), hash: binary.hash })
+    }
+
+    fn trial_for(&self, candidate: Candidate) -> Trial {
+        // A singleton stops with this process, and its next start may take longer than the trial.
+        let is_singleton = |id: &InstanceId| self.services.get(&id.service).is_some_and(|it| it.current.spec.singleton);
+        let ready = self.own_instances().filter(|((id, _), is_ready)| *is_ready && !is_singleton(id));
+        let ready = ready.map(|(instance, _)| instance).collect();
+        Trial { candidate, previous: self.version.clone(), ready, had_proxy_problem: self.proxy.problem.is_some() }
+    }
+
+    /// What this process does not yet do as well as the one before it.
+    fn why_unhealthy(&self, ready: &BTreeSet<(InstanceId, BlobHash)>, had_proxy_problem: bool) -> Option<String> {
+        if !self.instances.is_known() {
+            return Some("its keeper does not respond".to_owned());
+        }
+        if !self.caught_up || !self.nodes.is_heard() {
+            return Some("it reaches no other member".to_owned());
+        }
+        if self.runs.runner().sure_until().is_none_or(|until| until <= self.now.mono) {
+            return Some("it has no session in the ledger".to_owned());
+        }
+        if !had_proxy_problem && !self.proxy.is_settled {
+            return Some(self.proxy.problem.clone().unwrap_or_else(|| "its proxy does not serve".to_owned()));
+        }
+        // An instance that a deploy has replaced or moved in the meantime is no longer listed.
+        let mut unready = self.own_instances().filter(|(instance, is_ready)| !is_ready && ready.contains(instance));
+        unready.next().map(|((instance, _), _)| format!("instance `{instance}` is no longer ready"))
+    }
+
     /// This node's instances with their launch hashes, and whether each is ready.
     fn own_instances(&self) -> impl Iterator<Item = ((InstanceId, BlobHash), bool)> {
         let of = |service: &ServiceName| {

@@ -9,12 +9,13 @@ use narun_core::version::Version;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::upgrade::{Action, Order, PowerOff, Upgrade};
 
+use super::host_orders::order_node;
 use super::{UpgradeState, UpgradeStatus};
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
-use crate::out::Out;
+use crate::out::{Out, encode};
 use crate::requests::Answer;
-use crate::{ClusterState, Engine};
 
 #[derive(Clone, Debug)]
 pub enum UpgradeRequest {
@@ -63,63 +64,53 @@ fn invalid(text: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Invalid, text)
 }
 
-impl Engine {
-    pub(crate) fn upgrade_request(&mut self, request: UpgradeRequest, out: &mut Out) -> Answer {
-        let response = match request {
-            UpgradeRequest::Status => {
-                UpgradeResponse::Status(self.upgrades.current.as_ref().map(|upgrade| self.status_of(upgrade)))
-            }
-            UpgradeRequest::Start(new) => self.start_upgrade(new, out)?,
-            UpgradeRequest::Cancel => {
-                let existed = self.upgrades.current.is_some();
-                if existed {
-                    self.write_body(&DocKey::upgrade(), None::<&Upgrade>, out);
-                }
-                UpgradeResponse::Cancelled { existed }
-            }
-            UpgradeRequest::Order { node, action } => self.order_node(&node, action, out)?,
-            UpgradeRequest::PowerOffStatus(node) => {
-                let report = self.upgrades.reports.get(&self.cluster.member(&node)?.key);
-                UpgradeResponse::PowerOff(report.and_then(|report| report.power_off.clone()))
-            }
-        };
-        Ok(Response::Upgrades(Box::new(response)))
-    }
-
-    fn start_upgrade(&mut self, new: NewUpgrade, out: &mut Out) -> Result<UpgradeResponse, Refusal> {
-        let known = self.cluster.all_know("`narun upgrade`", Feature::Upgrades);
-        known.map_err(|refusal| refusal.hint("install the new version on their hosts, and restart them"))?;
-        let (version, binaries) = one_version(new.binaries)?;
-        self.cluster.check_members(&version, &binaries)?;
-        if let Some(current) = &self.upgrades.current {
-            let status = self.status_of(current);
-            let is_same = (&current.version, &current.binaries) == (&version, &binaries);
-            match status.state {
-                UpgradeState::Running if !is_same => {
-                    let text = format!("another upgrade, to {}, is in progress", current.version);
-                    return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun upgrade --cancel` ends it"));
-                }
-                UpgradeState::Running | UpgradeState::Waiting | UpgradeState::Complete if is_same => {
-                    return Ok(UpgradeResponse::Started { status, changed: false });
-                }
-                _ => {}
-            }
+pub(crate) fn upgrade_request(cluster: &ClusterState, request: UpgradeRequest, out: &mut Out) -> Answer {
+    let response = match request {
+        UpgradeRequest::Status => {
+            UpgradeResponse::Status(cluster.upgrades.current.as_ref().map(|upgrade| cluster.status_of(upgrade)))
         }
-        let upgrade =
-            Upgrade { id: self.rng.random(), version, binaries, author: self.cluster.me, at: self.cluster.now.wall };
-        if !new.dry_run {
-            self.write_body(&DocKey::upgrade(), Some(&upgrade), out);
+        UpgradeRequest::Start(new) => start_upgrade(cluster, new, out)?,
+        UpgradeRequest::Cancel => {
+            let existed = cluster.upgrades.current.is_some();
+            if existed {
+                // An empty revision means that there is no upgrade.
+                out.put_document(&DocKey::upgrade(), Vec::new());
+            }
+            UpgradeResponse::Cancelled { existed }
         }
-        Ok(UpgradeResponse::Started { status: self.status_of(&upgrade), changed: true })
-    }
+        UpgradeRequest::Order { node, action } => order_node(cluster, &node, action, out)?,
+        UpgradeRequest::PowerOffStatus(node) => {
+            let report = cluster.upgrades.reports.get(&cluster.member(&node)?.key);
+            UpgradeResponse::PowerOff(report.and_then(|report| report.power_off.clone()))
+        }
+    };
+    Ok(Response::Upgrades(Box::new(response)))
+}
 
-    /// Stores a new revision of a document. Without a body, the revision is empty.
-    pub(super) fn write_body<T: minicbor::Encode<()>>(&mut self, key: &DocKey, body: Option<&T>, out: &mut Out) {
-        let body = body.map(|body| minicbor::to_vec(body).expect("encoding into memory cannot fail"));
-        let (_, delta) = self.cluster.catalog.put_revision(key, self.cluster.actor(), |_| body.unwrap_or_default());
-        self.document_changed(key, out);
-        self.spread_document(delta, out);
+fn start_upgrade(cluster: &ClusterState, new: NewUpgrade, out: &mut Out) -> Result<UpgradeResponse, Refusal> {
+    let known = cluster.all_know("`narun upgrade`", Feature::Upgrades);
+    known.map_err(|refusal| refusal.hint("install the new version on their hosts, and restart them"))?;
+    let (version, binaries) = one_version(new.binaries)?;
+    cluster.check_members(&version, &binaries)?;
+    if let Some(current) = &cluster.upgrades.current {
+        let status = cluster.status_of(current);
+        let is_same = (&current.version, &current.binaries) == (&version, &binaries);
+        match status.state {
+            UpgradeState::Running if !is_same => {
+                let text = format!("another upgrade, to {}, is in progress", current.version);
+                return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun upgrade --cancel` ends it"));
+            }
+            UpgradeState::Running | UpgradeState::Waiting | UpgradeState::Complete if is_same => {
+                return Ok(UpgradeResponse::Started { status, changed: false });
+            }
+            _ => {}
+        }
     }
+    let upgrade = Upgrade { id: out.rng.random(), version, binaries, author: cluster.me, at: cluster.now.wall };
+    if !new.dry_run {
+        out.put_document(&DocKey::upgrade(), encode(&upgrade));
+    }
+    Ok(UpgradeResponse::Started { status: cluster.status_of(&upgrade), changed: true })
 }
 
 impl ClusterState {

@@ -5,7 +5,7 @@ use narun_crdt::certificate::one_line;
 use narun_crdt::upgrade::Upgrade;
 
 use super::NodeState;
-use crate::Engine;
+use crate::ClusterState;
 use crate::cluster::Availability;
 use crate::compat::Feature;
 use crate::view::{Problem, ProblemCode};
@@ -50,11 +50,11 @@ pub struct NodeProgress {
     pub reason: Option<String>,
 }
 
-impl Engine {
+impl ClusterState {
     pub(super) fn status_of(&self, upgrade: &Upgrade) -> UpgradeStatus {
         let lineup = self.lineup(upgrade);
         let row = |(node, state): &(NodeKey, NodeState)| {
-            let is_gone = self.cluster.nodes.availability(self.cluster.now.mono, node) == Availability::Gone;
+            let is_gone = self.nodes.availability(self.now.mono, node) == Availability::Gone;
             let (state, reason) = match state {
                 NodeState::Down if lineup.turns.contains(node) && is_gone => {
                     (NodeState::Failed, Some("it has not come back from its restart".to_owned()))
@@ -62,8 +62,8 @@ impl Engine {
                 NodeState::Down if lineup.turns.contains(node) => (NodeState::Switching, None),
                 state => (*state, self.reason_for(upgrade, node, *state)),
             };
-            let version = self.cluster.reports.facts(node).map(|facts| facts.version.clone());
-            Some(NodeProgress { name: self.cluster.name_of(node)?.clone(), version, state, reason })
+            let version = self.reports.facts(node).map(|facts| facts.version.clone());
+            Some(NodeProgress { name: self.name_of(node)?.clone(), version, state, reason })
         };
         let nodes: Vec<NodeProgress> = lineup.members.iter().filter_map(row).collect();
         let has = |states: &[NodeState]| nodes.iter().any(|node| states.contains(&node.state));
@@ -76,11 +76,11 @@ impl Engine {
         } else {
             UpgradeState::Complete
         };
-        UpgradeStatus { upgrade: upgrade.clone(), state, nodes, has_leader: self.cluster.runs.leader().is_some() }
+        UpgradeStatus { upgrade: upgrade.clone(), state, nodes, has_leader: self.runs.leader().is_some() }
     }
 
     fn reason_for(&self, upgrade: &Upgrade, node: &NodeKey, state: NodeState) -> Option<String> {
-        let facts = self.cluster.reports.facts(node)?;
+        let facts = self.reports.facts(node)?;
         match state {
             NodeState::Unsupported if Feature::Upgrades.is_in(&facts.version) => {
                 Some(format!("the upgrade has no binary for {}", facts.platform))
@@ -118,11 +118,10 @@ impl Engine {
             });
         }
         for (node, report) in
-            self.upgrades.reports.iter().filter(|(node, _)| self.cluster.node_settings.drained(node).is_some())
+            self.upgrades.reports.iter().filter(|(node, _)| self.node_settings.drained(node).is_some())
         {
-            let error =
-                report.power_off.as_ref().and_then(|it| it.error.as_deref()).filter(|_| self.cluster.is_up(node));
-            if let Some((name, error)) = self.cluster.name_of(node).zip(error) {
+            let error = report.power_off.as_ref().and_then(|it| it.error.as_deref()).filter(|_| self.is_up(node));
+            if let Some((name, error)) = self.name_of(node).zip(error) {
                 let hint = format!("power it off on its host, or run `narun node uncordon {name}`");
                 problems.push(problem(
                     name,

@@ -16,11 +16,12 @@ use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::survey::WaitingPlan;
 use narun_ledger_core::workflow_run::{ResealedPlan, WorkflowRunQuery};
 
+use crate::ClusterState;
+use crate::components::Component;
 use crate::effect::Effect;
 use crate::input::SecretEvent;
 use crate::ledger_calls::Call;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
 
 /// A member that was admitted this long before a step started was known to the step's node.
 const KNOWN_AFTER: Duration = Duration::from_secs(60);
@@ -52,56 +53,61 @@ impl Resealing {
     }
 }
 
-impl Engine {
-    pub(crate) fn members_changed_for_plans(&mut self) {
-        let audience: Vec<NodeKey> = self.cluster.plan_audience().map(|(node, _)| node).collect();
-        if !self.cluster.workflows.is_empty() && audience != self.resealing.audience {
-            self.checkup.hurry(self.cluster.now.mono + CHECKED_AFTER);
+impl Component for Resealing {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        // A change of the members or their facts marks the whole view.
+        if !out.dirty.view {
+            return;
         }
-        self.resealing.audience = audience;
+        let audience: Vec<NodeKey> = cluster.plan_audience().map(|(node, _)| node).collect();
+        if !cluster.workflows.is_empty() && audience != self.audience {
+            out.dirty.check_problems_by(cluster.now.mono + CHECKED_AFTER);
+        }
+        self.audience = audience;
     }
+}
 
+impl Resealing {
     /// Starts encrypting the plans that some member cannot decrypt, if this node is the one to do it.
-    pub(crate) fn reseal_plans(&mut self, plans: &[WaitingPlan], out: &mut Out) {
-        let now = self.cluster.now.mono;
-        self.resealing.begun.retain(|_, since| now.since(*since) < AGAIN_AFTER);
+    pub(crate) fn reseal_plans(&mut self, cluster: &ClusterState, plans: &[WaitingPlan], out: &mut Out) {
+        let now = cluster.now.mono;
+        self.begun.retain(|_, since| now.since(*since) < AGAIN_AFTER);
         for plan in plans.iter().filter(|_| !bug!(PlansNotResealed)) {
-            let readers = self.cluster.readers_of_plan(plan);
-            let is_missing = self.cluster.plan_audience().any(|(node, _)| !readers.contains(&node));
-            let first =
-                readers.iter().filter(|node| self.cluster.is_up(node)).min_by_key(|node| plan.node != Some(**node));
+            let readers = cluster.readers_of_plan(plan);
+            let is_missing = cluster.plan_audience().any(|(node, _)| !readers.contains(&node));
+            let first = readers.iter().filter(|node| cluster.is_up(node)).min_by_key(|node| plan.node != Some(**node));
             // A departing node does not wait for another node to notice.
-            let is_mine = first == Some(&self.cluster.me)
-                || (readers.contains(&self.cluster.me) && self.handover.is_departing(&self.cluster.me));
-            if is_missing && is_mine && !self.resealing.begun.contains_key(&(plan.run, plan.step)) {
-                self.resealing.begun.insert((plan.run, plan.step), now);
+            let is_mine = first == Some(&cluster.me)
+                || (readers.contains(&cluster.me) && cluster.departures.is_departing(&cluster.me));
+            if is_missing && is_mine && !self.begun.contains_key(&(plan.run, plan.step)) {
+                self.begun.insert((plan.run, plan.step), now);
                 let query =
                     WorkflowRunQuery { id: Some(plan.run.to_string()), limit: 1, ..WorkflowRunQuery::default() };
-                self.call(Call::Plan(plan.run, plan.step), Question::WorkflowRuns(query), out);
+                out.call(Call::Plan(plan.run, plan.step), Question::WorkflowRuns(query));
             }
         }
     }
 
-    pub(crate) fn plan_found(&mut self, id: PlanId, answer: Answer, out: &mut Out) {
+    pub(crate) fn plan_found(&mut self, cluster: &ClusterState, id: PlanId, answer: Answer, out: &mut Out) {
         let Answer::WorkflowRuns(page) = answer else { return };
         let end = page.workflow_runs.first().and_then(|run| run.steps.get(id.1 as usize)?.end.as_ref());
         let Some((plan, before)) = end.and_then(|end| Some((end.report.plan.as_ref()?, &end.readers))) else { return };
         let (Ok(name), Ok(sealed)) = (SecretName::new(&plan.name), BASE64.decode(plan.sealed.as_bytes())) else {
             return;
         };
-        let readers = self.cluster.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
-        self.resealing.sealing.insert(name.clone(), (id, before.clone()));
+        let readers = cluster.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
+        self.sealing.insert(name.clone(), (id, before.clone()));
         out.act(Effect::Seal(Box::new(Sealing { name, id: 0, version: 1, new_version: 1, sealed, readers })));
     }
 
     pub(crate) fn plan_resealed(&mut self, event: SecretEvent, out: &mut Out) {
         let (SecretEvent::Sealed { name, .. } | SecretEvent::Failed { name }) = &event;
-        let Some(((workflow_run, step), before)) = self.resealing.sealing.remove(name) else { return };
+        let Some(((workflow_run, step), before)) = self.sealing.remove(name) else { return };
         let SecretEvent::Sealed { readers, sealed, .. } = event else { return };
         let (readers, sealed) = (readers.iter().map(|reader| reader.node).collect(), BASE64.encode(&sealed));
         let plan = ResealedPlan { workflow_run, step, before, readers, sealed };
         // The next survey shows whether the ledger has accepted it.
-        self.call(Call::Ignored, Question::Propose(Command::ResealPlan(Box::new(plan))), out);
+        out.call(Call::Ignored, Question::Propose(Command::ResealPlan(Box::new(plan))));
     }
 }
 

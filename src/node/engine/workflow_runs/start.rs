@@ -26,12 +26,15 @@ use narun_spec::workflow::flat::{Flat, Library, flat};
 use narun_spec::workflow::recipe::Archive;
 use narun_spec::workflow::{Step, Work, Workflow};
 
+use crate::ClusterState;
 use crate::blobs::names::{NOT_STORED, named};
+use crate::components::Component;
 use crate::effect::Response;
 use crate::input::{Cause, StartWorkflow, Starter, Submission};
 use crate::ledger_calls::Call;
+use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::{ClusterState, Engine};
+use crate::runs::submission::prepare_job;
 
 /// Maximum starts in progress for clients: as many as the ledger has open runs.
 const STARTS_MAX: usize = 1_000;
@@ -59,6 +62,9 @@ pub(crate) struct Starts {
     /// What was known about the rules when those starts were last examined.
     rules: (Option<Rules>, bool),
     sending: BTreeMap<u64, Sending>,
+    /// When steps were last prepared, and whether that has used up the budget of that turn.
+    prepared_at: Option<Mono>,
+    is_exhausted: bool,
     count: u64,
 }
 
@@ -106,31 +112,23 @@ struct Sending {
     due: Option<Mono>,
 }
 
-impl Starts {
-    pub(crate) fn next_deadline(&self, now: Mono) -> Option<Mono> {
-        let next_turn = (!self.queued.is_empty()).then(|| now + Duration::from_millis(1));
-        let held = self.held.front().map(|(until, _)| *until);
-        self.sending.values().filter_map(|sending| sending.due).chain(next_turn).chain(held).min()
-    }
-}
-
 /// The deployed workflows, as a run of the workflow `top` sees them.
 struct Deployed<'a> {
-    engine: &'a Engine,
+    cluster: &'a ClusterState,
     top: &'a str,
     grant: Option<&'a Grant>,
 }
 
 impl Library for Deployed<'_> {
     fn get(&self, name: &str) -> Result<Workflow, String> {
-        let known = self.engine.cluster.workflows.values().find(|known| known.name.as_str() == name);
+        let known = self.cluster.workflows.values().find(|known| known.name.as_str() == name);
         let known = known.ok_or_else(|| format!("there is no workflow `{name}`"))?;
         Workflow::parse(&known.file.text).map_err(|mistakes| format!("`{name}`: {mistakes}"))
     }
 
     fn is_foreign(&self, user: &str, used: &str) -> bool {
-        let grant = if user == self.top { self.grant } else { self.engine.cluster.grant_of(user) };
-        grant.is_some() && grant != self.engine.cluster.grant_of(used)
+        let grant = if user == self.top { self.grant } else { self.cluster.grant_of(user) };
+        grant.is_some() && grant != self.cluster.grant_of(used)
     }
 }
 
@@ -138,11 +136,25 @@ fn invalid(text: impl ToString) -> Refusal {
     Refusal::new(RefusalCode::Invalid, text.to_string())
 }
 
-impl Engine {
-    pub(crate) fn start_workflow(&mut self, request: u64, start: StartWorkflow, out: &mut Out) {
+impl Component for Starts {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.prepare_queued(cluster, out);
+        self.send_due(cluster, out);
+    }
+
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        let now = cluster.now.mono;
+        let next_turn = (!self.queued.is_empty()).then(|| now + Duration::from_millis(1));
+        let held = self.held.front().map(|(until, _)| *until);
+        self.sending.values().filter_map(|sending| sending.due).chain(next_turn).chain(held).min()
+    }
+}
+
+impl Starts {
+    pub(crate) fn start_workflow(&mut self, cluster: &ClusterState, request: u64, start: StartWorkflow, out: &mut Out) {
         let StartWorkflow { name, inputs, key, by, cause } = start;
-        let id = WorkflowRunId(self.rng.random());
-        let mut new = match self.cluster.new_run(id, &name, by) {
+        let id = WorkflowRunId(out.rng.random());
+        let mut new = match cluster.new_run(id, &name, by) {
             Ok(new) => new,
             Err(refusal) => return out.answer(request, Err(refusal)),
         };
@@ -163,27 +175,41 @@ impl Engine {
                 Client::Trigger(request)
             }
         };
-        let grant = self.cluster.grant_of(name.as_str()).cloned();
+        let grant = cluster.grant_of(name.as_str()).cloned();
         match inputs {
             Ok(inputs) => {
                 self.queue_start(Start { new: NewWorkflowRun { inputs, ..new }, before: None, client, grant }, out);
             }
-            Err(error) => self.cannot_start(Start { new, before: None, client, grant }, invalid(error), out),
+            Err(error) => self.cannot_start(cluster, Start { new, before: None, client, grant }, invalid(error), out),
         }
     }
 
-    pub(crate) fn retry_workflow(&mut self, request: u64, before: Box<WorkflowRun>, by: Starter, out: &mut Out) {
+    pub(crate) fn retry_workflow(
+        &mut self,
+        cluster: &ClusterState,
+        request: u64,
+        before: Box<WorkflowRun>,
+        by: Starter,
+        out: &mut Out,
+    ) {
         if let Err(refusal) = check_retry(&before) {
             return out.answer(request, Err(refusal));
         }
-        let new = retry_of(&before.new, WorkflowRunId(self.rng.random()), by.owner, self.cluster.now.wall);
+        let new = retry_of(&before.new, WorkflowRunId(out.rng.random()), by.owner, cluster.now.wall);
         let new = NewWorkflowRun { person: by.person, ..new };
-        let grant = self.cluster.grant_of(new.workflow.as_str()).cloned();
+        let grant = cluster.grant_of(new.workflow.as_str()).cloned();
         self.queue_start(Start { new, before: Some(before), client: Client::Request(request), grant }, out);
     }
 
-    pub(crate) fn check_workflow(&mut self, request: u64, text: String, deployer: Option<Deployer>, out: &mut Out) {
-        let (at, by, name) = (self.cluster.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
+    pub(crate) fn check_workflow(
+        &mut self,
+        cluster: &ClusterState,
+        request: u64,
+        text: String,
+        deployer: Option<Deployer>,
+        out: &mut Out,
+    ) {
+        let (at, by, name) = (cluster.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
         let file = WorkflowFile {
             number: 0,
             text,
@@ -202,183 +228,130 @@ impl Engine {
     }
 
     /// Starts the workflow run of a slot that this node has claimed.
-    pub(crate) fn start_slot(&mut self, name: &ServiceName, attempt: RunId, run: &Run, out: &mut Out) {
+    pub(crate) fn start_slot(
+        &mut self,
+        cluster: &ClusterState,
+        name: &ServiceName,
+        attempt: RunId,
+        run: &Run,
+        out: &mut Out,
+    ) {
         let client = Client::Slot(attempt);
-        match self.cluster.new_run(WorkflowRunId(attempt.0), name, Starter::trigger("schedule")) {
+        match cluster.new_run(WorkflowRunId(attempt.0), name, Starter::trigger("schedule")) {
             Ok(new) => {
                 let new = NewWorkflowRun { claim: Some((run.id, run.fence)), is_unattended: true, ..new };
-                let grant = self.cluster.grant_of(name.as_str()).cloned();
-                self.starts.queued.push_back((Start { new, before: None, client, grant }, None));
+                let grant = cluster.grant_of(name.as_str()).cloned();
+                self.queued.push_back((Start { new, before: None, client, grant }, None));
             }
-            Err(refusal) => self.end_start(client, Err(refusal), out),
+            Err(refusal) => end_start(client, Err(refusal), out),
         }
     }
 
     fn queue_start(&mut self, start: Start, out: &mut Out) {
-        if self.starts.queued.len() + self.starts.held.len() + self.starts.sending.len() >= STARTS_MAX {
+        if self.queued.len() + self.held.len() + self.sending.len() >= STARTS_MAX {
             let text = format!("this node is already starting {STARTS_MAX} workflow runs");
-            return self.end_start(start.client, Err(Refusal::new(RefusalCode::Limit, text).hint("try again")), out);
+            return end_start(start.client, Err(Refusal::new(RefusalCode::Limit, text).hint("try again")), out);
         }
-        self.starts.queued.push_back((start, None));
+        self.queued.push_back((start, None));
     }
 
-    pub(crate) fn settle_starts(&mut self, out: &mut Out) {
-        self.release_starts(out);
+    fn prepare_queued(&mut self, cluster: &ClusterState, out: &mut Out) {
+        if self.prepared_at.replace(cluster.now.mono) == Some(cluster.now.mono) && self.is_exhausted {
+            return;
+        }
+        self.release_starts(cluster, out);
         let mut budget = STEPS_PER_TURN;
         while budget > 0
-            && let Some((mut start, preparation)) = self.starts.queued.pop_front()
+            && let Some((mut start, preparation)) = self.queued.pop_front()
         {
-            let preparation = preparation.map_or_else(|| self.begin_preparation(&mut start), Ok);
+            let preparation = preparation.map_or_else(|| cluster.begin_preparation(&mut start), Ok);
             budget -= 1;
-            if preparation.as_ref().is_ok_and(|preparation| self.cluster.is_held(&start, preparation)) {
-                self.starts.held.push_back((self.cluster.now.mono + UPGRADE_WAIT, start));
+            if preparation.as_ref().is_ok_and(|preparation| cluster.is_held(&start, preparation)) {
+                self.held.push_back((cluster.now.mono + UPGRADE_WAIT, start));
                 continue;
             }
-            match preparation.and_then(|preparation| self.prepare_steps(&start, preparation, &mut budget)) {
+            match preparation.and_then(|preparation| prepare_steps(cluster, &start, preparation, &mut budget, out)) {
                 Ok(preparation) if !preparation.rest.is_empty() => {
-                    self.starts.queued.push_front((start, Some(preparation)));
+                    self.queued.push_front((start, Some(preparation)));
                 }
                 Ok(_) if let Client::Check(request) = start.client => {
                     out.answer(request, Ok(Response::WorkflowChecked));
                 }
-                Ok(preparation) => self.send_run(start, preparation.steps),
-                Err(refusal) => self.cannot_start(start, refusal, out),
+                Ok(preparation) => self.send_run(cluster, start, preparation.steps),
+                Err(refusal) => self.cannot_start(cluster, start, refusal, out),
             }
         }
-        let now = self.cluster.now.mono;
-        let due = self.starts.sending.iter_mut().filter_map(|(number, sending)| {
+        self.is_exhausted = budget == 0;
+    }
+
+    fn send_due(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let now = cluster.now.mono;
+        let due = self.sending.iter_mut().filter_map(|(number, sending)| {
             sending.due.take_if(|due| *due <= now)?;
             sending.tries += 1;
             Some((*number, sending.commands.front()?.clone()))
         });
         for (number, command) in due.collect::<Vec<_>>() {
-            self.call(Call::Start(number), Question::Propose(command), out);
+            out.call(Call::Start(number), Question::Propose(command));
         }
-    }
-
-    /// Parses the workflow, validates the inputs and includes the workflows that it uses.
-    fn begin_preparation(&self, start: &mut Start) -> Result<Preparation, Refusal> {
-        let workflow = Workflow::parse(&start.new.text).map_err(|mistakes| {
-            invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
-        })?;
-        if start.before.is_none() && !matches!(start.client, Client::Check(_)) {
-            start.new.inputs = workflow.inputs_of(&std::mem::take(&mut start.new.inputs)).map_err(invalid)?;
-        }
-        if let Some(concurrency) = &workflow.concurrency {
-            start.new.group = Some(concurrency.group_of(start.new.id.to_string(), &start.new.inputs).map_err(invalid)?);
-        }
-        let known = Deployed { engine: self, top: workflow.name.as_str(), grant: start.grant.as_ref() };
-        let Flat { mut steps, scopes } = flat(&workflow, &known).map_err(invalid)?;
-        if !matches!(start.client, Client::Check(_)) {
-            steps.iter_mut().try_for_each(|(step, _)| self.cluster.empower(step, &workflow.name, &start.new.text))?;
-        }
-        if self.cluster.values().follows_0_12() {
-            steps.iter_mut().for_each(|(step, _)| omit_hidden_artifacts(step));
-        }
-        start.new.scopes = scopes;
-        let is_stored =
-            |archive: Archive| self.cluster.reports.holders(&archive.hash).any(|node| self.cluster.is_up(node));
-        let reused = start.before.as_ref().map(|before| reusable_steps(&steps, before, &is_stored)).unwrap_or_default();
-        let reused = reused.into_iter().chain(std::iter::repeat(false));
-        let rest = steps.into_iter().zip(reused).map(|((step, scope), is_reused)| (step, scope, is_reused)).collect();
-        Ok(Preparation { rest, steps: Vec::new(), images: BTreeMap::new() })
     }
 
     /// Continues the held starts if the ledger's rules have changed, and refuses those that have waited too long.
-    fn release_starts(&mut self, out: &mut Out) {
+    fn release_starts(&mut self, cluster: &ClusterState, out: &mut Out) {
         // A start that still has to wait is held again, so this must not repeat in every turn.
-        let rules = (self.cluster.runs.runner().rules(), self.cluster.awaits_upgrade());
-        if std::mem::replace(&mut self.starts.rules, rules) != rules {
-            while let Some((_, start)) = self.starts.held.pop_back() {
-                self.starts.queued.push_front((start, None));
+        let rules = (cluster.runs.runner().rules(), cluster.awaits_upgrade());
+        if std::mem::replace(&mut self.rules, rules) != rules {
+            while let Some((_, start)) = self.held.pop_back() {
+                self.queued.push_front((start, None));
             }
         }
-        let now = self.cluster.now.mono;
-        while let Some((_, start)) = self.starts.held.pop_front_if(|(until, _)| *until <= now) {
-            let text = match self.cluster.awaits_upgrade() {
+        let now = cluster.now.mono;
+        while let Some((_, start)) = self.held.pop_front_if(|(until, _)| *until <= now) {
+            let text = match cluster.awaits_upgrade() {
                 true => "the run was not started: the ledger does not respond",
                 false => "`concurrency`, `fail-fast` and approval rules need a ledger that all members have upgraded",
             };
             let refusal = Refusal::new(RefusalCode::Unavailable, text).hint("`narun status` shows the ledger's state");
-            self.cannot_start(start, refusal, out);
+            self.cannot_start(cluster, start, refusal, out);
         }
     }
 
-    /// Prepares at least one step, and more until `budget` is used up.
-    fn prepare_steps(
-        &mut self,
-        start: &Start,
-        mut so_far: Preparation,
-        budget: &mut usize,
-    ) -> Result<Preparation, Refusal> {
-        let is_upgraded = self.cluster.runs.runner().is_upgraded();
-        while let Some((step, scope, is_reused)) = so_far.rest.pop_front() {
-            let reused = start.before.as_ref().and_then(|before| before.steps.get(so_far.steps.len()));
-            let mut prepared = assembly::new_step(&step, scope, reused.filter(|_| is_reused), None);
-            let in_step =
-                |refusal: Refusal| Refusal { message: format!("step `{}`: {}", step.name, refusal.message), ..refusal };
-            match &step.work {
-                Work::Job { spec, recipe } if !is_reused => {
-                    let images = match &spec.container.image {
-                        // The deploy that follows a check pulls the image.
-                        Some(_) if matches!(start.client, Client::Check(_)) => Vec::new(),
-                        Some(reference) => self.cluster.images_of_step(spec, reference).map_err(in_step)?,
-                        None => self.cluster.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?,
-                    };
-                    let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
-                    let job = self.prepare_job(submission, true).map_err(in_step)?;
-                    prepared = assembly::new_step(&step, scope, None, Some(job));
-                    let is_included_apply = is_upgraded && scope > 0 && step.applies.is_some();
-                    prepared.defined_in = ServiceName::new(&recipe.workflow).ok().filter(|_| is_included_apply);
-                }
-                Work::Job { .. } | Work::Approval(_) => {}
-                Work::Uses { workflow, .. } => {
-                    return Err(invalid(format!("the steps of `{workflow}` were not expanded")));
-                }
-            }
-            so_far.steps.push(prepared);
-            if is_upgraded {
-                assembly::share_body(&mut so_far.steps);
-            }
-            let Some(rest) = budget.checked_sub(1) else { break };
-            *budget = rest;
-        }
-        Ok(so_far)
-    }
-
-    fn cannot_start(&mut self, mut start: Start, refusal: Refusal, out: &mut Out) {
+    fn cannot_start(&mut self, cluster: &ClusterState, mut start: Start, refusal: Refusal, out: &mut Out) {
         match start.client {
-            Client::Request(_) | Client::Check(_) => self.end_start(start.client, Err(refusal), out),
+            Client::Request(_) | Client::Check(_) => end_start(start.client, Err(refusal), out),
             Client::Trigger(_) | Client::Slot(_) => {
                 // The record of a failure must not cancel other runs.
                 start.new.group = None;
-                let step = assembly::failed_start(refusal.message, self.cluster.now.wall);
-                self.send_run(start, vec![step]);
+                let step = assembly::failed_start(refusal.message, cluster.now.wall);
+                self.send_run(cluster, start, vec![step]);
             }
         }
     }
 
-    fn send_run(&mut self, Start { mut new, client, .. }: Start, mut steps: Vec<WorkflowRunStep>) {
-        let is_upgraded = self.cluster.runs.runner().is_upgraded();
+    fn send_run(
+        &mut self,
+        cluster: &ClusterState,
+        Start { mut new, client, .. }: Start,
+        mut steps: Vec<WorkflowRunStep>,
+    ) {
+        let is_upgraded = cluster.runs.runner().is_upgraded();
         if !is_upgraded {
             new.downgrade();
             steps.iter_mut().for_each(|step| step.title = None);
         }
-        if self.cluster.values().follows_0_12() {
+        if cluster.values().follows_0_12() {
             approval::exempt_always(&mut steps, &new.scopes);
         }
         approval::guard(&mut steps, &new.scopes, is_upgraded);
         assembly::link_jobs(&new, &mut steps, is_upgraded);
         let (id, commands) = (new.id, assembly::commands(new, steps, is_upgraded).into());
-        self.starts.count += 1;
-        self.starts
-            .sending
-            .insert(self.starts.count, Sending { id, client, commands, tries: 0, due: Some(self.cluster.now.mono) });
+        self.count += 1;
+        self.sending.insert(self.count, Sending { id, client, commands, tries: 0, due: Some(cluster.now.mono) });
     }
 
-    pub(crate) fn start_answered(&mut self, number: u64, answer: Answer, out: &mut Out) {
-        let Some(mut sending) = self.starts.sending.remove(&number) else { return };
-        let now = self.cluster.now.mono;
+    pub(crate) fn start_answered(&mut self, cluster: &ClusterState, number: u64, answer: Answer, out: &mut Out) {
+        let Some(mut sending) = self.sending.remove(&number) else { return };
+        let now = cluster.now.mono;
         let outcome = match answer {
             // The request was made before, or an earlier slot is still running.
             Answer::Applied { reply: Reply::Submitted(ids), .. } if ids != [RunId(sending.id.0)] => {
@@ -393,7 +366,7 @@ impl Engine {
             }
             _ if let Client::Slot(attempt) = sending.client => {
                 sending.due = Some(now + SEND_AGAIN);
-                let is_over = self.cluster.runs.runner().permit(now, &attempt) == Permit::Gone;
+                let is_over = cluster.runs.runner().permit(now, &attempt) == Permit::Gone;
                 is_over.then(|| Err(refused(&CommandError::PassedOver)))
             }
             Answer::Unknown if sending.tries < TRIES_MAX => {
@@ -406,28 +379,94 @@ impl Engine {
             }
         };
         match outcome {
-            Some(outcome) => self.end_start(sending.client, outcome, out),
-            None => drop(self.starts.sending.insert(number, sending)),
+            Some(outcome) => end_start(sending.client, outcome, out),
+            None => drop(self.sending.insert(number, sending)),
         }
     }
+}
 
-    fn end_start(&mut self, client: Client, outcome: Result<WorkflowRunId, Refusal>, out: &mut Out) {
-        match client {
-            Client::Request(id) | Client::Check(id) | Client::Trigger(id) => {
-                out.answer(id, outcome.map(Response::WorkflowStarted));
+/// Prepares at least one step, and more until `budget` is used up.
+fn prepare_steps(
+    cluster: &ClusterState,
+    start: &Start,
+    mut so_far: Preparation,
+    budget: &mut usize,
+    out: &mut Out,
+) -> Result<Preparation, Refusal> {
+    let is_upgraded = cluster.runs.runner().is_upgraded();
+    while let Some((step, scope, is_reused)) = so_far.rest.pop_front() {
+        let reused = start.before.as_ref().and_then(|before| before.steps.get(so_far.steps.len()));
+        let mut prepared = assembly::new_step(&step, scope, reused.filter(|_| is_reused), None);
+        let in_step =
+            |refusal: Refusal| Refusal { message: format!("step `{}`: {}", step.name, refusal.message), ..refusal };
+        match &step.work {
+            Work::Job { spec, recipe } if !is_reused => {
+                let images = match &spec.container.image {
+                    // The deploy that follows a check pulls the image.
+                    Some(_) if matches!(start.client, Client::Check(_)) => Vec::new(),
+                    Some(reference) => cluster.images_of_step(spec, reference).map_err(in_step)?,
+                    None => cluster.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?,
+                };
+                let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
+                let job = prepare_job(cluster, submission, true, out).map_err(in_step)?;
+                prepared = assembly::new_step(&step, scope, None, Some(job));
+                let is_included_apply = is_upgraded && scope > 0 && step.applies.is_some();
+                prepared.defined_in = ServiceName::new(&recipe.workflow).ok().filter(|_| is_included_apply);
             }
-            Client::Slot(attempt) => {
-                self.cluster.runs.workflow_started(
-                    self.cluster.now,
-                    attempt,
-                    outcome.map(drop).map_err(|refusal| refusal.message),
-                );
+            Work::Job { .. } | Work::Approval(_) => {}
+            Work::Uses { workflow, .. } => {
+                return Err(invalid(format!("the steps of `{workflow}` were not expanded")));
             }
+        }
+        so_far.steps.push(prepared);
+        if is_upgraded {
+            assembly::share_body(&mut so_far.steps);
+        }
+        let Some(rest) = budget.checked_sub(1) else { break };
+        *budget = rest;
+    }
+    Ok(so_far)
+}
+
+fn end_start(client: Client, outcome: Result<WorkflowRunId, Refusal>, out: &mut Out) {
+    match client {
+        Client::Request(id) | Client::Check(id) | Client::Trigger(id) => {
+            out.answer(id, outcome.map(Response::WorkflowStarted));
+        }
+        Client::Slot(attempt) => {
+            out.mutate(Mutation::SlotStarted(attempt, outcome.map(drop).map_err(|refusal| refusal.message)));
         }
     }
 }
 
 impl ClusterState {
+    /// Parses the workflow, validates the inputs and includes the workflows that it uses.
+    fn begin_preparation(&self, start: &mut Start) -> Result<Preparation, Refusal> {
+        let workflow = Workflow::parse(&start.new.text).map_err(|mistakes| {
+            invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
+        })?;
+        if start.before.is_none() && !matches!(start.client, Client::Check(_)) {
+            start.new.inputs = workflow.inputs_of(&std::mem::take(&mut start.new.inputs)).map_err(invalid)?;
+        }
+        if let Some(concurrency) = &workflow.concurrency {
+            start.new.group = Some(concurrency.group_of(start.new.id.to_string(), &start.new.inputs).map_err(invalid)?);
+        }
+        let known = Deployed { cluster: self, top: workflow.name.as_str(), grant: start.grant.as_ref() };
+        let Flat { mut steps, scopes } = flat(&workflow, &known).map_err(invalid)?;
+        if !matches!(start.client, Client::Check(_)) {
+            steps.iter_mut().try_for_each(|(step, _)| self.empower(step, &workflow.name, &start.new.text))?;
+        }
+        if self.values().follows_0_12() {
+            steps.iter_mut().for_each(|(step, _)| omit_hidden_artifacts(step));
+        }
+        start.new.scopes = scopes;
+        let is_stored = |archive: Archive| self.reports.holders(&archive.hash).any(|node| self.is_up(node));
+        let reused = start.before.as_ref().map(|before| reusable_steps(&steps, before, &is_stored)).unwrap_or_default();
+        let reused = reused.into_iter().chain(std::iter::repeat(false));
+        let rest = steps.into_iter().zip(reused).map(|((step, scope), is_reused)| (step, scope, is_reused)).collect();
+        Ok(Preparation { rest, steps: Vec::new(), images: BTreeMap::new() })
+    }
+
     /// The permissions with which a workflow was deployed; `None` means all rights.
     fn grant_of(&self, workflow: &str) -> Option<&Grant> {
         Some(&self.workflows.get(&ServiceName::new(workflow).ok()?)?.file.deployer.as_ref()?.grant)

@@ -40,7 +40,7 @@ fn keep(node: &mut Node, image: &Image, is_loaded: bool) {
 }
 
 fn needed(node: &Node, layer: u8) -> bool {
-    node.engine.needs().contains_key(&blob(layer).hash)
+    node.engine.cluster.needs().contains_key(&blob(layer).hash)
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl World {
     }
 
     pub(super) fn issuer(&self) -> Option<usize> {
-        self.live().into_iter().find(|at| self.hosts[*at].node.engine.certificates.is_issuer)
+        self.live().into_iter().find(|at| self.hosts[*at].node.engine.components.certificates.is_issuer)
     }
 
     /// The row of the first host, as the first live node shows it.
@@ -148,7 +148,7 @@ impl World {
     /// The chain with which each live ingress node serves a host.
     pub(super) fn served(&self, name: &str) -> Vec<Option<String>> {
         let chain = |host: &Host| {
-            let all = &host.node.engine.certificates.for_proxy().certificates;
+            let all = &host.node.engine.components.certificates.for_proxy().certificates;
             let served = all.iter().find(|served| served.hosts.iter().any(|host| host == name))?;
             let fits = served.key.name.area().is_none() || served.chain.ends_with(served.key.name.as_str());
             assert!(fits, "the key is that of the certificate: {served:?}");
@@ -200,7 +200,7 @@ impl World {
         }
         for host in self.hosts.iter_mut().filter(|host| host.is_up) {
             let is_due = host.node.engine.next_deadline() <= self.now.mono;
-            let is_changed = host.node.engine.certificates.is_dirty;
+            let is_changed = host.node.engine.components.certificates.is_dirty;
             host.node.now = self.now;
             if is_due || is_changed || !host.inbox.is_empty() {
                 host.node.inputs(std::mem::take(&mut host.inbox));
@@ -235,10 +235,10 @@ impl World {
     fn run_shells(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         if !host.is_stuck && self.rng.random_bool(0.3) {
-            let challenges = &host.node.engine.certificates.for_proxy().challenges;
+            let challenges = &host.node.engine.components.certificates.for_proxy().challenges;
             host.answered = challenges.iter().map(|challenge| challenge.key_authorization.clone()).collect();
         }
-        host.node.engine.certificates.proxy_answers(host.answered.clone());
+        host.node.engine.components.certificates.proxy_answers(host.answered.clone());
         if self.rng.random_bool(0.5) {
             let outcomes = host.outcomes.drain(..);
             host.inbox.extend(outcomes.map(|(id, outcome)| Input::Certified { id, outcome: Box::new(outcome) }));

@@ -18,11 +18,15 @@ use narun_ledger_core::run::Fence;
 use narun_spec::backup::Consistency;
 
 use super::GenerationCall;
+use super::call_generation;
 use super::holds::excludes;
-use crate::Engine;
+use super::requests::new_transfer_id;
+use super::write_transfer;
+use crate::ClusterState;
 use crate::out::Out;
 use crate::services::Service;
 use crate::services::placement::Withheld;
+use crate::transfers::Transfers;
 
 /// The delay before the ledger is asked again: about the time in which it elects a leader or a lease expires.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
@@ -63,13 +67,13 @@ fn only_instance(name: &ServiceName) -> InstanceId {
     InstanceId { service: name.clone(), index: 0 }
 }
 
-impl Engine {
+impl Transfers {
     /// Records whether a service is a singleton with volumes, after it has changed.
-    pub(crate) fn watch_singleton(&mut self, name: &ServiceName) {
+    pub(crate) fn watch_singleton(&mut self, cluster: &ClusterState, name: &ServiceName) {
         let has_both =
             |it: &Service| it.wants_instances() && it.current.spec.singleton && it.current.spec.has_volumes();
-        let Singletons { watched, permits, pauses } = &mut self.transfers.singletons;
-        if self.cluster.services.get(name).is_some_and(has_both) {
+        let Singletons { watched, permits, pauses } = &mut self.singletons;
+        if cluster.services.get(name).is_some_and(has_both) {
             watched.insert(name.clone());
         } else if watched.remove(name) {
             permits.remove(name);
@@ -77,20 +81,18 @@ impl Engine {
         }
     }
 
-    /// The fence of this node's lease, and the generation of the data that it knows to be current.
-    fn credentials(&self, name: &ServiceName) -> Option<(Fence, u64)> {
-        let (_, fence) = self.cluster.lease_of(name)?;
-        let switched = self.transfers.all.get(&only_instance(name)).and_then(|custody| custody.switched.as_ref());
-        Some((fence, switched.map_or(0, |switched| switched.generation)))
-    }
-
     /// Why this node must not start a singleton although it holds the lease.
-    pub(super) fn lacks_start_permit(&self, service: &Service, node: &NodeKey) -> Option<Withheld> {
-        if *node != self.cluster.me || !service.current.spec.singleton || !self.cluster.runs.runner().is_upgraded() {
+    pub(super) fn lacks_start_permit(
+        &self,
+        cluster: &ClusterState,
+        service: &Service,
+        node: &NodeKey,
+    ) -> Option<Withheld> {
+        if *node != cluster.me || !service.current.spec.singleton || !cluster.runs.runner().is_upgraded() {
             return None;
         }
-        let credentials = self.credentials(&service.name)?;
-        match self.transfers.singletons.permits.get(&service.name).filter(|(asked, _)| *asked == credentials) {
+        let credentials = cluster.credentials(&service.name)?;
+        match self.singletons.permits.get(&service.name).filter(|(asked, _)| *asked == credentials) {
             Some((_, Permit::Granted)) => None,
             Some((_, Permit::Asked { is_outdated: true } | Permit::Denied { is_outdated: true, .. })) => {
                 Some(Withheld::Outdated)
@@ -99,51 +101,131 @@ impl Engine {
         }
     }
 
-    pub(super) fn settle_start_permits(&mut self, out: &mut Out) {
-        let held = self.transfers.singletons.watched.iter().filter_map(|it| Some((it.clone(), self.credentials(it)?)));
+    pub(super) fn settle_start_permits(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let held = self.singletons.watched.iter().filter_map(|it| Some((it.clone(), cluster.credentials(it)?)));
         for (name, credentials) in held.collect::<Vec<_>>() {
-            let known = self.transfers.singletons.permits.get(&name).filter(|(asked, _)| *asked == credentials);
+            let known = self.singletons.permits.get(&name).filter(|(asked, _)| *asked == credentials);
             let is_outdated = match known.map(|(_, permit)| *permit) {
                 Some(Permit::Granted | Permit::Asked { .. }) => continue,
-                Some(Permit::Denied { retry_at, .. }) if retry_at > self.cluster.now.mono => {
-                    self.transfers.wake_at(retry_at);
+                Some(Permit::Denied { retry_at, .. }) if retry_at > cluster.now.mono => {
+                    self.wake_at(retry_at);
                     continue;
                 }
                 Some(Permit::Denied { is_outdated, .. }) => is_outdated,
                 None => false,
             };
             // An earlier ledger has no generations, and its upgrade must not stop the instance.
-            if !self.cluster.runs.runner().is_upgraded() {
-                self.transfers.singletons.permits.insert(name, (credentials, Permit::Granted));
+            if !cluster.runs.runner().is_upgraded() {
+                self.singletons.permits.insert(name, (credentials, Permit::Granted));
                 continue;
             }
             // Without a failover, the instance would start on empty volumes.
-            if self
-                .cluster
+            if cluster
                 .services
                 .get(&name)
-                .is_some_and(|it| it.current.spec.failover.is_some() && self.lost_home(it).is_some())
+                .is_some_and(|it| it.current.spec.failover.is_some() && cluster.lost_home(it).is_some())
             {
                 continue;
             }
-            self.dirty.services.insert(name.clone());
-            self.transfers.singletons.permits.insert(name.clone(), (credentials, Permit::Asked { is_outdated }));
+            out.dirty.services.insert(name.clone());
+            self.singletons.permits.insert(name.clone(), (credentials, Permit::Asked { is_outdated }));
             let command = (only_instance(&name), credentials.1, Purpose::Start);
-            self.call_generation(GenerationCall::Start(name, credentials), command, out);
+            call_generation(GenerationCall::Start(name, credentials), command, out);
         }
     }
 
-    pub(super) fn start_permit_answered(&mut self, name: ServiceName, asked: (Fence, u64), answer: &Answer) {
-        let Some((_, permit)) = self.transfers.singletons.permits.get_mut(&name).filter(|(it, _)| *it == asked) else {
+    pub(super) fn start_permit_answered(
+        &mut self,
+        cluster: &ClusterState,
+        name: ServiceName,
+        asked: (Fence, u64),
+        answer: &Answer,
+        out: &mut Out,
+    ) {
+        let Some((_, permit)) = self.singletons.permits.get_mut(&name).filter(|(it, _)| *it == asked) else {
             return;
         };
         let is_outdated = matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::Outdated), .. });
         *permit = match answer {
             Answer::Applied { reply: Reply::Generation(_), .. } => Permit::Granted,
             _ if is_outdated && bug!(GenerationIgnored) => Permit::Granted,
-            _ => Permit::Denied { is_outdated, retry_at: self.cluster.now.mono + ASK_AGAIN },
+            _ => Permit::Denied { is_outdated, retry_at: cluster.now.mono + ASK_AGAIN },
         };
-        self.dirty.services.insert(name);
+        out.dirty.services.insert(name);
+    }
+
+    /// The lost node of a singleton, and when its failover is due.
+    fn failover_due(&self, cluster: &ClusterState, service: &Service) -> Option<(NodeKey, Mono)> {
+        let after = Duration::from_secs(service.current.spec.failover?.after_seconds);
+        let (lost, instance) = (cluster.lost_home(service)?, only_instance(&service.name));
+        let due = |node: &NodeKey| match cluster.nodes.is_member(node) {
+            true => cluster.nodes.down_since(node).map(|since| since + after),
+            false => Some(Mono(0)),
+        };
+        let custody = cluster.transfers.all.get(&instance);
+        let is_declined = |it: &Transfer| {
+            let since = cluster.nodes.is_member(&lost).then(|| cluster.nodes.status(&lost).1);
+            (it.kind, it.stage, it.from) == (Kind::Failover, Stage::Cancelled, Some(lost))
+                && since.is_none_or(|since| it.started >= since)
+        };
+        if custody.is_some_and(|custody| is_declined(&custody.latest)) || cluster.is_switching_move(&instance) {
+            return None;
+        }
+        let open = custody.and_then(Custody::open).map_or(Some(Mono(0)), |open| due(&open.to))?;
+        let pause = self.singletons.pauses.get(&service.name).copied().unwrap_or(Some(Mono(0)))?;
+        Some((lost, due(&lost)?.max(open).max(pause)))
+    }
+
+    /// Requests a generation for each failover that is due and has this node as its destination.
+    pub(super) fn settle_failovers(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let services = self.singletons.watched.iter().filter_map(|name| cluster.services.get(name));
+        let due: Vec<_> = services.filter_map(|it| Some((it.name.clone(), self.failover_due(cluster, it)?))).collect();
+        for (name, (lost, due)) in due {
+            if due > cluster.now.mono {
+                self.wake_at(due);
+                continue;
+            }
+            let planned = cluster.services.get(&name).and_then(|service| cluster.plan_failover(service, lost).ok());
+            let Some((sources, to)) = planned.filter(|(_, to)| *to == cluster.me) else { continue };
+            let (id, instance) = (new_transfer_id(out), only_instance(&name));
+            let Some(service) = cluster.services.get(&name) else { continue };
+            let from = (Some(lost), cluster.name_of(&lost).cloned());
+            let transfer = cluster.new_transfer(service, &instance, (id, Kind::Failover), (from, to), sources);
+            self.singletons.pauses.insert(name, None);
+            // Without reports of volumes, any node may hold the lease. It waits for the failover.
+            let purpose = if cluster.nodes.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
+            let command = (instance.clone(), transfer.generation - 1, purpose);
+            call_generation(GenerationCall::Issue(None, instance, Box::new(transfer)), command, out);
+        }
+    }
+
+    pub(super) fn start_failover(
+        &mut self,
+        cluster: &ClusterState,
+        instance: &InstanceId,
+        planned: Transfer,
+        answer: &Answer,
+        out: &mut Out,
+    ) {
+        let mut pause = ASK_AGAIN;
+        if let Answer::Applied { reply: Reply::Generation(generation), .. } = answer
+            && cluster.transfers.generation(instance) < planned.generation
+        {
+            write_transfer(cluster, instance, Custody::of(Transfer { generation: *generation, ..planned }), out);
+            pause = FAIL_OVER_AGAIN;
+        }
+        if let Some(paused) = self.singletons.pauses.get_mut(&instance.service) {
+            *paused = Some(cluster.now.mono + pause);
+        }
+    }
+}
+
+impl ClusterState {
+    /// The fence of this node's lease, and the generation of the data that it knows to be current.
+    fn credentials(&self, name: &ServiceName) -> Option<(Fence, u64)> {
+        let (_, fence) = self.lease_of(name)?;
+        let switched = self.transfers.all.get(&only_instance(name)).and_then(|custody| custody.switched.as_ref());
+        Some((fence, switched.map_or(0, |switched| switched.generation)))
     }
 
     /// The node that has a singleton's current volumes, if that node is down or was removed.
@@ -151,7 +233,7 @@ impl Engine {
         let (instance, origin) = (only_instance(&service.name), service.current.revision.origin);
         let holders = self.holders_of(service, 0);
         if !holders.is_empty() {
-            return holders.first().copied().filter(|_| holders.iter().all(|node| self.cluster.is_lost(node)));
+            return holders.first().copied().filter(|_| holders.iter().all(|node| self.is_lost(node)));
         }
         // The reports of a removed node are gone, so only a transfer or a snapshot shows that it had the volumes.
         let last = self.transfers.all.get(&instance).and_then(|custody| custody.switched.as_ref());
@@ -165,7 +247,7 @@ impl Engine {
         // The node that a move leaves takes snapshots after the move has started.
         let snapshots = snapshots.filter(|(_, node)| last.is_none_or(|last| last.from != Some(*node)));
         let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max();
-        newest.map(|(_, node)| node).filter(|node| !self.cluster.nodes.is_member(node))
+        newest.map(|(_, node)| node).filter(|node| !self.nodes.is_member(node))
     }
 
     /// Whether a service would stay stopped, and not start empty, if the node with its volumes were removed.
@@ -179,15 +261,14 @@ impl Engine {
         let (spec, instance) = (&service.current.spec, only_instance(&service.name));
         // No user checks the result, so a snapshot without a pause counts only if the deployer has declared that safe.
         let is_consistent = |it: &Snapshot| {
-            !it.is_unpaused
-                || self.cluster.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
+            !it.is_unpaused || self.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
         };
         let sources = self.newest_sources_among(service, &instance, Some(lost), is_consistent);
         if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name)) {
             return Err(Blocked::NoSnapshot(missing.name.clone()));
         }
         let mut nodes = self.destinations(service, (0, Some(lost)), &sources);
-        nodes.retain(|node| self.cluster.name_of(node).is_some_and(|name| !excludes(spec, name)));
+        nodes.retain(|node| self.name_of(node).is_some_and(|name| !excludes(spec, name)));
         // The cause of a failure may be that node's disk.
         let latest = self.transfers.all.get(&instance).map(|custody| &custody.latest);
         let failed = latest.filter(|it| (it.kind, it.stage) == (Kind::Failover, Stage::Failed)).map(|it| it.to);
@@ -198,66 +279,6 @@ impl Engine {
     /// Whether a move has switched but not finished. Its source then has every write, which no snapshot may replace.
     pub(super) fn is_switching_move(&self, instance: &InstanceId) -> bool {
         let open = self.transfers.open(instance);
-        open.is_some_and(|it| {
-            (it.kind, it.stage) == (Kind::Move, Stage::Switched) && self.cluster.nodes.is_member(&it.to)
-        })
-    }
-
-    /// The lost node of a singleton, and when its failover is due.
-    fn failover_due(&self, service: &Service) -> Option<(NodeKey, Mono)> {
-        let after = Duration::from_secs(service.current.spec.failover?.after_seconds);
-        let (lost, instance) = (self.lost_home(service)?, only_instance(&service.name));
-        let due = |node: &NodeKey| match self.cluster.nodes.is_member(node) {
-            true => self.cluster.nodes.down_since(node).map(|since| since + after),
-            false => Some(Mono(0)),
-        };
-        let custody = self.transfers.all.get(&instance);
-        let is_declined = |it: &Transfer| {
-            let since = self.cluster.nodes.is_member(&lost).then(|| self.cluster.nodes.status(&lost).1);
-            (it.kind, it.stage, it.from) == (Kind::Failover, Stage::Cancelled, Some(lost))
-                && since.is_none_or(|since| it.started >= since)
-        };
-        if custody.is_some_and(|custody| is_declined(&custody.latest)) || self.is_switching_move(&instance) {
-            return None;
-        }
-        let open = custody.and_then(Custody::open).map_or(Some(Mono(0)), |open| due(&open.to))?;
-        let pause = self.transfers.singletons.pauses.get(&service.name).copied().unwrap_or(Some(Mono(0)))?;
-        Some((lost, due(&lost)?.max(open).max(pause)))
-    }
-
-    /// Requests a generation for each failover that is due and has this node as its destination.
-    pub(super) fn settle_failovers(&mut self, out: &mut Out) {
-        let services = self.transfers.singletons.watched.iter().filter_map(|name| self.cluster.services.get(name));
-        let due: Vec<_> = services.filter_map(|it| Some((it.name.clone(), self.failover_due(it)?))).collect();
-        for (name, (lost, due)) in due {
-            if due > self.cluster.now.mono {
-                self.transfers.wake_at(due);
-                continue;
-            }
-            let planned = self.cluster.services.get(&name).and_then(|service| self.plan_failover(service, lost).ok());
-            let Some((sources, to)) = planned.filter(|(_, to)| *to == self.cluster.me) else { continue };
-            let (id, instance) = (self.new_transfer_id(), only_instance(&name));
-            let Some(service) = self.cluster.services.get(&name) else { continue };
-            let from = (Some(lost), self.cluster.name_of(&lost).cloned());
-            let transfer = self.new_transfer(service, &instance, (id, Kind::Failover), (from, to), sources);
-            self.transfers.singletons.pauses.insert(name, None);
-            // Without reports of volumes, any node may hold the lease. It waits for the failover.
-            let purpose = if self.cluster.nodes.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
-            let command = (instance.clone(), transfer.generation - 1, purpose);
-            self.call_generation(GenerationCall::Issue(None, instance, Box::new(transfer)), command, out);
-        }
-    }
-
-    pub(super) fn start_failover(&mut self, instance: &InstanceId, planned: Transfer, answer: &Answer, out: &mut Out) {
-        let mut pause = ASK_AGAIN;
-        if let Answer::Applied { reply: Reply::Generation(generation), .. } = answer
-            && self.transfers.generation(instance) < planned.generation
-        {
-            self.write_transfer(instance, Custody::of(Transfer { generation: *generation, ..planned }), out);
-            pause = FAIL_OVER_AGAIN;
-        }
-        if let Some(paused) = self.transfers.singletons.pauses.get_mut(&instance.service) {
-            *paused = Some(self.cluster.now.mono + pause);
-        }
+        open.is_some_and(|it| (it.kind, it.stage) == (Kind::Move, Stage::Switched) && self.nodes.is_member(&it.to))
     }
 }

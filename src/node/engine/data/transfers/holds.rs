@@ -6,10 +6,11 @@ use narun_crdt::roster::HeldVolume;
 use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
 use narun_spec::{Place, Placement, RunMode, ServiceSpec};
 
+use crate::ClusterState;
 use crate::data::volumes::runs_once;
 use crate::services::Service;
 use crate::services::placement::{Assignment, Withheld};
-use crate::{ClusterState, Engine};
+use crate::transfers::Transfers;
 
 /// Whether an index exists on at most one node. Named nodes and `all` number the instances of each node from 0.
 pub(super) fn is_unique(spec: &ServiceSpec) -> bool {
@@ -22,11 +23,31 @@ pub(super) fn excludes(spec: &ServiceSpec, node: &NodeName) -> bool {
     places.iter().all(|place| !matches!(&place.node, Place::Node(name) if name == node))
 }
 
-impl Engine {
+impl Transfers {
+    /// The time under which this node must set a volume aside, if a transfer has replaced it.
+    pub(crate) fn makes_way(&self, cluster: &ClusterState, held: &HeldVolume) -> Option<Wall> {
+        if let Some(replaced) = cluster.replaced(&cluster.me, held) {
+            return Some(replaced.kept_as.unwrap_or(cluster.now.wall));
+        }
+        self.installing(cluster, &held.id.instance)?.displaced.contains(held).then_some(cluster.now.wall)
+    }
+
+    /// Withholds the instances that must not run on their volumes for now.
+    pub(crate) fn hold_for_volumes(&self, cluster: &ClusterState, name: &ServiceName, assignments: &mut [Assignment]) {
+        let Some(service) = cluster.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
+        for Assignment { index, node, withheld, .. } in assignments {
+            let Some(node) = node else { continue };
+            let hold = cluster.volume_hold(service, *index, node);
+            *withheld = hold.or(withheld.take()).or_else(|| self.lacks_start_permit(cluster, service, node));
+        }
+    }
+}
+
+impl ClusterState {
     /// The indices of a service that transfers have bound, with their nodes.
     pub(crate) fn transferred<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (u32, NodeKey)> {
         let all = self.transfers.of_service(&service.name);
-        all.filter_map(|(instance, custody)| Some((instance.index, self.cluster.bound_by(service, instance, custody)?)))
+        all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
     }
 
     /// The record of a volume that a transfer has left behind.
@@ -42,14 +63,6 @@ impl Engine {
         self.transfers.all.get(&deleted.id.instance).is_some_and(|custody| custody.replaced.iter().any(is_it))
     }
 
-    /// The time under which this node must set a volume aside, if a transfer has replaced it.
-    pub(crate) fn makes_way(&self, held: &HeldVolume) -> Option<Wall> {
-        if let Some(replaced) = self.replaced(&self.cluster.me, held) {
-            return Some(replaced.kept_as.unwrap_or(self.cluster.now.wall));
-        }
-        self.installing(&held.id.instance)?.displaced.contains(held).then_some(self.cluster.now.wall)
-    }
-
     /// Why an instance must not run on a node for now, as far as its volumes are the cause.
     pub(crate) fn volume_hold(&self, service: &Service, index: u32, node: &NodeKey) -> Option<Withheld> {
         let spec = &service.current.spec;
@@ -63,13 +76,13 @@ impl Engine {
                 && (is_unique(spec) || it.to == *node || it.from == Some(*node))
         };
         let latest = Some(&custody.latest).filter(concerns);
-        let switched = self.cluster.switched(service, custody).filter(concerns);
-        let mut both = latest.filter(|it| self.cluster.nodes.is_member(&it.to)).into_iter().chain(switched);
+        let switched = self.switched(service, custody).filter(concerns);
+        let mut both = latest.filter(|it| self.nodes.is_member(&it.to)).into_iter().chain(switched);
         if let Some(transfer) = both.find(|it| it.stage.holds_instance()) {
             return Some(Withheld::Transfer(transfer.kind));
         }
         let is_own = |(holder, held): (&NodeKey, &HeldVolume)| holder == node && held.id.instance == instance;
-        let home = switched.and(self.cluster.bound_by(service, &instance, custody));
+        let home = switched.and(self.bound_by(service, &instance, custody));
         if latest.is_some_and(|it| (it.stage, it.kind) == (Stage::Failed, Kind::Restore))
             && home != Some(*node)
             && !self.volumes_of(service).any(is_own)
@@ -80,8 +93,8 @@ impl Engine {
             (&held.id.instance, held.id.origin) == (&instance, service.current.revision.origin)
                 && self.replaced(node, held).is_some()
         };
-        let has_replaced = self.cluster.reports.volumes_on(node).iter().any(is_replaced);
-        match home.filter(|home| home != node).and_then(|home| self.cluster.name_of(&home)) {
+        let has_replaced = self.reports.volumes_on(node).iter().any(is_replaced);
+        match home.filter(|home| home != node).and_then(|home| self.name_of(&home)) {
             // If `nodes` names both, each has an instance of its own.
             Some(home) if is_unique(spec) || excludes(spec, home) || has_replaced => {
                 Some(Withheld::Moved(home.clone()))
@@ -90,24 +103,11 @@ impl Engine {
         }
     }
 
-    /// Withholds the instances that must not run on their volumes for now.
-    pub(crate) fn hold_for_volumes(&self, name: &ServiceName, assignments: &mut [Assignment]) {
-        let Some(service) = self.cluster.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
-        for Assignment { index, node, withheld, .. } in assignments {
-            let Some(node) = node else { continue };
-            let hold = self.volume_hold(service, *index, node);
-            *withheld = hold.or(withheld.take()).or_else(|| self.lacks_start_permit(service, node));
-        }
-    }
-
     /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.
     pub(crate) fn is_transferring(&self, instance: &InstanceId) -> bool {
-        let mut here =
-            self.cluster.reports.volumes_on(&self.cluster.me).iter().filter(|held| held.id.instance == *instance);
-        self.transfers
-            .open(instance)
-            .is_some_and(|open| open.stage.holds_instance() && self.cluster.nodes.is_member(&open.to))
-            || here.any(|held| self.replaced(&self.cluster.me, held).is_some())
+        let mut here = self.reports.volumes_on(&self.me).iter().filter(|held| held.id.instance == *instance);
+        self.transfers.open(instance).is_some_and(|open| open.stage.holds_instance() && self.nodes.is_member(&open.to))
+            || here.any(|held| self.replaced(&self.me, held).is_some())
     }
 
     /// The instances that a restore or move is bringing to a node.
@@ -124,18 +124,15 @@ impl Engine {
 
     /// Why a run of a schedule cannot start on this node.
     pub(crate) fn schedule_hold(&self, instance: &InstanceId) -> Option<Withheld> {
-        let service =
-            self.cluster.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
-        self.volume_hold(service, instance.index, &self.cluster.me)
+        let service = self.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
+        self.volume_hold(service, instance.index, &self.me)
     }
 
     /// Whether an instance of a service is on its way to this node, which then fetches its binary.
     pub(crate) fn is_arriving(&self, name: &ServiceName) -> bool {
-        self.transfers.of_service(name).any(|(_, custody)| custody.open().is_some_and(|it| it.to == self.cluster.me))
+        self.transfers.of_service(name).any(|(_, custody)| custody.open().is_some_and(|it| it.to == self.me))
     }
-}
 
-impl ClusterState {
     /// The last transfer that has switched the instance of this service to a node that is still a member.
     fn switched<'a>(&self, service: &Service, custody: &'a Custody) -> Option<&'a Transfer> {
         let applies = |it: &&Transfer| it.origin == service.current.revision.origin && self.nodes.is_member(&it.to);

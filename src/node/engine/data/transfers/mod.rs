@@ -15,7 +15,7 @@
 mod failover;
 mod holds;
 mod lost;
-mod requests;
+pub(crate) mod requests;
 mod sources;
 mod steps;
 #[cfg(test)]
@@ -34,7 +34,9 @@ use narun_ledger_core::generation::{GenerationCommand, Purpose};
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::run::Fence;
 
-use crate::Engine;
+use self::requests::start_requested;
+use crate::ClusterState;
+use crate::components::Component;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::snapshots::Source;
@@ -77,10 +79,15 @@ pub(crate) enum GenerationCall {
     Start(ServiceName, (Fence, u64)),
 }
 
-/// The transfers of all instances, and this node's part in them.
+/// The transfers of all instances.
+#[derive(Debug, Default)]
+pub(crate) struct TransferTable {
+    all: BTreeMap<InstanceId, Custody>,
+}
+
+/// This node's part in the transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    all: BTreeMap<InstanceId, Custody>,
     /// The instances for which this node may have a step to take.
     active: BTreeSet<InstanceId>,
     staging: BTreeMap<InstanceId, steps::Staging>,
@@ -90,13 +97,13 @@ pub(crate) struct Transfers {
     deadline: Option<Mono>,
 }
 
-impl Transfers {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.deadline
-    }
-
-    fn wake_at(&mut self, at: Mono) {
-        self.deadline = Some(self.deadline.map_or(at, |known| known.min(at)));
+impl TransferTable {
+    /// Reads an instance's document.
+    pub(crate) fn update(&mut self, instance: &InstanceId, document: Option<&narun_crdt::document::Content>) {
+        match document.and_then(Custody::read) {
+            Some(custody) => drop(self.all.insert(instance.clone(), custody)),
+            None => drop(self.all.remove(instance)),
+        }
     }
 
     fn of_service<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a InstanceId, &'a Custody)> {
@@ -123,67 +130,72 @@ impl Transfers {
     }
 }
 
-impl Engine {
-    /// Applies a change of an instance's document.
-    pub(crate) fn transfer_changed(&mut self, instance: InstanceId) {
-        match self.cluster.catalog.get(&DocKey::transfer(&instance)).and_then(|entry| Custody::read(entry.content())) {
-            Some(custody) => drop(self.transfers.all.insert(instance.clone(), custody)),
-            None => drop(self.transfers.all.remove(&instance)),
-        }
-        self.dirty.services.insert(instance.service.clone());
-        self.dirty.rows.insert(instance.service.clone());
-        self.transfers.active.insert(instance);
-        self.snapshots.look();
-    }
-
-    /// Reads the stored documents.
-    pub(crate) fn restore_transfers(&mut self) {
-        let instances: Vec<InstanceId> = self.cluster.catalog.iter().filter_map(|(key, _)| key.as_transfer()).collect();
-        instances.into_iter().for_each(|instance| self.transfer_changed(instance));
-    }
-
-    /// Takes the steps that are due. Returns true if services must be settled again.
-    pub(crate) fn settle_transfers(&mut self, out: &mut Out) -> bool {
-        self.transfers.deadline = None;
+impl Component for Transfers {
+    fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.deadline = None;
         // A node that has just started may not know that its transfer was superseded.
-        if self.cluster.caught_up && self.cluster.instances.is_known() {
-            for instance in std::mem::take(&mut self.transfers.active) {
-                self.advance_transfer(&instance, out);
+        if cluster.caught_up && cluster.instances.is_known() {
+            for instance in std::mem::take(&mut self.active) {
+                self.advance_transfer(cluster, &instance, out);
             }
-            self.settle_failovers(out);
+            if out.has_mutations() {
+                return;
+            }
+            self.settle_failovers(cluster, out);
         }
-        self.settle_start_permits(out);
-        !self.dirty.services.is_empty()
+        self.settle_start_permits(cluster, out);
     }
 
-    fn write_transfer(&mut self, instance: &InstanceId, news: Custody, out: &mut Out) {
-        let mut custody = self.transfers.all.get(instance).cloned().into_iter().fold(news, Custody::join);
-        custody.replaced.retain(|Replaced { node, volume, kept_as }| {
-            let is_kept =
-                || self.cluster.reports.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
-            let is_there = self.cluster.reports.volumes_on(node).contains(volume) || is_kept();
-            self.cluster.nodes.is_member(node) && (is_there || !self.cluster.is_up(node))
-        });
-        let key = DocKey::transfer(instance);
-        let (_, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), |_| custody.encode());
-        self.document_changed(&key, out);
-        self.spread_document(delta, out);
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.deadline
+    }
+}
+
+impl Transfers {
+    /// Schedules a look at an instance's transfer.
+    pub(crate) fn activate(&mut self, instance: InstanceId) {
+        self.active.insert(instance);
     }
 
-    fn call_generation(&mut self, call: GenerationCall, command: (InstanceId, u64, Purpose), out: &mut Out) {
-        let (instance, known, purpose) = command;
-        let command = Command::Generation(GenerationCommand { instance, known, purpose });
-        self.call(Call::Generation(call), Question::Propose(command), out);
+    fn wake_at(&mut self, at: Mono) {
+        self.deadline = Some(self.deadline.map_or(at, |known| known.min(at)));
     }
+}
 
-    pub(crate) fn generation_answered(&mut self, call: GenerationCall, answer: Answer, out: &mut Out) {
+impl Transfers {
+    pub(crate) fn generation_answered(
+        &mut self,
+        cluster: &ClusterState,
+        call: GenerationCall,
+        answer: Answer,
+        out: &mut Out,
+    ) {
         match call {
             GenerationCall::Issue(Some(id), instance, transfer) => {
-                let response = self.start_requested(&instance, *transfer, &answer, out);
+                let response = start_requested(cluster, &instance, *transfer, &answer, out);
                 out.reply(id, response);
             }
-            GenerationCall::Issue(None, instance, transfer) => self.start_failover(&instance, *transfer, &answer, out),
-            GenerationCall::Start(name, asked) => self.start_permit_answered(name, asked, &answer),
+            GenerationCall::Issue(None, instance, transfer) => {
+                self.start_failover(cluster, &instance, *transfer, &answer, out)
+            }
+            GenerationCall::Start(name, asked) => self.start_permit_answered(cluster, name, asked, &answer, out),
         }
     }
+}
+
+fn write_transfer(cluster: &ClusterState, instance: &InstanceId, news: Custody, out: &mut Out) {
+    let mut custody = cluster.transfers.all.get(instance).cloned().into_iter().fold(news, Custody::join);
+    custody.replaced.retain(|Replaced { node, volume, kept_as }| {
+        let is_kept = || cluster.reports.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
+        let is_there = cluster.reports.volumes_on(node).contains(volume) || is_kept();
+        cluster.nodes.is_member(node) && (is_there || !cluster.is_up(node))
+    });
+    let key = DocKey::transfer(instance);
+    out.put_document(&key, custody.encode());
+}
+
+fn call_generation(call: GenerationCall, command: (InstanceId, u64, Purpose), out: &mut Out) {
+    let (instance, known, purpose) = command;
+    let command = Command::Generation(GenerationCommand { instance, known, purpose });
+    out.call(Call::Generation(call), Question::Propose(command));
 }

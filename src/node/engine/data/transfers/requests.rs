@@ -14,8 +14,10 @@ use narun_ledger_core::question::Answer as LedgerAnswer;
 use narun_spec::{NamedPlace, Place, Placement, RunMode};
 
 use super::GenerationCall;
+use super::call_generation;
 use super::holds::{excludes, is_unique};
-use crate::Engine;
+use super::write_transfer;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
@@ -73,28 +75,157 @@ fn busy(instance: &InstanceId, what: &str) -> Refusal {
 /// An instance's node. A node that `nodes` names need not be a member.
 type Current = (Option<NodeKey>, Option<NodeName>);
 
-impl Engine {
-    /// Returns `None` if the response waits for the ledger.
-    pub(crate) fn transfer_request(&mut self, id: u64, request: TransferRequest, out: &mut Out) -> Option<Answer> {
-        let dry_run = request.is_reading();
-        let (planned, Places { instance, .. }) = match request {
-            TransferRequest::List => return Some(Ok(Response::Transfers(self.transfer_views()))),
-            TransferRequest::Authorize(_) => return Some(Ok(Response::Transfers(Vec::new()))),
-            TransferRequest::Cancel(instance) => return Some(self.cancel_transfer(&instance, out)),
-            TransferRequest::Move { places, .. } => (self.plan_move(&places), places),
-            TransferRequest::Restore { places, volume, snapshot, .. } => {
-                (self.plan_restore(&places, volume.as_ref(), snapshot), places)
-            }
-        };
-        let transfer = match planned {
-            Ok(transfer) if !dry_run => transfer,
-            planned => return Some(planned.map(|it| Response::Transfers(vec![self.transfer_view(&instance, &it)]))),
-        };
-        let command = (instance.clone(), transfer.generation - 1, Purpose::Raise);
-        self.call_generation(GenerationCall::Issue(Some(id), instance, Box::new(transfer)), command, out);
-        None
-    }
+/// Returns `None` if the response waits for the ledger.
+pub(crate) fn transfer_request(
+    cluster: &ClusterState,
+    id: u64,
+    request: TransferRequest,
+    out: &mut Out,
+) -> Option<Answer> {
+    let dry_run = request.is_reading();
+    let (planned, Places { instance, .. }) = match request {
+        TransferRequest::List => return Some(Ok(Response::Transfers(cluster.transfer_views()))),
+        TransferRequest::Authorize(_) => return Some(Ok(Response::Transfers(Vec::new()))),
+        TransferRequest::Cancel(instance) => return Some(cancel_transfer(cluster, &instance, out)),
+        TransferRequest::Move { places, .. } => (plan_move(cluster, &places, out), places),
+        TransferRequest::Restore { places, volume, snapshot, .. } => {
+            (plan_restore(cluster, &places, volume.as_ref(), snapshot, out), places)
+        }
+    };
+    let transfer = match planned {
+        Ok(transfer) if !dry_run => transfer,
+        planned => {
+            return Some(planned.map(|it| Response::Transfers(vec![cluster.transfer_view(&instance, &it)])));
+        }
+    };
+    let command = (instance.clone(), transfer.generation - 1, Purpose::Raise);
+    call_generation(GenerationCall::Issue(Some(id), instance, Box::new(transfer)), command, out);
+    None
+}
 
+/// Records a requested transfer once the ledger has responded.
+pub(super) fn start_requested(
+    cluster: &ClusterState,
+    instance: &InstanceId,
+    planned: Transfer,
+    answer: &LedgerAnswer,
+    out: &mut Out,
+) -> Answer {
+    let is_singleton = cluster.services.get(&instance.service).is_some_and(|it| it.current.spec.singleton);
+    let generation = match answer {
+        _ if cluster.transfers.generation(instance) >= planned.generation => {
+            return Err(busy(instance, "transfer"));
+        }
+        LedgerAnswer::Applied { reply: Reply::Generation(generation), .. } => *generation,
+        LedgerAnswer::Applied { reply: Reply::Refused(CommandError::Outdated), .. } => {
+            return Err(busy(instance, "transfer"));
+        }
+        _ if is_singleton => {
+            let text = format!("`{}` is a singleton, and the ledger is unavailable", instance.service);
+            return Err(Refusal::new(RefusalCode::Unavailable, text)
+                .hint("`narun status` shows its voters; see also `narun ledger recover`"));
+        }
+        // The lost node may have been the only voter. The catalog then picks one winner.
+        _ => planned.generation,
+    };
+    let transfer = Transfer { generation, ..planned };
+    let view = cluster.transfer_view(instance, &transfer);
+    write_transfer(cluster, instance, Custody::of(transfer), out);
+    Ok(Response::Transfers(vec![view]))
+}
+
+fn cancel_transfer(cluster: &ClusterState, instance: &InstanceId, out: &mut Out) -> Answer {
+    let latest = cluster.transfers.all.get(instance).map(|custody| custody.latest.clone());
+    match latest {
+        Some(latest) if latest.stage < Stage::Cancelled => {
+            let reason = latest.reason.clone().or_else(|| Some("a user has cancelled it".to_owned()));
+            let cancelled = Transfer { stage: Stage::Cancelled, reason, ..latest };
+            let view = cluster.transfer_view(instance, &cancelled);
+            write_transfer(cluster, instance, Custody::of(cancelled), out);
+            Ok(Response::Transfers(vec![view]))
+        }
+        Some(Transfer { stage: Stage::Switched, kind, to, .. }) => {
+            let to = cluster.shown(&to);
+            let text = format!("the {} has already switched `{instance}` to `{to}`", kind.word());
+            Err(Refusal::new(RefusalCode::Conflict, text)
+                .hint(format!("if that node is lost, `narun node remove {to}` returns to the previous volumes")))
+        }
+        _ => Ok(Response::Transfers(Vec::new())),
+    }
+}
+
+fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<Transfer, Refusal> {
+    let (id, instance) = (new_transfer_id(out), &places.instance);
+    let service = cluster.transferable(instance)?;
+    // `--node` is the destination, so it selects no instance.
+    let current = cluster.current_place(service, &Places { to: None, ..places.clone() })?;
+    let volumes =
+        cluster.volumes_of(service).filter(|(node, held)| (Some(**node), &held.id.instance) == (current.0, instance));
+    let of = |name: &VolumeName| Source { volume: name.clone(), snapshot: id, taken_from: name.clone() };
+    let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
+    let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("`{instance}` has no volumes to move"))
+            .hint("volumes are created when the instance first starts; see `narun volume list`"));
+    };
+    if !cluster.is_up(from) {
+        let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
+        return Err(Refusal::new(RefusalCode::Unavailable, text)
+            .hint(format!("`narun volume restore {instance}` starts from the newest snapshot instead")));
+    }
+    if places.to.as_ref() == Some(name) {
+        return Err(Refusal::new(RefusalCode::Conflict, format!("`{instance}` is already on `{name}`")));
+    }
+    let to = cluster.other_node(service, places, &current, &[])?;
+    Ok(cluster.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
+}
+
+fn plan_restore(
+    cluster: &ClusterState,
+    places: &Places,
+    volume: Option<&VolumeName>,
+    snapshot: Option<SnapshotId>,
+    out: &mut Out,
+) -> Result<Transfer, Refusal> {
+    let (id, instance) = (new_transfer_id(out), &places.instance);
+    let service = cluster.transferable(instance)?;
+    let current = cluster.current_place(service, places)?;
+    let volumes = service.current.spec.volumes.iter().map(|volume| &volume.name);
+    let volumes: Vec<&VolumeName> = volumes.filter(|name| volume.is_none_or(|volume| volume == *name)).collect();
+    if let Some(volume) = volume.filter(|_| volumes.is_empty()) {
+        return Err(Refusal::new(RefusalCode::NotFound, format!("`{}` has no volume `{volume}`", service.name)));
+    }
+    let mut sources = match snapshot {
+        Some(snapshot) => cluster.sources_in(service, snapshot, &volumes)?,
+        None => cluster.default_sources(service, instance, current.0)?,
+    };
+    sources.retain(|source| volumes.contains(&&source.volume));
+    if sources.is_empty() {
+        let text = format!("`{instance}` has no snapshot that can be read");
+        return Err(Refusal::new(RefusalCode::NotFound, text)
+            .hint("`narun volume snapshots` lists the snapshots of all services; `--snapshot ID` selects one"));
+    }
+    let alive = current.0.filter(|from| cluster.is_up(from));
+    let to = match alive {
+        Some(from) if places.to.is_none() || places.to == current.1 => from,
+        _ => cluster.other_node(service, places, &current, &sources)?,
+    };
+    let mut left = cluster.volumes_of(service).filter(|(node, held)| {
+        let is_filled = sources.iter().any(|source| source.volume == held.id.name);
+        (Some(**node), &held.id.instance) == (alive, instance) && **node != to && !is_filled
+    });
+    if let Some((_, held)) = left.next() {
+        let text = format!("the volume `{}` would stay behind: this restore has no snapshot of it", held.id);
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint(format!("restore without `--node`, then run `narun volume move {instance}`")));
+    }
+    Ok(cluster.new_transfer(service, instance, (id, Kind::Restore), (current, to), sources))
+}
+
+pub(super) fn new_transfer_id(out: &mut Out) -> SnapshotId {
+    SnapshotId(out.rng.random())
+}
+
+impl ClusterState {
     /// The services whose data a request reads or replaces.
     pub(crate) fn services_of_transfer(&self, request: &TransferRequest) -> BTreeSet<ServiceName> {
         let (instance, snapshot) = match request {
@@ -108,59 +239,10 @@ impl Engine {
         instance.into_iter().chain(sources).map(|instance| instance.service.clone()).collect()
     }
 
-    /// Records a requested transfer once the ledger has responded.
-    pub(super) fn start_requested(
-        &mut self,
-        instance: &InstanceId,
-        planned: Transfer,
-        answer: &LedgerAnswer,
-        out: &mut Out,
-    ) -> Answer {
-        let is_singleton = self.cluster.services.get(&instance.service).is_some_and(|it| it.current.spec.singleton);
-        let generation = match answer {
-            _ if self.transfers.generation(instance) >= planned.generation => return Err(busy(instance, "transfer")),
-            LedgerAnswer::Applied { reply: Reply::Generation(generation), .. } => *generation,
-            LedgerAnswer::Applied { reply: Reply::Refused(CommandError::Outdated), .. } => {
-                return Err(busy(instance, "transfer"));
-            }
-            _ if is_singleton => {
-                let text = format!("`{}` is a singleton, and the ledger is unavailable", instance.service);
-                return Err(Refusal::new(RefusalCode::Unavailable, text)
-                    .hint("`narun status` shows its voters; see also `narun ledger recover`"));
-            }
-            // The lost node may have been the only voter. The catalog then picks one winner.
-            _ => planned.generation,
-        };
-        let transfer = Transfer { generation, ..planned };
-        let view = self.transfer_view(instance, &transfer);
-        self.write_transfer(instance, Custody::of(transfer), out);
-        Ok(Response::Transfers(vec![view]))
-    }
-
-    fn cancel_transfer(&mut self, instance: &InstanceId, out: &mut Out) -> Answer {
-        let latest = self.transfers.all.get(instance).map(|custody| custody.latest.clone());
-        match latest {
-            Some(latest) if latest.stage < Stage::Cancelled => {
-                let reason = latest.reason.clone().or_else(|| Some("a user has cancelled it".to_owned()));
-                let cancelled = Transfer { stage: Stage::Cancelled, reason, ..latest };
-                let view = self.transfer_view(instance, &cancelled);
-                self.write_transfer(instance, Custody::of(cancelled), out);
-                Ok(Response::Transfers(vec![view]))
-            }
-            Some(Transfer { stage: Stage::Switched, kind, to, .. }) => {
-                let to = self.cluster.shown(&to);
-                let text = format!("the {} has already switched `{instance}` to `{to}`", kind.word());
-                Err(Refusal::new(RefusalCode::Conflict, text)
-                    .hint(format!("if that node is lost, `narun node remove {to}` returns to the previous volumes")))
-            }
-            _ => Ok(Response::Transfers(Vec::new())),
-        }
-    }
-
     /// The service of an instance for which a transfer can start.
     fn transferable(&self, instance: &InstanceId) -> Result<&Service, Refusal> {
-        self.cluster.all_know("restores and moves of volumes", Feature::Snapshots)?;
-        let service = self.cluster.existing(&instance.service)?;
+        self.all_know("restores and moves of volumes", Feature::Snapshots)?;
+        let service = self.existing(&instance.service)?;
         let spec = &service.current.spec;
         if !spec.has_volumes() {
             return Err(invalid(format!("`{}` has no volumes", service.name)));
@@ -175,7 +257,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, text));
         }
         // Another transfer can take over from a node that is lost, or that cannot put the volumes in place.
-        let is_advancing = |open: &&Transfer| self.cluster.is_up(&open.to) && open.reason.is_none();
+        let is_advancing = |open: &&Transfer| self.is_up(&open.to) && open.reason.is_none();
         match self.transfers.open(instance).filter(is_advancing) {
             Some(open) => Err(busy(instance, open.kind.word())),
             None => Ok(service),
@@ -191,10 +273,10 @@ impl Engine {
 
     fn current_place(&self, service: &Service, Places { instance, from, to }: &Places) -> Result<Current, Refusal> {
         let spec = &service.current.spec;
-        let by_name = |name: &NodeName| (self.cluster.nodes.by_name(name).map(|member| member.key), Some(name.clone()));
+        let by_name = |name: &NodeName| (self.nodes.by_name(name).map(|member| member.key), Some(name.clone()));
         if let Some(name) = from {
             let is_named = matches!(spec.placement, Placement::Named(_)) && !excludes(spec, name);
-            return if is_named { Ok(by_name(name)) } else { self.cluster.member(name).map(|_| by_name(name)) };
+            return if is_named { Ok(by_name(name)) } else { self.member(name).map(|_| by_name(name)) };
         }
         let mut holders = self.holders_of(service, instance.index);
         match &spec.placement {
@@ -204,7 +286,7 @@ impl Engine {
                 }
             }
             Placement::Cluster { .. } if holders.len() > 1 && service.is_spread() => {
-                let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
+                let assignments = self.assignments.get(&service.name).into_iter().flatten();
                 holders = assignments.filter(|it| it.index == instance.index).filter_map(|it| it.node).collect();
             }
             _ => {}
@@ -212,7 +294,7 @@ impl Engine {
         match to {
             Some(to) if !is_unique(spec) && !excludes(spec, to) => Ok(by_name(to)),
             _ if holders.len() == 1 || (holders.is_empty() && is_unique(spec)) => {
-                Ok((holders.first().copied(), holders.first().and_then(|node| self.cluster.name_of(node)).cloned()))
+                Ok((holders.first().copied(), holders.first().and_then(|node| self.name_of(node)).cloned()))
             }
             _ => Err(invalid(format!("several nodes can have an instance `{instance}`"))
                 .hint("`--from NODE` selects one of them")),
@@ -238,7 +320,7 @@ impl Engine {
                     .hint("`--node NAME` reports what a node lacks")
             });
         };
-        let node = self.cluster.member(name)?.key;
+        let node = self.member(name)?.key;
         let why = match !is_unique(spec) && !excludes(spec, name) {
             true => Some("it has an instance of its own".to_owned()),
             false if from_name.as_ref().is_none_or(|from| excludes(spec, from)) && excludes(spec, name) => {
@@ -250,76 +332,6 @@ impl Engine {
             Some(why) => Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` cannot run `{instance}`: {why}"))),
             None => Ok(node),
         }
-    }
-
-    fn plan_move(&mut self, places: &Places) -> Result<Transfer, Refusal> {
-        let (id, instance) = (self.new_transfer_id(), &places.instance);
-        let service = self.transferable(instance)?;
-        // `--node` is the destination, so it selects no instance.
-        let current = self.current_place(service, &Places { to: None, ..places.clone() })?;
-        let volumes =
-            self.volumes_of(service).filter(|(node, held)| (Some(**node), &held.id.instance) == (current.0, instance));
-        let of = |name: &VolumeName| Source { volume: name.clone(), snapshot: id, taken_from: name.clone() };
-        let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
-        let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("`{instance}` has no volumes to move"))
-                .hint("volumes are created when the instance first starts; see `narun volume list`"));
-        };
-        if !self.cluster.is_up(from) {
-            let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
-            return Err(Refusal::new(RefusalCode::Unavailable, text)
-                .hint(format!("`narun volume restore {instance}` starts from the newest snapshot instead")));
-        }
-        if places.to.as_ref() == Some(name) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{instance}` is already on `{name}`")));
-        }
-        let to = self.other_node(service, places, &current, &[])?;
-        Ok(self.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
-    }
-
-    fn plan_restore(
-        &mut self,
-        places: &Places,
-        volume: Option<&VolumeName>,
-        snapshot: Option<SnapshotId>,
-    ) -> Result<Transfer, Refusal> {
-        let (id, instance) = (self.new_transfer_id(), &places.instance);
-        let service = self.transferable(instance)?;
-        let current = self.current_place(service, places)?;
-        let volumes = service.current.spec.volumes.iter().map(|volume| &volume.name);
-        let volumes: Vec<&VolumeName> = volumes.filter(|name| volume.is_none_or(|volume| volume == *name)).collect();
-        if let Some(volume) = volume.filter(|_| volumes.is_empty()) {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("`{}` has no volume `{volume}`", service.name)));
-        }
-        let mut sources = match snapshot {
-            Some(snapshot) => self.sources_in(service, snapshot, &volumes)?,
-            None => self.default_sources(service, instance, current.0)?,
-        };
-        sources.retain(|source| volumes.contains(&&source.volume));
-        if sources.is_empty() {
-            let text = format!("`{instance}` has no snapshot that can be read");
-            return Err(Refusal::new(RefusalCode::NotFound, text)
-                .hint("`narun volume snapshots` lists the snapshots of all services; `--snapshot ID` selects one"));
-        }
-        let alive = current.0.filter(|from| self.cluster.is_up(from));
-        let to = match alive {
-            Some(from) if places.to.is_none() || places.to == current.1 => from,
-            _ => self.other_node(service, places, &current, &sources)?,
-        };
-        let mut left = self.volumes_of(service).filter(|(node, held)| {
-            let is_filled = sources.iter().any(|source| source.volume == held.id.name);
-            (Some(**node), &held.id.instance) == (alive, instance) && **node != to && !is_filled
-        });
-        if let Some((_, held)) = left.next() {
-            let text = format!("the volume `{}` would stay behind: this restore has no snapshot of it", held.id);
-            return Err(Refusal::new(RefusalCode::Conflict, text)
-                .hint(format!("restore without `--node`, then run `narun volume move {instance}`")));
-        }
-        Ok(self.new_transfer(service, instance, (id, Kind::Restore), (current, to), sources))
-    }
-
-    pub(super) fn new_transfer_id(&mut self) -> SnapshotId {
-        SnapshotId(self.rng.random())
     }
 
     /// A transfer with the next generation that the catalog allows.
@@ -341,7 +353,7 @@ impl Engine {
             from,
             from_name,
             to,
-            started: self.cluster.now.wall,
+            started: self.now.wall,
             sources,
             boot: 0,
             displaced: Vec::new(),

@@ -10,14 +10,14 @@ use narun_crdt::transfer::{Kind, Source, Stage, Transfer};
 use narun_spec::{Placement, Volume};
 
 use super::holds::{excludes, is_unique};
-use crate::Engine;
+use crate::ClusterState;
 use crate::services::{Service, placement};
 
 fn source(volume: &VolumeName, snapshot: &Snapshot) -> Source {
     Source { volume: volume.clone(), snapshot: snapshot.id, taken_from: snapshot.volume.name.clone() }
 }
 
-impl Engine {
+impl ClusterState {
     pub(super) fn snapshot_of(&self, source: &Source) -> Option<&Arc<Snapshot>> {
         self.snapshots.with_id(source.snapshot).find(|snapshot| snapshot.volume.name == source.taken_from)
     }
@@ -50,12 +50,7 @@ impl Engine {
         let has_volumes = !self.holders_of(service, instance.index).is_empty();
         let is_of_instance = |snapshot: &Snapshot| match last {
             // It was adopted from another cluster.
-            _ if has_volumes
-                && !self.cluster.nodes.is_member(&snapshot.node)
-                && !self.cluster.is_gone(&snapshot.node) =>
-            {
-                false
-            }
+            _ if has_volumes && !self.nodes.is_member(&snapshot.node) && !self.is_gone(&snapshot.node) => false,
             // A node that was cut off may have continued with its own data.
             Some(last) if from == Some(last.to) && last.from != from && last.from == Some(snapshot.node) => {
                 snapshot.at <= last.started
@@ -71,7 +66,7 @@ impl Engine {
                 .collect()
         };
         let schedule = |volume: &Volume| volume.backup.as_ref().and_then(|backup| backup.schedule.clone());
-        let is_lost = from.is_none_or(|from| !self.cluster.is_up(&from));
+        let is_lost = from.is_none_or(|from| !self.is_up(&from));
         let newest = |volume: &Volume| {
             // Volumes with one schedule belong together, like a database and its log.
             let peers = spec.volumes.iter().filter(|other| schedule(other) == schedule(volume));
@@ -134,15 +129,14 @@ impl Engine {
         let snapshots = sources.iter().filter_map(|source| self.snapshot_of(source));
         let holders: Vec<NodeKey> = snapshots.flat_map(|snapshot| self.snapshot_source(snapshot).holders).collect();
         let departing = self.departing();
-        let members = self.cluster.nodes.members().values().filter(|member| {
+        let members = self.nodes.members().values().filter(|member| {
             Some(member.key) != from
                 && !departing.contains(&member.key)
                 && (is_unique(spec) || excludes(spec, &member.name))
                 && self.why_cannot_take(service, &member.key).is_none()
         });
         let rank = |member: &narun_crdt::admission::Admission| {
-            let instances =
-                self.cluster.reports.report(&service.name, &member.key).map_or(0, |report| report.instances.len());
+            let instances = self.reports.report(&service.name, &member.key).map_or(0, |report| report.instances.len());
             let score = Reverse(placement::score(&service.name, index, &member.key));
             (excludes(spec, &member.name), instances, !holders.contains(&member.key), score, member.key)
         };

@@ -6,18 +6,21 @@ use std::time::Duration;
 use narun_core::ids::{InstanceId, NodeKey, VolumeId};
 use narun_core::time::Mono;
 use narun_crdt::roster::HeldVolume;
-use narun_crdt::snapshot::{Cause, SnapshotId, State};
+use narun_crdt::snapshot::{Cause, Order, SnapshotId, State};
 use narun_crdt::transfer::{Custody, Kind, Replaced, Source, Stage, Transfer};
 use narun_spec::backup::Consistency;
 use narun_spec::{Place, Placement};
 
 use super::holds::excludes;
+use super::write_transfer;
 use super::{Staged, StagedVolume, StagingTask};
+use crate::ClusterState;
 use crate::effect::{Effect, VolumeChange};
+use crate::mutation::Mutation;
 use crate::out::Out;
 use crate::requests::Draft;
+use crate::transfers::Transfers;
 use crate::view::NodeStatus;
-use crate::{ClusterState, Engine};
 
 /// The cause recorded in the revision that changes `nodes` after a transfer.
 pub(crate) const MOVE: &str = "move";
@@ -61,81 +64,85 @@ enum Progress {
 /// `Ok(None)` means that there is nothing to record yet.
 type Step = Result<Option<Transfer>, String>;
 
-impl Engine {
-    pub(super) fn advance_transfer(&mut self, instance: &InstanceId, out: &mut Out) {
-        // Each step records a later stage, so this ends.
-        while let Some(open) = self.own_transfer(instance).cloned() {
-            let next = match self.step(instance, &open, out) {
-                Ok(Some(next)) => next,
-                Ok(None) => break,
-                Err(mut error) => {
-                    error.truncate(error.floor_char_boundary(REASON_LEN_MAX));
-                    if open.stage == Stage::Switched && open.reason.is_some() {
-                        break;
-                    }
-                    Transfer { stage: open.stage.max(Stage::Failed), reason: Some(error), ..open.clone() }
-                }
-            };
-            let replaced = if next.stage == Stage::Done { self.left_behind(instance, &next) } else { BTreeSet::new() };
-            self.write_transfer(instance, Custody { replaced, ..Custody::of(next.clone()) }, out);
+impl Transfers {
+    pub(super) fn advance_transfer(&mut self, cluster: &ClusterState, instance: &InstanceId, out: &mut Out) {
+        if let Some(next) = self.next_stage(cluster, instance, out) {
+            let replaced =
+                if next.stage == Stage::Done { cluster.left_behind(instance, &next) } else { BTreeSet::new() };
+            write_transfer(cluster, instance, Custody { replaced, ..Custody::of(next.clone()) }, out);
             if next.stage == Stage::Done {
-                self.follow_with_nodes(instance, &next, out);
+                follow_with_nodes(cluster, instance, &next, out);
             }
+            // The change of the document activates the instance again.
+            return;
         }
-        let open = self.own_transfer(instance).map(|open| open.id);
-        if self.transfers.staging.get(instance).is_some_and(|staging| Some(staging.transfer) != open) {
-            self.transfers.staging.remove(instance);
+        let open = cluster.own_transfer(instance).map(|open| open.id);
+        if self.staging.get(instance).is_some_and(|staging| Some(staging.transfer) != open) {
+            self.staging.remove(instance);
             out.act(Effect::Stage(StagingTask { id: 0, instance: instance.clone(), volumes: Vec::new() }));
         }
         match open {
-            Some(_) => drop(self.transfers.active.insert(instance.clone())),
-            None => self.release_if_deleted(instance, out),
+            Some(_) => drop(self.active.insert(instance.clone())),
+            None => self.release_if_deleted(cluster, instance, out),
         }
     }
 
-    /// The open transfer in which this node has a part.
-    fn own_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
-        self.transfers.open(instance).filter(|it| it.to == self.cluster.me || it.from == Some(self.cluster.me))
+    /// Takes this node's step in an open transfer, and returns what to record.
+    fn next_stage(&mut self, cluster: &ClusterState, instance: &InstanceId, out: &mut Out) -> Option<Transfer> {
+        let open = cluster.own_transfer(instance)?;
+        self.step(cluster, instance, open, out).unwrap_or_else(|mut error| {
+            error.truncate(error.floor_char_boundary(REASON_LEN_MAX));
+            let is_recorded = open.stage == Stage::Switched && open.reason.is_some();
+            (!is_recorded).then(|| Transfer {
+                stage: open.stage.max(Stage::Failed),
+                reason: Some(error),
+                ..open.clone()
+            })
+        })
     }
 
     /// The transfer whose volumes this node must put in place, and has staged.
-    pub(super) fn installing(&self, instance: &InstanceId) -> Option<&Transfer> {
-        let open = self.own_transfer(instance).filter(|it| it.stage == Stage::Switched && it.to == self.cluster.me)?;
-        let staging = self.transfers.staging.get(instance)?;
+    pub(super) fn installing<'a>(&self, cluster: &'a ClusterState, instance: &InstanceId) -> Option<&'a Transfer> {
+        let open = cluster.own_transfer(instance).filter(|it| it.stage == Stage::Switched && it.to == cluster.me)?;
+        let staging = self.staging.get(instance)?;
         let is_staged = staging.transfer == open.id && staging.sources == open.sources;
         (is_staged && matches!(staging.progress, Progress::Complete(_))).then_some(open)
     }
 
     /// The staged volumes whose places are free.
-    pub(crate) fn installations(&self) -> impl Iterator<Item = (VolumeId, VolumeChange)> {
-        let open = self.transfers.staging.keys().filter_map(|instance| Some((instance, self.installing(instance)?)));
+    pub(crate) fn installations(&self, cluster: &ClusterState) -> impl Iterator<Item = (VolumeId, VolumeChange)> {
+        let open = self.staging.keys().filter_map(|instance| Some((instance, self.installing(cluster, instance)?)));
         let ids = open.flat_map(|(instance, open)| ids(instance, open));
-        let free = ids.filter(|id| self.cluster.reports.volumes_on(&self.cluster.me).iter().all(|held| held.id != *id));
+        let free = ids.filter(|id| cluster.reports.volumes_on(&cluster.me).iter().all(|held| held.id != *id));
         free.map(|id| (id, VolumeChange::Install))
     }
 
     /// Schedules a look at the transfers of instances whose volumes on this node have disappeared.
-    pub(crate) fn volumes_vanished(&mut self, instances: Vec<InstanceId>) {
-        self.transfers.active.extend(instances.into_iter().filter(|it| self.transfers.all.contains_key(it)));
+    pub(crate) fn volumes_vanished(&mut self, cluster: &ClusterState, instances: Vec<InstanceId>) {
+        self.active.extend(instances.into_iter().filter(|it| cluster.transfers.all.contains_key(it)));
     }
 
-    fn step(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Step {
+    fn step(&mut self, cluster: &ClusterState, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Step {
         let next = |stage| Transfer { stage, ..open.clone() };
-        let (is_source, is_destination) = (open.from == Some(self.cluster.me), open.to == self.cluster.me);
+        let (is_source, is_destination) = (open.from == Some(cluster.me), open.to == cluster.me);
         if open.stage < Stage::Switched {
-            self.check_transfer(instance, open)?;
-            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && self.cluster.is_up(from)) {
-                let reason = Some(format!("`{}` has returned", self.cluster.shown(&from)));
+            cluster.check_transfer(instance, open)?;
+            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && cluster.is_up(from)) {
+                let reason = Some(format!("`{}` has returned", cluster.shown(&from)));
                 return Ok(Some(Transfer { reason, ..next(Stage::Cancelled) }));
             }
         }
-        let is_idle = !self.cluster.instances.is_active(&instance.service, instance.index)
-            && !self.cluster.runs.has_attempts(&instance.service)
-            && self.volumes.is_current();
+        let is_idle = !cluster.instances.is_active(&instance.service, instance.index)
+            && !cluster.runs.has_attempts(&instance.service)
+            && cluster.volumes.is_current();
         let [first, last] = open.passes();
         Ok(match open.stage {
-            Stage::Copying if is_source => self.has_taken(instance, open, first)?.then(|| next(Stage::Preloading)),
-            Stage::Preloading if is_destination => self.has_staged(instance, open, out)?.then(|| next(Stage::Stopping)),
+            Stage::Copying if is_source => {
+                self.has_taken(cluster, instance, open, first, out)?.then(|| next(Stage::Preloading))
+            }
+            Stage::Preloading if is_destination => {
+                self.has_staged(cluster, instance, open, out)?.then(|| next(Stage::Stopping))
+            }
             Stage::Stopping if is_source && is_idle => {
                 // A deploy may have added a volume since the first pass.
                 let of = |held: HeldVolume| Source {
@@ -143,27 +150,28 @@ impl Engine {
                     volume: held.id.name,
                     snapshot: last,
                 };
-                let service = self.cluster.services.get(&instance.service).into_iter();
-                let here = service.flat_map(|service| self.volumes_of(service));
-                let here = here.filter(|(node, held)| **node == self.cluster.me && held.id.instance == *instance);
+                let service = cluster.services.get(&instance.service).into_iter();
+                let here = service.flat_map(|service| cluster.volumes_of(service));
+                let here = here.filter(|(node, held)| **node == cluster.me && held.id.instance == *instance);
                 let sources = here.map(|(_, held)| of(held.clone())).collect();
-                let loading = Transfer { sources, boot: self.cluster.boot, ..next(Stage::Loading) };
-                self.has_taken(instance, &loading, last)?.then_some(loading)
+                let loading = Transfer { sources, boot: cluster.boot, ..next(Stage::Loading) };
+                self.has_taken(cluster, instance, &loading, last, out)?.then_some(loading)
             }
-            Stage::Loading if is_destination => (self.has_staged(instance, open, out)? && is_idle).then(|| {
-                let mut displaced = self.cluster.held_on(&self.cluster.me, instance, open.origin);
-                displaced.retain(|held| !is_source || ids(instance, open).any(|id| id == held.id));
-                Transfer { displaced, ..next(Stage::Loaded) }
-            }),
-            Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == self.cluster.boot {
+            Stage::Loading if is_destination => {
+                (self.has_staged(cluster, instance, open, out)? && is_idle).then(|| {
+                    let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
+                    displaced.retain(|held| !is_source || ids(instance, open).any(|id| id == held.id));
+                    Transfer { displaced, ..next(Stage::Loaded) }
+                })
+            }
+            Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == cluster.boot {
                 true => Some(next(Stage::Switched)),
                 // The instance may have run since the snapshot, after a failure that was not stored.
-                false => return Err(format!("`{}` has restarted", self.cluster.config.name)),
+                false => return Err(format!("`{}` has restarted", cluster.config.name)),
             },
             Stage::Loaded if open.kind != Kind::Move && is_destination => {
                 let runs = |from: &NodeKey| {
-                    let report =
-                        self.cluster.reports.report(&instance.service, from).filter(|_| !self.cluster.is_lost(from));
+                    let report = cluster.reports.report(&instance.service, from).filter(|_| !cluster.is_lost(from));
                     report.is_some_and(|it| {
                         it.instances.iter().any(|one| one.index == instance.index && one.pid.is_some())
                     })
@@ -171,12 +179,12 @@ impl Engine {
                 (!open.from.as_ref().is_some_and(runs)).then(|| next(Stage::Switched))
             }
             Stage::Switched if is_destination => {
-                let here = self.cluster.held_on(&self.cluster.me, instance, open.origin);
-                let is_installed = self.volumes.is_current()
+                let here = cluster.held_on(&cluster.me, instance, open.origin);
+                let is_installed = cluster.volumes.is_current()
                     && here.iter().all(|held| !open.displaced.contains(held))
                     && ids(instance, open).all(|id| here.iter().any(|held| held.id == id));
                 if !is_installed {
-                    self.has_staged(instance, open, out)?;
+                    self.has_staged(cluster, instance, open, out)?;
                 }
                 is_installed.then(|| Transfer { reason: None, ..next(Stage::Done) })
             }
@@ -184,42 +192,43 @@ impl Engine {
         })
     }
 
-    /// Fails if a transfer has lost its purpose or a node that it needs.
-    fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), String> {
-        let service =
-            self.cluster.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
-        let service = service.ok_or("the service was deleted")?;
-        let needed = [Some(open.to), open.from.filter(|_| open.kind == Kind::Move)];
-        if let Some(lost) = needed.iter().flatten().find(|node| self.cluster.is_lost(node)) {
-            return Err(format!("`{}` is down", self.cluster.shown(lost)));
-        }
-        let is_held = || self.holders_of(service, instance.index).contains(&self.cluster.me);
-        match open.kind == Kind::Move && open.from == Some(self.cluster.me) && !is_held() {
-            true => Err(format!("`{}` no longer has the current volumes", self.cluster.config.name)),
-            false => Ok(()),
-        }
-    }
-
     /// Takes a snapshot for a move. Returns true once the destination has it.
-    fn has_taken(&mut self, instance: &InstanceId, open: &Transfer, id: SnapshotId) -> Result<bool, String> {
-        self.transfers.wake_at(self.cluster.now.mono + LOOK_EVERY);
-        match self.snapshot_state(&self.cluster.me, id) {
+    fn has_taken(
+        &mut self,
+        cluster: &ClusterState,
+        instance: &InstanceId,
+        open: &Transfer,
+        id: SnapshotId,
+        out: &mut Out,
+    ) -> Result<bool, String> {
+        self.wake_at(cluster.now.mono + LOOK_EVERY);
+        match cluster.snapshot_state(&cluster.me, id) {
             Some(State::Complete) => Ok(true),
             Some(State::Failed(error)) => Err(error.clone()),
             Some(_) => Ok(false),
-            None if self.snapshots.with_id(id).count() == open.sources.len() => Ok(true),
+            None if cluster.snapshots.with_id(id).count() == open.sources.len() => Ok(true),
             None => {
-                self.take_snapshot(id, ids(instance, open).collect(), Cause::Move(open.to), Consistency::None);
+                let (volumes, cause) = (ids(instance, open).collect(), Cause::Move(open.to));
+                let consistency = Some(Consistency::None.word().to_owned());
+                let order =
+                    Order { id, volumes, to: Vec::new(), consistency, at: cluster.now.wall, cause, is_full: false };
+                out.mutate(Mutation::TakeSnapshot(Box::new(order)));
                 Ok(false)
             }
         }
     }
 
     /// Unpacks a transfer's snapshots. Returns true once that has finished.
-    fn has_staged(&mut self, instance: &InstanceId, open: &Transfer, out: &mut Out) -> Result<bool, String> {
-        let now = self.cluster.now.mono;
+    fn has_staged(
+        &mut self,
+        cluster: &ClusterState,
+        instance: &InstanceId,
+        open: &Transfer,
+        out: &mut Out,
+    ) -> Result<bool, String> {
+        let now = cluster.now.mono;
         let waiting = |over| Progress::Waiting { until: now + KNOWN_WITHIN, over };
-        let before = self.transfers.staging.remove(instance).filter(|staging| staging.transfer == open.id);
+        let before = self.staging.remove(instance).filter(|staging| staging.transfer == open.id);
         let mut progress = match before.map(|staging| (staging.sources == open.sources, staging.progress)) {
             Some((true, Progress::Failed { retry_at, .. })) if retry_at <= now => waiting(Vec::new()),
             Some((true, progress)) => progress,
@@ -228,14 +237,15 @@ impl Engine {
         };
         if let Progress::Waiting { until, over } = &progress {
             let volume = |(id, source): (VolumeId, &Source)| {
-                let snapshot = self.snapshot_of(source).filter(|it| self.is_readable(it)).ok_or(source.snapshot)?;
+                let snapshot =
+                    cluster.snapshot_of(source).filter(|it| cluster.is_readable(it)).ok_or(source.snapshot)?;
                 let over = over.iter().find(|it| it.id == id).map(|it| it.source.clone());
-                Ok(StagedVolume { id, source: self.snapshot_source(snapshot), over })
+                Ok(StagedVolume { id, source: cluster.snapshot_source(snapshot), over })
             };
             match ids(instance, open).zip(&open.sources).map(volume).collect::<Result<Vec<_>, SnapshotId>>() {
                 Ok(volumes) => {
-                    self.transfers.tasks += 1;
-                    let id = self.transfers.tasks;
+                    self.tasks += 1;
+                    let id = self.tasks;
                     out.act(Effect::Stage(StagingTask { id, instance: instance.clone(), volumes: volumes.clone() }));
                     progress = Progress::Running(id, volumes);
                 }
@@ -243,28 +253,28 @@ impl Engine {
                     let error = format!("no node that has the snapshot `{id}` is up");
                     progress = Progress::Failed { error, retry_at: now + RETRY_AFTER };
                 }
-                Err(_) => self.transfers.wake_at(*until),
+                Err(_) => self.wake_at(*until),
             }
         }
         let result = match &progress {
             Progress::Failed { error, retry_at } => {
-                self.transfers.wake_at(*retry_at);
+                self.wake_at(*retry_at);
                 Err(error.clone())
             }
             progress => Ok(matches!(progress, Progress::Complete(_))),
         };
         let staging = Staging { transfer: open.id, sources: open.sources.clone(), progress };
-        self.transfers.staging.insert(instance.clone(), staging);
+        self.staging.insert(instance.clone(), staging);
         result
     }
 
-    pub(crate) fn apply_staged(&mut self, Staged { id, error }: Staged) {
-        for Staging { progress, .. } in self.transfers.staging.values_mut() {
+    pub(crate) fn apply_staged(&mut self, cluster: &ClusterState, Staged { id, error }: Staged) {
+        for Staging { progress, .. } in self.staging.values_mut() {
             if let Progress::Running(task, volumes) = progress
                 && *task == id
             {
                 *progress = match error {
-                    Some(error) => Progress::Failed { error, retry_at: self.cluster.now.mono + RETRY_AFTER },
+                    Some(error) => Progress::Failed { error, retry_at: cluster.now.mono + RETRY_AFTER },
                     None => Progress::Complete(std::mem::take(volumes)),
                 };
                 return;
@@ -272,48 +282,65 @@ impl Engine {
         }
     }
 
-    /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay.
-    fn left_behind(&self, instance: &InstanceId, done: &Transfer) -> BTreeSet<Replaced> {
-        let Some((from, service)) =
-            done.from.filter(|from| *from != done.to).zip(self.cluster.services.get(&instance.service))
-        else {
-            return BTreeSet::new();
-        };
-        let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.cluster.is_up(&from));
-        let kept_as = is_newer.then_some(self.cluster.now.wall);
-        let volumes = self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance == *instance);
-        volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
-    }
-
-    /// Replaces the source with this node in the service's `nodes`.
-    fn follow_with_nodes(&mut self, instance: &InstanceId, done: &Transfer, out: &mut Out) {
-        let service =
-            self.cluster.services.get(&instance.service).filter(|it| it.current.revision.origin == done.origin);
-        let Some(service) = service.filter(|it| excludes(&it.current.spec, &self.cluster.config.name)) else { return };
-        let mut spec = (*service.current.spec).clone();
-        let (Placement::Named(places), Some(from)) = (&mut spec.placement, &done.from_name) else { return };
-        let Some(place) = places.iter_mut().find(|place| matches!(&place.node, Place::Node(name) if name == from))
-        else {
-            return;
-        };
-        place.node = Place::Node(self.cluster.config.name.clone());
-        let draft = Draft { stopped: service.current.revision.stopped, ..Draft::like(service, MOVE) };
-        self.revise(&spec, draft, false, out);
-    }
-
     /// Frees an instance from this node once the volumes that a transfer has brought are gone.
-    fn release_if_deleted(&mut self, instance: &InstanceId, out: &mut Out) {
-        let switched = self.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
-        let Some(done) = switched.filter(|it| it.stage == Stage::Done && it.to == self.cluster.me) else { return };
-        if !self.volumes.is_current() {
-            self.transfers.active.insert(instance.clone());
-        } else if self.cluster.held_on(&self.cluster.me, instance, done.origin).is_empty() {
-            self.write_transfer(instance, Custody::of(Transfer { stage: Stage::Released, ..done.clone() }), out);
+    fn release_if_deleted(&mut self, cluster: &ClusterState, instance: &InstanceId, out: &mut Out) {
+        let switched = cluster.transfers.all.get(instance).and_then(|custody| custody.switched.as_ref());
+        let Some(done) = switched.filter(|it| it.stage == Stage::Done && it.to == cluster.me) else { return };
+        if !cluster.volumes.is_current() {
+            self.active.insert(instance.clone());
+        } else if cluster.held_on(&cluster.me, instance, done.origin).is_empty() {
+            write_transfer(cluster, instance, Custody::of(Transfer { stage: Stage::Released, ..done.clone() }), out);
         }
     }
 }
 
+/// Replaces the source with this node in the service's `nodes`.
+fn follow_with_nodes(cluster: &ClusterState, instance: &InstanceId, done: &Transfer, out: &mut Out) {
+    let service = cluster.services.get(&instance.service).filter(|it| it.current.revision.origin == done.origin);
+    let Some(service) = service.filter(|it| excludes(&it.current.spec, &cluster.config.name)) else { return };
+    let mut spec = (*service.current.spec).clone();
+    let (Placement::Named(places), Some(from)) = (&mut spec.placement, &done.from_name) else { return };
+    let Some(place) = places.iter_mut().find(|place| matches!(&place.node, Place::Node(name) if name == from)) else {
+        return;
+    };
+    place.node = Place::Node(cluster.config.name.clone());
+    let draft = Draft { stopped: service.current.revision.stopped, ..Draft::like(service, MOVE) };
+    out.mutate(Mutation::Revise(Box::new((spec, draft))));
+}
+
 impl ClusterState {
+    /// The open transfer in which this node has a part.
+    fn own_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
+        self.transfers.open(instance).filter(|it| it.to == self.me || it.from == Some(self.me))
+    }
+
+    /// Fails if a transfer has lost its purpose or a node that it needs.
+    fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), String> {
+        let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
+        let service = service.ok_or("the service was deleted")?;
+        let needed = [Some(open.to), open.from.filter(|_| open.kind == Kind::Move)];
+        if let Some(lost) = needed.iter().flatten().find(|node| self.is_lost(node)) {
+            return Err(format!("`{}` is down", self.shown(lost)));
+        }
+        let is_held = || self.holders_of(service, instance.index).contains(&self.me);
+        match open.kind == Kind::Move && open.from == Some(self.me) && !is_held() {
+            true => Err(format!("`{}` no longer has the current volumes", self.config.name)),
+            false => Ok(()),
+        }
+    }
+
+    /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay.
+    fn left_behind(&self, instance: &InstanceId, done: &Transfer) -> BTreeSet<Replaced> {
+        let Some((from, service)) = done.from.filter(|from| *from != done.to).zip(self.services.get(&instance.service))
+        else {
+            return BTreeSet::new();
+        };
+        let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
+        let kept_as = is_newer.then_some(self.now.wall);
+        let volumes = self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance == *instance);
+        volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
+    }
+
     /// Whether a node is known to be down, or is no member.
     pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
         self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down

@@ -12,10 +12,10 @@ use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
 use super::failover::Blocked;
 use super::holds::is_unique;
 use super::requests::why_pinned;
+use crate::ClusterState;
 use crate::services::Service;
 use crate::services::placement::Withheld;
 use crate::view::{InstanceView, Problem, ProblemCode};
-use crate::{ClusterState, Engine};
 
 /// How long a failed transfer is a problem, unless it keeps an instance from starting.
 const FAILURE_SHOWN: Duration = Duration::from_secs(24 * 3_600);
@@ -55,10 +55,10 @@ fn age(span: Duration) -> String {
     }
 }
 
-impl Engine {
+impl ClusterState {
     pub(super) fn transfer_views(&self) -> Vec<TransferView> {
         let is_current = |(instance, custody): &(&InstanceId, &Custody)| {
-            let service = self.cluster.services.get(&instance.service);
+            let service = self.services.get(&instance.service);
             service.is_some_and(|service| service.current.revision.origin == custody.latest.origin)
         };
         let all = self.transfers.all.iter().filter(is_current);
@@ -72,7 +72,7 @@ impl Engine {
             let snapshot = found.filter(|_| kind != Kind::Move).map(|it| (it.id, it.at));
             SourceView { volume: source.volume.clone(), snapshot, size: found.map(|it| it.content.size) }
         };
-        let service = self.cluster.services.get(&instance.service).filter(|_| kind != Kind::Move && from != Some(to));
+        let service = self.services.get(&instance.service).filter(|_| kind != Kind::Move && from != Some(to));
         let volumes = service.into_iter().flat_map(|service| &service.current.spec.volumes).map(|it| &it.name);
         let emptied = volumes.filter(|name| transfer.sources.iter().all(|source| source.volume != **name));
         TransferView {
@@ -82,7 +82,7 @@ impl Engine {
             kind,
             stage,
             from: transfer.from_name.as_ref().map(ToString::to_string),
-            to: self.cluster.shown(&to),
+            to: self.shown(&to),
             started,
             sources: transfer.sources.iter().map(source).collect(),
             emptied: emptied.cloned().collect(),
@@ -92,11 +92,11 @@ impl Engine {
 
     pub(crate) fn volume_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        for service in self.cluster.services.iter().filter(|service| service.current.spec.has_volumes()) {
+        for service in self.services.iter().filter(|service| service.current.spec.has_volumes()) {
             for (index, node) in self.lost_places(service) {
                 problems.push(self.lost_problem(service, index, node));
             }
-            let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
+            let assignments = self.assignments.get(&service.name).into_iter().flatten();
             let held = assignments.filter_map(|it| Some((it.index, it.name.as_ref()?, it.withheld.as_ref()?)));
             problems.extend(held.filter_map(|(index, node, why)| {
                 let instance = format!("{}-{index}", service.name);
@@ -115,11 +115,12 @@ impl Engine {
             }));
             let all = self.transfers.of_service(&service.name);
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
-            problems.extend(self.cluster.blocked_deletions(service));
+            problems.extend(self.blocked_deletions(service));
         }
-        let kept = self.cluster.reports.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
-        problems.extend(kept.filter(|(node, held)| !self.cluster.node_settings.purged(node).contains(held)).map(|(node, held)| {
-            let (id, node, folder) = (&held.id, self.cluster.shown(node), Layout::new("").deleted_volume(&held.id, held.since));
+        let kept = self.reports.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
+        problems
+            .extend(kept.filter(|(node, held)| !self.node_settings.purged(node).contains(held)).map(|(node, held)| {
+            let (id, node, folder) = (&held.id, self.shown(node), Layout::new("").deleted_volume(&held.id, held.since));
             Problem {
                 subject: id.to_string(),
                 code: ProblemCode::VolumeKeptAside,
@@ -143,18 +144,18 @@ impl Engine {
             return Vec::new();
         }
         if crate::data::volumes::runs_once(spec) {
-            let is_awaited = |node: &NodeKey| self.cluster.nodes.is_member(node) || spec.failover.is_some();
+            let is_awaited = |node: &NodeKey| self.nodes.is_member(node) || spec.failover.is_some();
             return self.lost_home(service).filter(is_awaited).map(|node| (0, node)).into_iter().collect();
         }
-        let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
-        let places = assignments.filter_map(|it| Some((it.index, it.node.filter(|node| self.cluster.is_lost(node))?)));
+        let assignments = self.assignments.get(&service.name).into_iter().flatten();
+        let places = assignments.filter_map(|it| Some((it.index, it.node.filter(|node| self.is_lost(node))?)));
         places.filter(|(index, node)| service.is_spread() || self.holders_of(service, *index).contains(node)).collect()
     }
 
     fn lost_problem(&self, service: &Service, index: u32, node: NodeKey) -> Problem {
-        let (instance, shown) = (InstanceId { service: service.name.clone(), index }, self.cluster.shown(&node));
+        let (instance, shown) = (InstanceId { service: service.name.clone(), index }, self.shown(&node));
         let spec = &service.current.spec;
-        let is_removed = !self.cluster.nodes.is_member(&node);
+        let is_removed = !self.nodes.is_member(&node);
         let state = if is_removed { "was removed" } else { "is down" };
         let mut message = format!("its volumes are on `{shown}`, which {state}");
         let sources = self.newest_sources(service, &instance, Some(node));
@@ -162,15 +163,12 @@ impl Engine {
             sources.iter().filter_map(|source| self.snapshot_of(source)).map(|it| (it.at, it.id)).collect();
         let newest = snapshots.first_key_value();
         if let Some((at, id)) = newest {
-            message +=
-                &format!("; the newest snapshot is `{id}` of {at}, {} old", age(self.cluster.now.wall.since(*at)));
+            message += &format!("; the newest snapshot is `{id}` of {at}, {} old", age(self.now.wall.since(*at)));
         }
         let select = if is_unique(spec) { String::new() } else { format!(" --from {shown}") };
         let mut hint = match newest {
             None if is_removed => "deploy it without `failover` to start it with empty volumes".to_owned(),
-            _ if why_pinned(service, self.cluster.name_of(&node)).is_some() => {
-                "it runs again when the node returns".to_owned()
-            }
+            _ if why_pinned(service, self.name_of(&node)).is_some() => "it runs again when the node returns".to_owned(),
             Some(_) => {
                 format!("`narun volume restore {instance}{select}` starts it from that snapshot on another node")
             }
@@ -180,13 +178,11 @@ impl Engine {
             ),
             None => "it has no snapshot, and runs again when the node returns".to_owned(),
         };
-        if let Some(copy) = self.cluster.earlier_copy(service, &instance, &node).filter(|_| is_removed) {
+        if let Some(copy) = self.earlier_copy(service, &instance, &node).filter(|_| is_removed) {
             hint = format!("{copy}; {hint}");
         }
-        match (self.transfers.open(&instance).filter(|open| !self.cluster.is_lost(&open.to)), spec.failover) {
-            (Some(open), _) => {
-                hint = format!("a {} to `{}` is in progress", open.kind.word(), self.cluster.shown(&open.to))
-            }
+        match (self.transfers.open(&instance).filter(|open| !self.is_lost(&open.to)), spec.failover) {
+            (Some(open), _) => hint = format!("a {} to `{}` is in progress", open.kind.word(), self.shown(&open.to)),
             (None, _) if self.is_switching_move(&instance) => {
                 hint = format!("a move has not finished there; `narun node remove {shown}` returns to its source");
             }
@@ -211,7 +207,7 @@ impl Engine {
 
     fn failure_problem(&self, service: &Service, instance: &InstanceId, custody: &Custody) -> Option<Problem> {
         let transfer = custody.open().unwrap_or(&custody.latest);
-        let (kind, to) = (transfer.kind.word(), self.cluster.shown(&transfer.to));
+        let (kind, to) = (transfer.kind.word(), self.shown(&transfer.to));
         let cancel = format!("`narun volume cancel {instance}`");
         let is_unrestored = || self.volume_hold(service, instance.index, &transfer.to) == Some(Withheld::Unrestored);
         let (what, hint) = match (transfer.stage, &transfer.reason) {
@@ -219,15 +215,11 @@ impl Engine {
             (Stage::Failed, Some(reason)) if self.holders_of(service, instance.index).is_empty() && is_unrestored() => {
                 (format!("has failed: {reason}"), format!("restore again; {cancel} starts it with empty volumes"))
             }
-            (Stage::Failed, Some(reason)) if self.cluster.now.wall.since(transfer.started) < FAILURE_SHOWN => {
+            (Stage::Failed, Some(reason)) if self.now.wall.since(transfer.started) < FAILURE_SHOWN => {
                 (format!("has failed: {reason}"), format!("the volumes are unchanged; {cancel} dismisses this problem"))
             }
             (Stage::Switched, Some(reason)) => (format!("cannot finish: {reason}"), "narun retries".to_owned()),
-            (stage, _)
-                if stage.is_open()
-                    && self.cluster.nodes.is_member(&transfer.to)
-                    && self.cluster.is_lost(&transfer.to) =>
-            {
+            (stage, _) if stage.is_open() && self.nodes.is_member(&transfer.to) && self.is_lost(&transfer.to) => {
                 ("waits for that node, which is down".to_owned(), format!("{cancel}, or restore on another node"))
             }
             _ => return None,
@@ -235,9 +227,7 @@ impl Engine {
         let message = format!("the {kind} to `{to}` {what}");
         Some(Problem { subject: instance.to_string(), code: ProblemCode::TransferFailed, message, hint })
     }
-}
 
-impl ClusterState {
     /// Whether an instance waits for its volumes or its predecessor. [`Engine::volume_problems`] reports what is not
     /// routine.
     pub(crate) fn is_waiting_to_start(&self, one: &InstanceView) -> bool {

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::LaunchPlan;
-use narun_core::time::Mono;
+use narun_core::time::{Mono, Now};
 
 use super::{Attempts, Phase};
-use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::runs::Runs;
 
 /// How long the keeper may take to read a launch, and to complete one that copies nothing. It needs milliseconds, and a
-/// few seconds for the last of a thousand runs.
+/// few seconds for the last of a thousand self.
 pub(super) const LAUNCHED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a launch may take that copies or unpacks files: enough for tens of gigabytes.
@@ -93,11 +93,10 @@ impl Attempts {
     }
 }
 
-impl Engine {
+impl Runs {
     /// Kills the attempts that have not started or stopped in time.
-    pub(crate) fn kill_overdue_attempts(&mut self, out: &mut Out) {
-        let (now, runs) = (self.cluster.now, &mut self.cluster.runs);
-        for (name, attempt) in &mut runs.attempts.all {
+    pub(crate) fn kill_overdue_attempts(&mut self, now: Now, out: &mut Out) {
+        for (name, attempt) in &mut self.attempts.all {
             let Phase::Handed(handed) = &mut attempt.phase else { continue };
             if handed.next_deadline().is_none_or(|at| at > now.mono) {
                 continue;
@@ -108,10 +107,10 @@ impl Engine {
             let Launch::Due(at, limit) = handed.launch else { continue };
             handed.launch = if at <= now.mono { Launch::Overdue(limit) } else { Launch::Untimed };
             // The keeper cannot report whether the program has started, and the run must not block its schedule.
-            if runs.health.is_keeper_silent {
+            if self.health.is_keeper_silent {
                 attempt.phase = Phase::Ended;
-                runs.runner.attempts_lost(now, |lost| lost == name);
-                runs.own.ended(name, &runs.runner);
+                self.runner.attempts_lost(now, |lost| lost == name);
+                self.own.ended(name, &self.runner);
             }
         }
     }

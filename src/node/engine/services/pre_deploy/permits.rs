@@ -14,9 +14,9 @@ use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::run::{Run, Trigger};
 
 use super::{ANSWERED_WITHIN, CONTENT_LEN, PreDeploys, Request, SKIPS_MAX, has_succeeded, request, skips_before};
-use crate::Engine;
 use crate::out::Out;
 use crate::services::{Rev, Service};
+use crate::{ClusterState, Engine};
 
 /// The delay before the history is read again if it lacks the claimed run. A follower is milliseconds behind.
 const READ_AGAIN: Duration = Duration::from_millis(50);
@@ -93,7 +93,7 @@ pub(crate) fn requested<'a>(service: &'a Service, run: &Run) -> Option<&'a Rev> 
 impl Engine {
     /// Reads the history for each `preDeploy` run that is waiting to start on this node.
     pub(crate) fn settle_permits(&mut self, waiting: Vec<(ServiceName, RunId, Trigger)>, out: &mut Out) {
-        let (now, PreDeploys { permits, asked, .. }) = (self.cluster.now.mono, &mut self.pre_deploys);
+        let (now, PreDeploys { permits, asked, .. }) = (self.cluster.now.mono, &mut self.cluster.pre_deploys);
         permits.claimed.retain(|claimed, _| waiting.iter().any(|(_, run, _)| run == claimed));
         for (name, run, trigger) in waiting {
             let Trigger::Asked(request) = trigger else { continue };
@@ -113,17 +113,19 @@ impl Engine {
             }
         }
     }
+}
 
+impl ClusterState {
     /// Whether a claimed run may start. It does not wait beyond `until`.
     pub(crate) fn pre_deploy_permit(&self, name: &ServiceName, run: &Run, until: Mono) -> Permit {
         if bug!(PreDeployForAnyRequest) {
             return Permit::Run;
         }
-        let now = self.cluster.now.mono;
+        let now = self.now.mono;
         let Some(claimed) = self.pre_deploys.permits.claimed.get(&run.id) else {
             return Permit::Skip("no deploy requested it");
         };
-        let is_current = self.cluster.services.get(name).is_some_and(|service| requested(service, run).is_some());
+        let is_current = self.services.get(name).is_some_and(|service| requested(service, run).is_some());
         match claimed.earlier {
             Earlier::Succeeded => Permit::Skip("an earlier run has succeeded"),
             Earlier::NoneSucceeded if is_current => Permit::Run,

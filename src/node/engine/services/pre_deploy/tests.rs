@@ -52,10 +52,11 @@ fn a_failure_is_known_from_reports_alone() {
     let has_failed = |cluster: &mut SoloCluster| {
         // A node without an instance of the service never polls the ledger.
         let engine = &mut cluster.node.engine;
-        let polled = std::mem::take(&mut engine.pre_deploys);
-        let has_failed =
-            engine.has_pre_deploy_failed(engine.cluster.services.get(&ServiceName::new("web").unwrap()).unwrap());
-        engine.pre_deploys = polled;
+        let polled = std::mem::take(&mut engine.cluster.pre_deploys);
+        let has_failed = engine
+            .cluster
+            .has_pre_deploy_failed(engine.cluster.services.get(&ServiceName::new("web").unwrap()).unwrap());
+        engine.cluster.pre_deploys = polled;
         has_failed
     };
     let mut cluster = SoloCluster::with(WEB);
@@ -155,5 +156,5 @@ fn a_node_without_a_keeper_does_not_spin_on_its_polling_deadline() {
     settled(&mut cluster);
     cluster.node.input(Input::Process(ProcessEvent::KeeperLost));
     cluster.node.jump(ANSWERED_WITHIN);
-    assert_eq!(cluster.node.engine.pre_deploys.next_deadline(), None);
+    assert_eq!(cluster.node.engine.cluster.pre_deploys.next_deadline(), None);
 }

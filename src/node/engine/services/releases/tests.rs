@@ -63,7 +63,7 @@ fn a_rollback_brings_back_the_release_and_a_later_change_keeps_it() {
     assert_eq!(started(&mut node), [1]);
     let users: Vec<_> = node.engine.view().services[0].history.iter().map(|rev| rev.by.clone()).collect();
     assert_eq!(users, [None, None, Some("anna".into()), Some("anna".into())]);
-    let referred: Vec<u8> = node.engine.references().keys().map(|hash| hash.0[0]).collect();
+    let referred: Vec<u8> = node.engine.cluster.references().keys().map(|hash| hash.0[0]).collect();
     assert_eq!(referred, [1, 2, 10, 11, 12]);
 }
 

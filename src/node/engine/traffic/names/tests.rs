@@ -45,7 +45,7 @@ fn up(node: &mut Node, app: &str, parts: &[(&str, &str)]) {
 
 /// The names of other services that an instance of this service resolves, each with the service that it leads to.
 fn resolved(node: &Node, service: &str) -> Vec<String> {
-    let (directory, instance) = (&node.engine.names.directory, InstanceId { service: name(service), index: 0 });
+    let (directory, instance) = (&node.engine.cluster.names.directory, InstanceId { service: name(service), index: 0 });
     let network =
         own_network(&node.engine.cluster.services.get(&instance.service).unwrap().current, &instance).unwrap();
     let owner = |address| directory.addresses.iter().find(|(_, own)| **own == address).unwrap().0;
@@ -75,7 +75,7 @@ fn services_that_no_own_network_can_reach_have_no_name() {
     up(&mut node, "plain", &[("web", "network: host, connect: [mail]"), ("db", "network: host")]);
     assert!(emitted(&mut node).is_empty());
     up(&mut node, "alone", &[("web", "")]);
-    assert!(node.engine.cluster.services.iter().all(|service| !node.engine.is_named(&service.name)));
+    assert!(node.engine.cluster.services.iter().all(|service| !node.engine.cluster.is_named(&service.name)));
 }
 
 #[test]
@@ -157,7 +157,7 @@ proptest! {
             }
             up(&mut a, if is_shop { "shop" } else { "blog" }, &parts);
             exchange(&mut a, &mut b);
-            let derived = Node::start(1, None, a.stored.clone(), 100_000).engine.names.directory;
+            let derived = Node::start(1, None, a.stored.clone(), 100_000).engine.cluster.names.directory;
             for (node, told) in [&mut a, &mut b].into_iter().zip(&mut told) {
                 *told = emitted(node).pop().unwrap_or_else(|| Arc::clone(told));
                 prop_assert_eq!(&*told, &derived);
