@@ -25,8 +25,8 @@ use narun_spec::{ENV_MAX, ServiceSpec};
 
 use crate::ApiState;
 use crate::access::{Detail, State, Subject};
-use crate::data::secrets;
 use crate::explain::apps::{app_of, revision_of};
+use crate::secrets;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::images::expect_image;
 use crate::services::{WAIT_MAX, given_of, program_of, service_name, unexpected};
@@ -87,7 +87,7 @@ pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up
     let mut parts: Vec<NewPart> = asked.parts.iter().map(new_part).collect::<Result<_, _>>()?;
     for part in &mut parts {
         let sent = std::mem::take(&mut part.images);
-        part.images = crate::data::containers::with_container(&state, &part.spec, sent).await?;
+        part.images = crate::blobs::containers::with_container(&state, &part.spec, sent).await?;
     }
     let check = Up {
         parts,

@@ -9,20 +9,28 @@
 
 pub mod access;
 pub mod backends;
+pub mod backups;
 pub(crate) mod cluster;
-pub mod data;
 pub mod explain;
 pub mod monitoring;
 pub mod server;
+pub mod snapshots;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 mod apps;
+mod blobs;
+mod certificates;
 pub mod cron;
+mod files;
 mod jobs;
 mod ledger_client;
+mod secrets;
 pub mod services;
+mod states;
 mod traffic;
+mod transfers;
+mod volumes;
 mod web_ui;
 pub mod workflows;
 
@@ -54,7 +62,7 @@ use access::issuers::Issuers;
 use access::sign_in::{Links, PageUrl};
 use access::{Access, Gate};
 use backends::{BackupBackend, BlobBackend, LedgerBackend, LogBackend, NetworkBackend, StopSender, UsageBackend};
-use data::uploads;
+use blobs::uploads;
 pub use jobs::submits::Submits;
 use monitoring::events::Journal;
 pub use monitoring::metrics::Metrics;
@@ -73,7 +81,7 @@ pub struct ApiState {
     /// Uploads that are waiting for their content.
     pub uploads: Arc<uploads::Uploads>,
     pub backup: Arc<dyn BackupBackend>,
-    pub snapshots: Arc<dyn data::snapshots::SnapshotBackend>,
+    pub snapshots: Arc<dyn snapshots::SnapshotBackend>,
     /// All nodes' logs.
     pub logs: Arc<dyn LogBackend>,
     /// The resource usage of instances on all nodes.

@@ -8,23 +8,31 @@
 //! Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 no node reachable.
 
 pub(crate) mod access;
-mod app;
+mod apps;
+mod backups;
+mod blobs;
+mod certificates;
 pub(crate) mod cluster;
 mod compat;
 mod connection;
 pub(crate) mod console;
 mod convert;
 mod cron;
-pub(crate) mod data;
 mod deploy;
 mod dev;
-mod job;
+mod files;
+mod jobs;
 pub(crate) mod local;
 pub(crate) mod monitoring;
-mod route;
-mod service;
+mod secrets;
+mod services;
+mod snapshots;
+mod states;
 pub(crate) mod syntax;
-mod workflow;
+mod traffic;
+mod transfers;
+mod volumes;
+mod workflows;
 
 #[cfg(test)]
 mod tests;
@@ -39,15 +47,15 @@ use narun_spec::workflow::STEP_COMMAND;
 use narun_workflow::run_step;
 
 use access::{audit, token, ui};
+use backups::{export, import};
 use cluster::{keeper, ledger, node, remove, start, stop, ticket};
 use connection::Connection;
 use console::failure::Failure;
 use console::output::Output;
-use data::{backup, certificate, export, files, image, import, secret, volume};
 use deploy::spec;
-use job::queue;
+use jobs::queue;
 use monitoring::{events, status, why};
-use service::{exec, logs};
+use services::{exec, logs};
 use syntax::{complete, completion, dashes, man, mistyped};
 
 const ABOUT: &str = "Run services and scheduled jobs on your own machines, without a broker or a control plane";
@@ -93,11 +101,11 @@ enum Command {
     Leave(remove::Leave),
     Upgrade(cluster::upgrade::Upgrade),
     Dev(dev::Dev),
-    Backup(backup::Backup),
-    Restore(backup::Restore),
+    Backup(backups::Backup),
+    Restore(backups::Restore),
     /// Manage the S3 buckets that hold snapshots and backups
     #[command(subcommand, alias = "backup-targets")]
-    BackupTarget(data::backup_target::BackupTarget),
+    BackupTarget(backups::target::BackupTarget),
     Export(export::Export),
     Import(import::Import),
     /// Manage tickets, which let new nodes join
@@ -118,57 +126,57 @@ enum Command {
     Ui(ui::Ui),
     Status(status::Status),
     Why(why::Why),
-    Up(app::up::Up),
-    Down(app::Down),
+    Up(apps::up::Up),
+    Down(apps::Down),
     /// List, inspect and roll back apps
     #[command(subcommand, alias = "apps")]
-    App(app::App),
+    App(apps::App),
     Deploy(Box<deploy::Deploy>),
     /// List, inspect, scale, restart and delete services
     #[command(subcommand)]
-    Service(service::Service),
-    Rebalance(service::rebalance::Rebalance),
+    Service(services::Service),
+    Rebalance(services::rebalance::Rebalance),
     /// List the routes from host names to services
     #[command(subcommand, alias = "routes")]
-    Route(route::Route),
+    Route(traffic::Route),
     /// List and renew the certificates of routes, and choose their CA
     #[command(subcommand, alias = "certificates")]
-    Certificate(certificate::Certificate),
+    Certificate(certificates::Certificate),
     /// Manage schedules: due times, runs and history
     #[command(subcommand)]
     Cron(cron::Cron),
     /// Run and manage one-off jobs
     #[command(subcommand, alias = "jobs")]
-    Job(job::Job),
+    Job(jobs::Job),
     /// Manage job queues
     #[command(subcommand, alias = "queues")]
     Queue(queue::Queue),
     /// Manage workflows: multi-step pipelines with approvals
     #[command(subcommand, alias = "workflows")]
-    Workflow(Box<workflow::Workflow>),
+    Workflow(Box<workflows::Workflow>),
     /// Recover the ledger, the consensus log of cron runs and jobs
     #[command(subcommand)]
     Ledger(ledger::Ledger),
     #[command(name = "list-images")]
-    ListImages(image::List),
+    ListImages(blobs::List),
     /// Manage the logins for registries of container images
     #[command(subcommand, alias = "registries")]
-    Registry(data::registry::Registry),
+    Registry(blobs::registry::Registry),
     /// Load, inspect and clean up stored binaries and container images
     #[command(subcommand, alias = "images")]
-    Image(image::Image),
+    Image(blobs::Image),
     /// Manage shared files and directories for programs
     #[command(subcommand, alias = "file")]
     Files(files::Files),
     /// Manage the states of OpenTofu and Terraform
-    #[command(subcommand, alias = "states", after_help = data::state::BACKEND_HELP)]
-    State(data::state::State),
+    #[command(subcommand, alias = "states", after_help = states::BACKEND_HELP)]
+    State(states::State),
     /// Manage secrets, such as passwords, keys and certificates
     #[command(subcommand, alias = "secrets")]
-    Secret(secret::Secret),
+    Secret(secrets::Secret),
     /// Manage volumes, the persistent directories of instances
     #[command(subcommand, alias = "volumes")]
-    Volume(volume::Volume),
+    Volume(volumes::Volume),
     Logs(Box<logs::Logs>),
     Exec(exec::Exec),
     #[command(alias = "event")]
@@ -307,7 +315,7 @@ impl Cli {
             Command::Job(job) => Box::pin(job.run(connection, output)),
             Command::Queue(queue) => Box::pin(queue.run(connection, output)),
             Command::Workflow(workflow) => Box::pin(workflow.run(connection, output)),
-            Command::ListImages(list) => Box::pin(image::Image::List(list).run(connection, output)),
+            Command::ListImages(list) => Box::pin(blobs::Image::List(list).run(connection, output)),
             Command::Image(image) => Box::pin(image.run(connection, output)),
             Command::Registry(registry) => Box::pin(registry.run(connection, output)),
             Command::Files(files) => Box::pin(files.run(connection, output)),

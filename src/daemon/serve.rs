@@ -116,7 +116,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         page: listeners.https.as_ref().and_then(http::page_url),
         stop,
     };
-    tasks.spawn(narun_api::data::targets::cluster::keep(state.clone(), layout.root().to_owned()));
+    tasks.spawn(narun_api::backups::cluster::keep(state.clone(), layout.root().to_owned()));
     let triggers = triggers::keep(state.clone());
     let statuses = narun_api::workflows::statuses::keep(state.clone());
     tasks.spawn(narun_api::monitoring::telemetry::keep(state.clone(), layout.clone(), host.problems()));

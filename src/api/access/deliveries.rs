@@ -19,7 +19,7 @@ use narun_spec::workflow::triggers::delivery::Forge;
 use super::signature::Signature;
 use super::{Access, Gate};
 use crate::ApiState;
-use crate::data::export::value_of;
+use crate::secrets::export::value_of;
 use crate::server::error::invalid;
 use crate::server::peer::{Caller, Origin};
 

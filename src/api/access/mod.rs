@@ -19,6 +19,7 @@ pub mod sign_in;
 pub(crate) mod signature;
 mod steps;
 pub(crate) mod tokens;
+pub(crate) mod visibility;
 
 use std::convert::Infallible;
 use std::net::IpAddr;

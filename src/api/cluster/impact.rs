@@ -12,9 +12,9 @@ use narun_engine::input::Request;
 use super::nodes::member;
 use crate::ApiState;
 use crate::access::State;
-use crate::data::volumes::which;
 use crate::server::error::{ApiError, Params, invalid};
 use crate::services::{service_name, unexpected};
+use crate::volumes::which;
 
 /// `GET /v1/impact`
 pub(crate) async fn show(

@@ -16,7 +16,7 @@ use narun_engine::view::View;
 use super::nodes::member;
 use crate::ApiState;
 use crate::access::{Detail, State};
-use crate::data::secrets::seal_internal;
+use crate::secrets::seal_internal;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::unexpected;
 

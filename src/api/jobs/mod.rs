@@ -42,9 +42,9 @@ use narun_spec::workflow::{STEP_COMMAND, STEP_PROGRAM};
 use narun_spec::{RunMode, ServiceSpec};
 
 use crate::access::{Detail, State, Subject};
+use crate::blobs::containers::with_container;
 use crate::cluster::ledger::name_of;
-use crate::data::containers::with_container;
-use crate::data::files::new_file;
+use crate::files::new_file;
 use crate::ledger_client::{is_upgraded, propose, random, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;

@@ -19,7 +19,7 @@ use narun_notify::{Address, Given, signing_secret};
 
 use crate::ApiState;
 use crate::access::{State, Subject};
-use crate::data::secrets::seal_internal;
+use crate::secrets::seal_internal;
 use crate::server::error::{ApiError, Body, invalid};
 use crate::services::unexpected;
 

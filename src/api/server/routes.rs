@@ -13,17 +13,20 @@ use narun_crdt::access::Action::{self, *};
 
 use super::description;
 use crate::access::{HOOK, audit, exchange, identity, sign_in, tokens};
+use crate::blobs::{images, stores, uploads};
 use crate::cluster::{hosts, settings};
 use crate::cluster::{impact, ledger, nodes, status, tickets, upgrade};
-use crate::data::terraform;
-use crate::data::{blobs, certificates, export, files, images, secrets, stores, uploads, volumes};
-use crate::data::{transfers, volume_copy};
 use crate::explain::why;
 use crate::jobs::{legacy, sessions};
 use crate::monitoring::notifications;
 use crate::monitoring::{events, metrics, programs, targets};
+use crate::secrets::export;
 use crate::services::{builds, contents, endpoints, instances, logs, usage};
+use crate::states;
+use crate::transfers;
+use crate::volumes::copy;
 use crate::{apps, cron, jobs, services, traffic, web_ui, workflows};
+use crate::{blobs, certificates, files, secrets, volumes};
 
 /// A path and method, with their handler.
 pub(crate) struct Route {
@@ -155,37 +158,27 @@ pub(crate) fn routes() -> Vec<Route> {
         ),
         post(&[NodeManage], "stop-node", "/v1/stop", status::stop).unnoted(),
         post(&[NodeManage], "back-up-node", "/v1/backup", status::backup),
-        get(&[ClusterRead, BackupManage], "list-backup-targets", "/v1/backup-targets", crate::data::targets::list),
-        post(&[BackupManage], "add-backup-target", "/v1/backup-targets", crate::data::targets::add),
-        delete(&[BackupManage], "delete-backup-target", "/v1/backup-targets/{name}", crate::data::targets::delete),
-        post(&[BackupManage], "schedule-backups", "/v1/backup-targets/{name}/schedule", crate::data::targets::schedule),
-        post(&[BackupManage], "check-backup-target", "/v1/backup-targets/{name}/check", crate::data::targets::check),
-        post(&[BackupManage], "prune-backup-target", "/v1/backup-targets/{name}/prune", crate::data::targets::prune),
-        post(&[BackupManage], "back-up-cluster", "/v1/backup-targets/{name}/backups", crate::data::targets::back_up),
+        get(&[ClusterRead, BackupManage], "list-backup-targets", "/v1/backup-targets", crate::backups::list),
+        post(&[BackupManage], "add-backup-target", "/v1/backup-targets", crate::backups::add),
+        delete(&[BackupManage], "delete-backup-target", "/v1/backup-targets/{name}", crate::backups::delete),
+        post(&[BackupManage], "schedule-backups", "/v1/backup-targets/{name}/schedule", crate::backups::schedule),
+        post(&[BackupManage], "check-backup-target", "/v1/backup-targets/{name}/check", crate::backups::check),
+        post(&[BackupManage], "prune-backup-target", "/v1/backup-targets/{name}/prune", crate::backups::prune),
+        post(&[BackupManage], "back-up-cluster", "/v1/backup-targets/{name}/backups", crate::backups::back_up),
         get(
             &[BackupManage],
             "download-backup",
             "/v1/backup-targets/{name}/backups/{id}/{file}",
-            crate::data::targets::download,
+            crate::backups::download,
         )
         .noted(),
-        get(
-            &[BackupManage],
-            "list-stored-snapshots",
-            "/v1/backup-targets/{name}/snapshots",
-            crate::data::targets::contents,
-        ),
-        delete(
-            &[BackupManage],
-            "forget-snapshot",
-            "/v1/backup-targets/{name}/snapshots/{id}",
-            crate::data::targets::forget,
-        ),
+        get(&[BackupManage], "list-stored-snapshots", "/v1/backup-targets/{name}/snapshots", crate::backups::contents),
+        delete(&[BackupManage], "forget-snapshot", "/v1/backup-targets/{name}/snapshots/{id}", crate::backups::forget),
         post(
             &[BackupManage],
             "adopt-snapshot",
             "/v1/backup-targets/{name}/snapshots/{id}/adopt",
-            crate::data::targets::adopt,
+            crate::backups::adopt,
         ),
         get(&[ClusterRead], "list-nodes", "/v1/nodes", nodes::list),
         get(&[ClusterRead, NodeControl, NodeManage], "show-node", "/v1/nodes/{name}", nodes::info),
@@ -325,8 +318,8 @@ pub(crate) fn routes() -> Vec<Route> {
         get(&[ServiceRead, JobRun], "list-images", "/v1/images", images::list),
         get(&[ServiceRead], "show-image", "/v1/images/{name}", stores::info),
         delete(&[ImageDelete], "delete-image", "/v1/images/{name}", stores::delete),
-        post(PULLING, "pull-image", "/v1/image-pulls", crate::data::containers::pull).unnoted(),
-        post(PULLING, "load-images", "/v1/image-archives", crate::data::containers::load),
+        post(PULLING, "pull-image", "/v1/image-pulls", crate::blobs::containers::pull).unnoted(),
+        post(PULLING, "load-images", "/v1/image-archives", crate::blobs::containers::load),
         get(&[ClusterRead], "list-stores", "/v1/stores", stores::list),
         post(&[ImageDelete], "collect-garbage", "/v1/stores/gc", stores::collect),
         post(UPLOADING, "begin-upload", "/v1/uploads", uploads::begin).unnoted(),
@@ -350,44 +343,37 @@ pub(crate) fn routes() -> Vec<Route> {
         delete(&[SecretDelete], "delete-secret", "/v1/secrets/{name}", secrets::delete).on("secret"),
         post(&[SecretWrite], "rotate-secret", "/v1/secrets/{name}/rotate", secrets::rotate).on("secret"),
         get(&[ServiceRead, VolumeSnapshot, VolumeDelete], "list-volumes", "/v1/volumes", volumes::list),
-        get(
-            &[ServiceRead, VolumeSnapshot, VolumeDelete],
-            "list-snapshots",
-            "/v1/snapshots",
-            crate::data::snapshots::list,
-        ),
+        get(&[ServiceRead, VolumeSnapshot, VolumeDelete], "list-snapshots", "/v1/snapshots", crate::snapshots::list),
         get(
             &[ServiceRead, VolumeSnapshot],
             "list-snapshot-attempts",
             "/v1/snapshot-attempts",
-            crate::data::snapshots::attempts,
+            crate::snapshots::attempts,
         ),
-        post(&[VolumeSnapshot], "take-snapshot", "/v1/volumes/{service}/snapshots", crate::data::snapshots::take)
+        post(&[VolumeSnapshot], "take-snapshot", "/v1/volumes/{service}/snapshots", crate::snapshots::take)
             .on("service"),
-        post(&[VolumeSnapshot], "check-snapshot", "/v1/snapshots/{id}/check", crate::data::snapshots::check).unnoted(),
-        delete(&[VolumeDelete], "delete-snapshot", "/v1/snapshots/{id}", crate::data::snapshots::delete),
+        post(&[VolumeSnapshot], "check-snapshot", "/v1/snapshots/{id}/check", crate::snapshots::check).unnoted(),
+        delete(&[VolumeDelete], "delete-snapshot", "/v1/snapshots/{id}", crate::snapshots::delete),
         get(&[ServiceRead, VolumeWrite], "list-volume-transfers", "/v1/volume-transfers", transfers::list),
         post(&[VolumeWrite], "restore-volumes", "/v1/instances/{instance}/restore", transfers::restore).on("instance"),
         post(&[VolumeWrite], "move-volumes", "/v1/instances/{instance}/move", transfers::relocate).on("instance"),
         delete(&[VolumeWrite], "cancel-transfer", "/v1/instances/{instance}/transfer", transfers::cancel)
             .on("instance"),
-        post(&[VolumeWrite], "upload-volume-files", "/v1/instances/{instance}/files", volume_copy::upload)
-            .on("instance"),
-        get(&[VolumeDownload], "download-volume-files", "/v1/instances/{instance}/files", volume_copy::download)
+        post(&[VolumeWrite], "upload-volume-files", "/v1/instances/{instance}/files", copy::upload).on("instance"),
+        get(&[VolumeDownload], "download-volume-files", "/v1/instances/{instance}/files", copy::download)
             .on("instance")
             .noted(),
-        get(&[VolumeDownload], "list-snapshot-files", "/v1/snapshots/{id}/files", volume_copy::snapshot_files),
-        get(&[VolumeDownload], "download-snapshot", "/v1/snapshots/{id}/content", volume_copy::snapshot_content)
-            .noted(),
+        get(&[VolumeDownload], "list-snapshot-files", "/v1/snapshots/{id}/files", copy::snapshot_files),
+        get(&[VolumeDownload], "download-snapshot", "/v1/snapshots/{id}/content", copy::snapshot_content).noted(),
         delete(&[VolumeDelete], "delete-volume", "/v1/volumes/{service}", volumes::delete).on("service"),
         post(&[VolumeDelete], "undelete-volume", "/v1/volumes/{service}/undelete", volumes::undelete).on("service"),
-        get(&[StateList], "list-states", "/v1/states", terraform::list),
-        get(&[StateList, StateWrite], "show-state", "/v1/states/{name}", terraform::info).on("state"),
-        delete(&[StateWrite], "delete-state", "/v1/states/{name}", terraform::delete).on("state"),
-        get(&[StateRead], "pull-state", "/v1/states/{name}/content", terraform::pull).on("state").noted(),
-        post(&[StateWrite], "push-state", "/v1/states/{name}/content", terraform::push).on("state"),
-        post(&[StateWrite], "lock-state", "/v1/states/{name}/lock", terraform::lock).on("state"),
-        delete(&[StateWrite], "unlock-state", "/v1/states/{name}/lock", terraform::unlock).on("state"),
+        get(&[StateList], "list-states", "/v1/states", states::list),
+        get(&[StateList, StateWrite], "show-state", "/v1/states/{name}", states::info).on("state"),
+        delete(&[StateWrite], "delete-state", "/v1/states/{name}", states::delete).on("state"),
+        get(&[StateRead], "pull-state", "/v1/states/{name}/content", states::pull).on("state").noted(),
+        post(&[StateWrite], "push-state", "/v1/states/{name}/content", states::push).on("state"),
+        post(&[StateWrite], "lock-state", "/v1/states/{name}/lock", states::lock).on("state"),
+        delete(&[StateWrite], "unlock-state", "/v1/states/{name}/lock", states::unlock).on("state"),
         get(&[TicketManage], "list-tickets", "/v1/tickets", tickets::list),
         post(&[TicketManage], "create-ticket", "/v1/tickets", tickets::create),
         delete(&[TicketManage], "revoke-ticket", "/v1/tickets/{id}", tickets::revoke),

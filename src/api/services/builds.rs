@@ -25,7 +25,7 @@ use narun_spec::ServiceSpec;
 use super::images::{expect_image, images_of};
 use super::unexpected;
 use crate::access::{State, Subject};
-use crate::data::containers::with_container;
+use crate::blobs::containers::with_container;
 use crate::jobs::{self, find, job_of, revision_of, sessions, spec_of};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::{ApiState, Ending};

@@ -13,7 +13,7 @@ use narun_core::release::{Blob, Built, PARTS_MAX, Release};
 use narun_engine::view::View;
 
 use crate::ApiState;
-use crate::data::containers::forms::container_of;
+use crate::blobs::containers::forms::container_of;
 use crate::server::error::invalid;
 
 /// How long to wait for a member to report the result of a build, or a layer. The ledger and the catalog can be faster.

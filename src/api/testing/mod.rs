@@ -180,7 +180,7 @@ impl Api {
             node: node.clone(),
             blobs: Arc::new(Store::default()),
             backup: Arc::new(Copied),
-            snapshots: Arc::new(crate::data::snapshots::NoSnapshots),
+            snapshots: Arc::new(crate::snapshots::NoSnapshots),
             logs: Arc::new(Lines { queries: queries.clone() }),
             usage: Arc::new(Used),
             volumes: Arc::new(NoVolumeFiles),

@@ -49,7 +49,7 @@ pub(crate) async fn deploy(
     let text = asked.spec.clone();
     state.authorize(Intent::DeployWorkflow(text.clone())).await?;
     let sent = asked.images.iter().map(crate::services::images::image_of).collect::<Result<Vec<_>, _>>()?;
-    let images = crate::data::containers::of_workflow(&state, &parsed, &sent).await?;
+    let images = crate::blobs::containers::of_workflow(&state, &parsed, &sent).await?;
     drop(parsed);
     // Only a warning, because what the workflow needs may be added later.
     let checked = state.node.request(Request::CheckWorkflow { text: text.clone() }).await;

@@ -31,8 +31,8 @@ use narun_spec::workflow::triggers::delivery::Commit;
 
 use super::find_workflow;
 use crate::access::{Access, Detail, State, Subject, audit};
+use crate::blobs::give;
 use crate::cluster::ledger::name_of;
-use crate::data::blobs::give;
 use crate::ledger_client::{propose, propose_until_known, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;

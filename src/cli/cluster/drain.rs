@@ -20,7 +20,7 @@ use crate::console::failure::Failure;
 use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::words;
-use crate::data::volume_transfer::Evacuation;
+use crate::transfers::Evacuation;
 
 /// The default timeout. Other nodes may have to fetch binaries first, which takes minutes on a slow link.
 const DRAINED_WITHIN: Duration = Duration::from_secs(600);

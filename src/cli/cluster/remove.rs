@@ -17,7 +17,7 @@ use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::impact;
 use crate::console::output::{Output, note};
-use crate::data::volume_transfer::Evacuation;
+use crate::transfers::Evacuation;
 
 /// Remove a node from the cluster
 ///

@@ -18,7 +18,7 @@ use super::output::{note, plain};
 use super::own_terminal::{self, Leaving, Raw};
 use super::screen_state::ScreenState;
 use super::words;
-use crate::job::run::EXIT_NARUN_FAILED;
+use crate::jobs::run::EXIT_NARUN_FAILED;
 
 /// A shell reports a command that was killed by a signal as this value plus the signal number.
 const SIGNAL_BASE: i32 = 128;

@@ -16,7 +16,7 @@ use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
-use crate::job::run::{EXIT_NARUN_FAILED, EXIT_TIMED_OUT};
+use crate::jobs::run::{EXIT_NARUN_FAILED, EXIT_TIMED_OUT};
 
 /// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -38,7 +38,7 @@ use crate::console::confirm::confirmed_on_terminal;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::cron;
-use crate::data::files;
+use crate::files;
 use binaries::Binary;
 use plan::Plan;
 use program::Program;

@@ -15,7 +15,7 @@ use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::console::words;
-use crate::service::failure_text::last_lines;
+use crate::services::failure_text::last_lines;
 
 /// The default timeout. Fetching and starting a binary and waiting for readiness takes seconds.
 const WAIT_DEFAULT: Duration = Duration::from_secs(60);

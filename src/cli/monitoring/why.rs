@@ -13,7 +13,7 @@ use crate::connection::Connection;
 use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
-use crate::service::failure_text::quoted;
+use crate::services::failure_text::quoted;
 
 /// Explain why something is not running as specified, and how to fix it
 ///

@@ -271,7 +271,7 @@ pub enum Response {
     SnapshotsOrdered(Vec<crate::snapshots::Ordered>),
     /// This many snapshots were deleted or adopted.
     SnapshotsChanged(usize),
-    BackupTargets(crate::targets::Response),
+    BackupTargets(crate::backups::Response),
     /// The ledger has accepted this workflow run, now or for an earlier request with the same ID.
     WorkflowStarted(WorkflowRunId),
     /// A run of the workflow could be started.

@@ -269,7 +269,7 @@ pub enum Request {
     /// Take, delete or adopt snapshots of volumes.
     Snapshots(crate::snapshots::Request),
     /// About backup targets, the keys of snapshots and backups of the cluster.
-    BackupTargets(Box<crate::targets::Request>),
+    BackupTargets(Box<crate::backups::Request>),
     /// Restore deleted volumes.
     UndeleteVolumes(WhichVolumes),
     /// Store a revision with a different number of instances.
@@ -439,7 +439,7 @@ impl Request {
             Self::Upgrades(request) => request.is_reading(),
             Self::Notify(request) => matches!(**request, crate::notifications::Request::Test(_)),
             Self::Images(request) => request.is_reading(),
-            Self::BackupTargets(request) => matches!(**request, crate::targets::Request::Open(_)),
+            Self::BackupTargets(request) => matches!(**request, crate::backups::Request::Open(_)),
             Self::States(request) => request.is_reading(),
             Self::RollBackApp(rollback) => rollback.dry_run,
             _ => false,

@@ -37,12 +37,12 @@ pub mod bugs;
 
 pub mod access;
 pub mod apps;
+pub mod backups;
 pub mod blobs;
 pub(crate) mod catalog;
 pub mod certificates;
 pub mod cluster;
 pub mod compat;
-pub(crate) mod data;
 pub mod effect;
 pub mod endpoints;
 pub mod impact;
@@ -52,8 +52,8 @@ pub mod services;
 pub mod settings;
 pub mod snapshots;
 pub mod states;
-pub mod targets;
 pub mod traffic;
+pub mod transfers;
 pub mod upgrades;
 pub mod view;
 
@@ -61,6 +61,7 @@ mod checkup;
 mod cluster_state;
 mod components;
 mod dirty;
+mod files;
 pub mod instances;
 mod ledger_calls;
 mod mutation;
@@ -69,8 +70,10 @@ mod readmodel;
 mod requests;
 mod restore;
 mod runs;
+mod secrets;
 mod settle;
-mod workflow_runs;
+mod volumes;
+mod workflows;
 
 #[cfg(test)]
 mod solo_cluster;
@@ -106,7 +109,6 @@ use cluster::shutdown_drain::ShutdownDrain;
 use cluster::tickets::Tickets;
 use cluster::{Availability, network};
 use cluster_state::ClusterState;
-use data::volumes::Volumes;
 use dirty::Dirty;
 use effect::Turn;
 use input::{FilesEvent, Input};
@@ -117,10 +119,10 @@ use services::pre_deploy::PreDeploys;
 use traffic::names::NameIndex;
 use traffic::proxy::Proxies;
 use view::View;
+use volumes::Volumes;
 
 use crate::components::Components;
 
-pub use data::transfers;
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
 
 /// The engine's configuration: facts about its host and its cluster.

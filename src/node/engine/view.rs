@@ -45,7 +45,7 @@ pub struct View {
     /// All routes, by host and path.
     pub routes: Arc<Vec<RouteView>>,
     pub certificates: Arc<CertificatesView>,
-    pub backup_targets: Arc<BTreeMap<ServiceName, crate::targets::TargetView>>,
+    pub backup_targets: Arc<BTreeMap<ServiceName, crate::backups::TargetView>>,
     pub snapshots: Arc<crate::snapshots::view::SnapshotsView>,
     pub settings: Arc<crate::settings::SettingsView>,
     pub notifications: Arc<crate::notifications::view::NotificationsView>,

@@ -19,7 +19,7 @@ use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
-use crate::job::queue_limit;
+use crate::jobs::queue_limit;
 
 /// Run a command of airunner
 #[derive(Parser, Debug)]

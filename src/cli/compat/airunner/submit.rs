@@ -19,7 +19,7 @@ use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 use crate::console::words;
-use crate::job::run::EXIT_NARUN_FAILED;
+use crate::jobs::run::EXIT_NARUN_FAILED;
 use crate::local::input_file::{self, shown};
 
 /// Run a command in a git repository, and show its output

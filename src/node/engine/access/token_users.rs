@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use narun_spec::{Privileges, ServiceSpec};
 
 use crate::access::tokens::Tokens;
-use crate::catalog::workflows::Workflows;
 use crate::effect::Table;
 use crate::out::Out;
+use crate::workflows::documents::Workflows;
 
 /// Key prefix of the rows. The user follows, and the value is empty.
 const TOKEN_USER: &[u8] = b"token-user/";

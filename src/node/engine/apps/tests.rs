@@ -191,7 +191,7 @@ fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
     assert!(notes[0].contains("the data stays with `shop-a`") && notes[1].contains("are kept"), "{notes:?}");
     assert!(node.engine.cluster.last_of_deleted(&name("shop-a")).unwrap().keep_data);
     assert_eq!(rename(&mut node, "b"), [""; 0]);
-    node.wait(crate::data::leftovers::KEPT_FOR);
+    node.wait(crate::services::leftovers::KEPT_FOR);
     assert_eq!(rename(&mut node, "a"), ["the volumes of `shop-b` are kept until `narun volume delete shop-b`"]);
     assert_eq!(node.engine.view().service("shop-a").unwrap().current.origin, 0);
 }

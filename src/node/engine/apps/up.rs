@@ -16,7 +16,7 @@ use super::plan::{PartChange, Plan, Planned};
 use super::{App, undone};
 use crate::ClusterState;
 use crate::compat::Feature;
-use crate::data::files::same_files;
+use crate::files::same_files;
 use crate::input::NewFile;
 use crate::requests::{Draft, PAUSE, same_images};
 use crate::services::{Rev, Service};

@@ -25,10 +25,10 @@ use super::demand::Use;
 use super::references;
 use crate::ClusterState;
 use crate::compat::Feature;
-use crate::data::secrets::ask_for_secret;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::secrets::ask_for_secret;
 
 /// The name of the secret with a registry's login is this prefix and the registry.
 pub const LOGIN_PREFIX: &str = "registry:";

@@ -5,11 +5,11 @@ use narun_crdt::access::{Token, TokenRule};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::DocKind;
 
-use super::workflows;
 use crate::blobs::demand::Use;
 use crate::effect::Table;
 use crate::out::Out;
 use crate::services::{Service, programs};
+use crate::workflows::documents;
 use crate::{ClusterState, Engine};
 
 impl Engine {
@@ -149,13 +149,13 @@ impl Engine {
     pub(crate) fn workflow_changed(&mut self, name: &ServiceName) {
         let before = self.cluster.workflows.remove(name);
         let entry = self.cluster.catalog.get(&DocKey::workflow(name));
-        let workflow = entry.and_then(|entry| workflows::read(name, entry.content(), before));
+        let workflow = entry.and_then(|entry| documents::read(name, entry.content(), before));
         let images = workflow.iter().flat_map(|workflow| &workflow.file.images);
         let uses = images.flat_map(|image| Use::of_image(image, self.cluster.me, false)).collect();
         self.keep_blobs(&DocKey::workflow(name), uses);
         self.cluster.runs.set_workflow(
             name,
-            workflow.as_ref().and_then(|workflow| workflows::plan_of(workflow, self.cluster.now.wall)),
+            workflow.as_ref().and_then(|workflow| documents::plan_of(workflow, self.cluster.now.wall)),
         );
         let signing = workflow.as_ref().and_then(|it| it.outline.as_ref()?.triggers.webhook.as_ref()?.secret.clone());
         self.dirty.secret_readers.extend(signing);

@@ -7,4 +7,3 @@ mod changes;
 mod history_tests;
 pub(crate) mod housekeeping;
 pub(crate) mod unsynced;
-pub(crate) mod workflows;

@@ -26,10 +26,10 @@ use super::{Certificates, timing};
 use crate::ClusterState;
 use crate::certificates::CertificateTable;
 use crate::cluster::Availability;
-use crate::data::secrets::Readability;
-use crate::data::secrets::put_secret;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
+use crate::secrets::Readability;
+use crate::secrets::put_secret;
 
 /// How many orders are open at once, apart from those in backoff, and how many tasks run. Each task sends a few
 /// requests a second, and Let's Encrypt accepts hundreds.

@@ -14,8 +14,8 @@ use narun_crdt::roster::Subject;
 
 use super::{Certificates, Host, Source};
 use crate::ClusterState;
-use crate::data::secrets::Readability;
 use crate::out::Out;
+use crate::secrets::Readability;
 
 /// How many hosts with their own certificate a node reports, so that its record stays below the roster's size limit.
 /// Further hosts are served all the same.

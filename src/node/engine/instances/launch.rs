@@ -26,7 +26,7 @@ use narun_spec::{Health, ListenSocket, Mount, Placement, RunMode, ServiceSpec, S
 use super::container;
 use crate::EngineConfig;
 use crate::blobs::copies::Copies;
-use crate::data::secrets::Secrets;
+use crate::secrets::Secrets;
 use crate::services::Rev;
 use crate::services::programs::{self, Programs};
 use crate::traffic::names;

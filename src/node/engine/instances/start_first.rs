@@ -120,8 +120,8 @@ mod tests {
     use narun_core::time::Wall;
 
     use super::*;
-    use crate::data::files::tests::add;
     use crate::effect::Effect;
+    use crate::files::tests::add;
     use crate::input::{HostState, Input, Request};
     use crate::tests::{BINARY, Node, exchange, two_nodes};
     use crate::view::ProblemCode;

@@ -9,9 +9,9 @@ use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 use super::topics::short;
 use super::{Known, Sender, digest, progress};
 use crate::ClusterState;
-use crate::data::secrets::Readability;
 use crate::effect::Effect;
 use crate::notifications::Notifications;
+use crate::secrets::Readability;
 use crate::settings::Setting;
 
 /// How long a notice waits for others with the same cause.

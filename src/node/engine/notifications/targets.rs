@@ -12,13 +12,13 @@ use narun_ledger_core::survey::Survey;
 use super::SENDER;
 use crate::ClusterState;
 use crate::compat::Feature;
-use crate::data::secrets::delete_secret;
-use crate::data::secrets::put_secret;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::notifications::Notifications;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::secrets::delete_secret;
+use crate::secrets::put_secret;
 
 /// The maximum number of targets. The sender's record has a queue for each.
 pub(super) const TARGETS_MAX: usize = 16;

@@ -18,8 +18,8 @@ use narun_spec::workflow::recipe::Recipe;
 
 use super::steps::Told;
 use crate::compat::Feature;
-use crate::data::secrets::ask_for_secret;
 use crate::out::Out;
+use crate::secrets::ask_for_secret;
 use crate::services::eligibility::{Ineligible, Obstacle};
 use crate::services::placement::Drain;
 use crate::services::{Rev, Service, programs};

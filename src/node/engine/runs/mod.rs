@@ -38,11 +38,11 @@ use narun_ledger_core::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{Concurrency, CronPolicy, RunMode, ServiceSpec};
 
-use crate::data::leftovers::JOBS_QUESTION;
 use crate::effect::Effect;
 use crate::input::LedgerEvent;
 use crate::out::Out;
 use crate::services::Service;
+use crate::services::leftovers::JOBS_QUESTION;
 use crate::services::pre_deploy::PreDeploys;
 use crate::view::OwnRun;
 use crate::{ClusterState, Engine};

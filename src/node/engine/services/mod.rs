@@ -5,6 +5,7 @@ mod deploy_tests;
 pub(crate) mod dry_runs;
 pub mod eligibility;
 pub(crate) mod failures;
+pub(crate) mod leftovers;
 mod moves;
 pub(crate) mod outcomes;
 pub mod placement;
@@ -29,8 +30,8 @@ use narun_crdt::revision::{Observed, Revision};
 use narun_crdt::shared_file::Pinned;
 use narun_spec::{RunMode, ServiceSpec, inherit};
 
-use crate::data::files::Files;
-use crate::data::secrets::Secrets;
+use crate::files::Files;
+use crate::secrets::Secrets;
 use crate::view::RevisionStatus;
 
 pub(crate) use schedules::CANCEL;
@@ -86,7 +87,7 @@ impl Rev {
 
     /// Whether the revision only scales the service or follows its volumes. A rollback keeps such a placement.
     pub(crate) fn changes_placement(&self) -> bool {
-        ["scale", crate::data::transfers::MOVE].contains(&self.revision.cause.as_str())
+        ["scale", crate::transfers::MOVE].contains(&self.revision.cause.as_str())
     }
 }
 

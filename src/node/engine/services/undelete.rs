@@ -15,9 +15,9 @@ use super::Rev;
 use crate::blobs::demand::Use;
 use crate::blobs::references::released;
 use crate::compat::Feature;
-use crate::data::leftovers::KEPT_FOR;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
+use crate::services::leftovers::KEPT_FOR;
 use crate::{ClusterState, Engine};
 
 /// The cause recorded in a revision that only precedes a deletion.

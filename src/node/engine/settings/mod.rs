@@ -26,12 +26,12 @@ use narun_crdt::secret::Secret;
 
 use crate::cluster::{Nodes, REPLACE_AFTER};
 use crate::compat::Feature;
-use crate::data::secrets::Readability;
-use crate::data::secrets::put_secret;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::out::{Out, encode};
 use crate::requests::Answer;
+use crate::secrets::Readability;
+use crate::secrets::put_secret;
 use crate::{ClusterState, EngineConfig};
 
 pub(crate) use table::SECRET_AREA;

@@ -9,10 +9,10 @@ use narun_spec::backup::Consistency;
 
 use super::task::{Event, Step, Task};
 use super::*;
+use crate::backups::tests::{ask, put};
 use crate::effect::{Effect, Response};
 use crate::input::{FilesEvent, Input, WhichVolumes};
 use crate::solo_cluster::name;
-use crate::targets::tests::{ask, put};
 use crate::tests::{Node, exchange, two_nodes};
 use crate::view::ProblemCode;
 
@@ -321,7 +321,7 @@ fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it()
     for (snapshots, kept) in [(vec![id], 1), (Vec::new(), 0)] {
         let (at, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new());
         let backups = Some(vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }]);
-        ask(&mut node, crate::targets::Request::Report { name: name("s3"), run: None, backups }).unwrap();
+        ask(&mut node, crate::backups::Request::Report { name: name("s3"), run: None, backups }).unwrap();
         node.wait(Duration::from_secs(1));
         assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), kept);
     }

@@ -16,10 +16,10 @@ use narun_crdt::state::KEY_AREA;
 use super::StateResponse;
 use super::writes::respond_when_stored;
 use crate::ClusterState;
-use crate::data::secrets::Readability;
-use crate::data::secrets::put_secret;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
+use crate::secrets::Readability;
+use crate::secrets::put_secret;
 
 pub(super) fn key_for_writing(cluster: &ClusterState, out: &mut Out) -> Result<StateResponse, Refusal> {
     cluster.check_carries_states()?;

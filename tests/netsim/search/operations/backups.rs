@@ -2,9 +2,9 @@
 
 use narun_crdt::snapshot::Cause;
 use narun_crdt::target::{Location, secret_of};
+use narun_engine::backups;
 use narun_engine::input::Request;
 use narun_engine::snapshots::{self, Take};
-use narun_engine::targets;
 use narun_spec::backup::Consistency;
 
 use super::secrets::seal;
@@ -33,11 +33,11 @@ pub(in crate::search) async fn add_bucket(mut user: User) -> Option<()> {
     let bucket = user.careful.map_or_else(|| user.pick(&BUCKETS), |number| BUCKETS[number]);
     let (name, location) = (service_name(bucket), Location::parse(&format!("s3://{bucket}"), None, None).ok()?);
     let sealed = Some(Box::new((location, bucket.to_owned(), seal(&user, secret_of(&name), "keys").await?)));
-    user.ask(Request::BackupTargets(Box::new(targets::Request::Put { name, may_replace: true, sealed }))).await
+    user.ask(Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: true, sealed }))).await
 }
 
 pub(super) async fn delete_bucket(mut user: User) -> Option<()> {
     let (bucket, force) = (user.pick(&BUCKETS), user.dares(0.3));
     user.disturb(bucket);
-    user.ask(Request::BackupTargets(Box::new(targets::Request::Delete { name: service_name(bucket), force }))).await
+    user.ask(Request::BackupTargets(Box::new(backups::Request::Delete { name: service_name(bucket), force }))).await
 }

@@ -1,0 +1,279 @@
+//! Backup targets: their settings and their content. Wiring.
+
+pub mod cluster;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+
+use narun_blobs::pipe::written_by;
+use narun_client::wire::ErrorWords;
+use narun_client::wire::targets::*;
+use narun_core::ids::ServiceName;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::secret_value::SecretValue;
+use narun_crdt::snapshot::{Cause, Snapshot};
+use narun_crdt::target::{Location, RunState, TargetKeys, merged, secret_of};
+use narun_describe::backups::{KEY_LEN_MAX, backup_of, cluster_backup, credentials, record_of, stored};
+use narun_engine::backups;
+use narun_engine::backups::{Request, TargetView};
+use narun_engine::view::View;
+use narun_engine::{input, snapshots};
+use narun_node::snapshots::blocking;
+use narun_node::targets::{ask, bucket, sealed};
+use narun_snapshots::bucket::{Checked, Label, Pruned};
+use narun_snapshots::{Bucket, Error, Progress};
+
+use crate::access::{State, Subject};
+use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::stream::{Form, Piece};
+use crate::services::service_name;
+use crate::{ApiState, Ending};
+
+/// How often a check reports its progress.
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+
+/// `GET /v1/backup-targets`
+pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<BackupTarget>> {
+    let view = state.node.view();
+    Json(view.backup_targets.iter().map(|(name, known)| told(&view, name, known)).collect())
+}
+
+/// `POST /v1/backup-targets`
+pub(crate) async fn add(
+    State(state): State<ApiState>,
+    Body(asked): Body<NewBackupTarget>,
+) -> Result<(Extension<Subject>, Json<BackupTargetAdded>), ApiError> {
+    let (name, may_replace) = (service_name(&asked.name)?, asked.replace);
+    let location = Location::parse(&asked.url, asked.endpoint.as_deref(), asked.region.as_deref()).map_err(invalid)?;
+    let credentials = credentials(&asked.access_key, &asked.secret_key)?;
+    if !(1..=KEY_LEN_MAX).contains(&asked.passphrase.expose().len()) {
+        return Err(invalid(format!("the passphrase must have between 1 and {KEY_LEN_MAX} bytes")).into());
+    }
+    ask(&state.node, Request::Put { name: name.clone(), may_replace, sealed: None }).await?;
+    let (at, with, exists) =
+        (location.clone(), credentials.clone(), state.node.view().backup_targets.contains_key(&name));
+    let (bucket, initialized) = blocking(move || match exists {
+        true => Bucket::unlock(&at, &with, asked.passphrase.expose()).map(|bucket| (bucket, false)),
+        false => Bucket::unlock_or_create(&at, &with, asked.passphrase.expose()),
+    })
+    .await?;
+    let value = |bytes: &[u8]| SecretValue::new(bytes.to_vec());
+    let keys = TargetKeys {
+        access_key: value(credentials.access_key.as_bytes()),
+        secret_key: value(credentials.secret_key.as_bytes()),
+        bucket_key: value(bucket.key().expose()),
+    };
+    let secret =
+        sealed(&state.node, secret_of(&name), &SecretValue::new(minicbor::to_vec(keys).map_err(invalid)?)).await?;
+    let sealed = Some(Box::new((location, bucket.key().name(), secret)));
+    ask(&state.node, Request::Put { name: name.clone(), may_replace, sealed }).await?;
+    Ok((Extension(Subject(Some(name.to_string()))), Json(BackupTargetAdded { name: name.to_string(), initialized })))
+}
+
+/// `POST /v1/backup-targets/{name}/schedule`
+pub(crate) async fn schedule(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(BackupSchedule { schedule, timezone, keep }): Body<BackupSchedule>,
+) -> Result<Json<BackupTarget>, ApiError> {
+    let name = service_name(&name)?;
+    ask(&state.node, Request::Schedule { name: name.clone(), expression: schedule, timezone, keep }).await?;
+    let view = state.node.view();
+    let known = view.backup_targets.get(&name).ok_or_else(|| invalid(format!("`{name}` was deleted meanwhile")))?;
+    Ok(Json(told(&view, &name, known)))
+}
+
+/// `DELETE /v1/backup-targets/{name}`
+pub(crate) async fn delete(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(BackupTargetDeletion { force }): Params<BackupTargetDeletion>,
+) -> Result<Json<BackupTargetDeleted>, ApiError> {
+    let response = ask(&state.node, Request::Delete { name: service_name(&name)?, force }).await?;
+    Ok(Json(BackupTargetDeleted { name, existed: response == backups::Response::Deleted { existed: true } }))
+}
+
+/// `POST /v1/backup-targets/{name}/backups`: starts a backup of the cluster
+pub(crate) async fn back_up(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<BackupStarted>, ApiError> {
+    match ask(&state.node, Request::BackUp(service_name(&name)?)).await? {
+        backups::Response::Started(id) => Ok(Json(BackupStarted { id: id.to_string() })),
+        other => Err(Refusal::new(RefusalCode::Unavailable, format!("unexpected response: {other:?}")).into()),
+    }
+}
+
+/// `GET /v1/backup-targets/{name}/snapshots`
+pub(crate) async fn contents(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<StoredSnapshot>>, ApiError> {
+    let bucket = bucket(&state.node, &state.vault, &name).await?;
+    Ok(Json(blocking(move || bucket.snapshots()).await?.iter().map(stored).collect()))
+}
+
+/// Opens a target, and finds the labels with an ID: one for each volume.
+async fn find(state: &ApiState, name: &str, id: &str) -> Result<(Bucket, Vec<Label>), Refusal> {
+    let (bucket, id) = (bucket(&state.node, &state.vault, name).await?, id.to_owned());
+    blocking(move || bucket.find(&id).map(|labels| (bucket, labels))).await
+}
+
+/// `POST /v1/backup-targets/{name}/snapshots/{id}/adopt`: makes a snapshot of another cluster available for restores
+pub(crate) async fn adopt(
+    State(state): State<ApiState>,
+    Path((name, id)): Path<(String, String)>,
+) -> Result<Json<Vec<StoredSnapshot>>, ApiError> {
+    let (_, labels) = find(&state, &name, &id).await?;
+    for label in &labels {
+        let record = record_of(label).ok_or_else(|| invalid(format!("`{id}` is not a snapshot of a volume")))?;
+        // Retention must not apply, because the cluster that wrote the snapshot may still need it.
+        let own = Snapshot { cause: Cause::Request, on_nodes: false, buckets: vec![service_name(&name)?], ..record };
+        state.node.request(input::Request::Snapshots(snapshots::Request::Adopt(Box::new(own)))).await?;
+    }
+    Ok(Json(labels.iter().map(stored).collect()))
+}
+
+/// `DELETE /v1/backup-targets/{name}/snapshots/{id}`: deletes a backup, or a snapshot that the cluster does not know
+pub(crate) async fn forget(
+    State(state): State<ApiState>,
+    Path((name, id)): Path<(String, String)>,
+) -> Result<Json<TargetPruned>, ApiError> {
+    let (view, target) = (state.node.view(), service_name(&name)?);
+    let mut known = view.snapshots.all.iter().map(|it| &it.source.snapshot);
+    if known.any(|it| it.id.to_string().eq_ignore_ascii_case(&id) && it.buckets.contains(&target)) {
+        let hint = format!("first run `narun volume snapshots delete {id}`");
+        return Err(Refusal::new(RefusalCode::Conflict, format!("the cluster uses snapshot `{id}`")).hint(hint).into());
+    }
+    let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, cluster::series_of(&view));
+    let mut others = cluster::cataloged(&view, &target);
+    let is_cataloged = others.extract_if(.., |it| it.id.to_string().eq_ignore_ascii_case(id.trim())).count() > 0;
+    let (bucket, found) = blocking(move || {
+        match bucket.forget(&id) {
+            Err(Error::NoSnapshot { .. }) if is_cataloged => {}
+            forgotten => forgotten?,
+        }
+        cluster::backups_in(&bucket.series(&own)).map(|found| (bucket, found))
+    })
+    .await?;
+    ask(&state.node, Request::Report { name: target.clone(), run: None, backups: Some(merged(&found, others)) })
+        .await?;
+    pruned(&state, target, bucket).await
+}
+
+/// `POST /v1/backup-targets/{name}/prune`
+pub(crate) async fn prune(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<TargetPruned>, ApiError> {
+    pruned(&state, service_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await
+}
+
+async fn pruned(state: &ApiState, target: ServiceName, bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
+    let node = state.node.clone();
+    let kept = move || {
+        let view = node.view();
+        let mut kept = view.snapshots.kept_in(&target);
+        let backups = cluster::cataloged(&view, &target);
+        kept.insert(cluster::series_of(&view), backups.iter().map(|backup| backup.id.to_string()).collect());
+        kept
+    };
+    let Pruned { bytes, deferred } = blocking(move || bucket.prune(kept)).await?;
+    Ok(Json(TargetPruned { freed: bytes, deferred }))
+}
+
+/// `GET /v1/backup-targets/{name}/backups/{id}/{file}`: the export of a backup, or the key of its secrets
+pub(crate) async fn download(
+    State(state): State<ApiState>,
+    Path((name, id, file)): Path<(String, String, String)>,
+) -> Result<Response, ApiError> {
+    let (bucket, labels) = find(&state, &name, &id).await?;
+    let label = labels.into_iter().find(|label| backup_of(label).is_some());
+    let label = label.ok_or_else(|| invalid(format!("`{id}` is not a backup of a cluster")))?;
+    let (snapshot, file) = blocking(move || {
+        let snapshot = bucket.series(&label.series).open(&label.id)?;
+        snapshot.stat(file.as_ref()).map(|_| (snapshot, file))
+    })
+    .await?;
+    let content = written_by(move |sink| Ok(snapshot.read_file(file.as_ref(), sink)?));
+    Ok(([(CONTENT_TYPE, "application/octet-stream")], axum::body::Body::from_stream(content)).into_response())
+}
+
+/// Cancels a check when its client has gone.
+struct Cancels(Arc<Progress>);
+
+impl Drop for Cancels {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+/// `POST /v1/backup-targets/{name}/check`: reads everything back, and streams the progress
+pub(crate) async fn check(
+    State(state): State<ApiState>,
+    Extension(ending): Extension<Ending>,
+    form: Form,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
+    let (bucket, progress) = (bucket(&state.node, &state.vault, &name).await?, Arc::<Progress>::default());
+    let running = Some((Cancels(progress.clone()), Box::pin(blocking(move || checked(&bucket, &progress)))));
+    let events = futures::stream::unfold(running, async |running| {
+        let (progress, mut work) = running?;
+        let result = tokio::time::timeout(REPORT_EVERY, &mut work).await.ok();
+        let mut event = TargetCheckEvent { done: progress.0.bytes(), ..TargetCheckEvent::default() };
+        let running = result.is_none().then_some((progress, work));
+        match result {
+            Some(Ok(snapshots)) => event.snapshots = Some(snapshots),
+            Some(Err(Refusal { code, message, hint })) => {
+                event.error = Some(ErrorWords { code: code.word().into(), message, hint });
+            }
+            None => {}
+        }
+        Some((Piece(None, event), running))
+    });
+    Ok(form.answer(events, (ending.0, state.access), |_| TargetCheckEvent::default()))
+}
+
+/// Checks a bucket. A backup of a cluster also counts as damaged if one of its snapshots is missing or damaged.
+fn checked(bucket: &Bucket, progress: &Progress) -> Result<Vec<CheckedSnapshot>, Error> {
+    let labels = bucket.snapshots()?;
+    let results = bucket.check(progress)?;
+    let is_sound = |id: &str| {
+        let mut found = results.iter().filter(|result| result.id == id).peekable();
+        found.peek().is_some() && found.all(|result| result.damage.is_none())
+    };
+    let row = |Checked { id, series, damage }: &Checked| {
+        let backup = labels.iter().filter(|label| label.id == *id).find_map(backup_of);
+        let lost = backup.into_iter().flat_map(|backup| backup.snapshots).find(|id| !is_sound(&id.to_string()));
+        let damage = damage.clone().or(lost.map(|id| format!("its snapshot {id} is missing or damaged")));
+        CheckedSnapshot { id: id.clone(), of: series.clone(), damage }
+    };
+    Ok(results.iter().map(row).collect())
+}
+
+fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
+    let TargetView { target, history } = known;
+    BackupTarget {
+        name: name.to_string(),
+        url: target.location.to_string(),
+        endpoint: target.location.endpoint.clone(),
+        region: target.location.region.clone(),
+        schedule: target.schedule.as_ref().map(|timing| timing.expression.clone()),
+        timezone: target.schedule.as_ref().map(|timing| timing.timezone.clone()),
+        keep: target.keep,
+        next_at: known.next_attempt(name).map(|(at, _)| at.to_string()),
+        backups: history.backups.iter().map(cluster_backup).collect(),
+        last_run: history.last.as_ref().map(|run| BackupRun {
+            id: run.id.to_string(),
+            node: view.nodes.iter().find(|node| node.key == run.node).map(|node| node.name.to_string()),
+            started_at: run.started.to_string(),
+            state: run.state.word().to_owned(),
+            error: if let RunState::Failed(error) = &run.state { Some(error.clone()) } else { None },
+        }),
+    }
+}

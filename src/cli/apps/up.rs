@@ -1,0 +1,312 @@
+//! `narun up`: deploys all parts of an app. Wiring.
+//!
+//! As for `narun deploy`, validation comes first: the CLI checks the file and the programs, and the node checks the
+//! whole app in a dry run. The CLI then uploads and builds, and changes the cluster with one request.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use narun_client::wire::apps::{self as wire, AppRevised, NewPart};
+use narun_client::wire::states::PartChange;
+use narun_client::wire::{Given, Hidden, ImageRef, Revision};
+use narun_client::{Client, ClientError};
+use narun_core::confinement::Limits;
+use narun_core::ids::FileName;
+use narun_engine::compat::Feature;
+use narun_engine::services::programs::of_host;
+use narun_spec::ServiceSpec;
+use narun_spec::app::{Part, check_tag};
+use narun_spec::traffic::Tls;
+
+use super::builder;
+use super::builder::{Builder, Built};
+use super::compose::ComposeArgs;
+use super::file::{AppFile, Unusable};
+use super::{confirm_removal, print_notes, wait};
+use crate::connection::Connection;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::deploy::changed_files::{self, changed_files};
+use crate::deploy::plan::Plan;
+use crate::deploy::program::Program;
+use crate::deploy::upload::Content;
+use crate::deploy::{container, given_files};
+use crate::files;
+
+/// The tag of an app that has no folder, and so no commit.
+const UNTAGGED: &str = "latest";
+
+/// Deploy an app: all services and schedules of one file
+///
+/// Reads `narun.yaml`, or else the `Procfile` or `compose.yaml`, and deploys its parts as one revision. Nothing changes
+/// unless all parts are valid. Parts that have not changed keep running, and parts that have left the file are deleted
+/// after a confirmation. The command waits until the changed parts are ready, or until --timeout (10m) expires. If a
+/// part fails, the cluster rolls all of them back, and the command exits with 1.
+///
+/// JSON keys: app, revision, tag, changed, dry_run, secrets, parts (service, change). With --diff, each part also has
+/// changes (field, before, after), files (path, change) and replaces.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun up
+  narun up --diff
+  narun up deploy/staging.yaml --tag v2 -y
+  narun up -f compose.yaml -f compose.prod.yaml --profile mail
+  narun up --print Procfile >narun.yaml")]
+pub(crate) struct Up {
+    /// App file, Compose file, Procfile, or a folder that has one
+    #[arg(value_name = "FILE", default_value = ".", conflicts_with = "files")]
+    from: PathBuf,
+    /// Validate and show what would change, without deploying
+    #[arg(long, visible_alias = "dry-run")]
+    diff: bool,
+    /// Check the file and print it as a `narun.yaml`, without contacting a node
+    #[arg(long, conflicts_with_all = ["diff", "tag"])]
+    print: bool,
+    /// Version label [default: the git commit of the app's folder]
+    #[arg(long)]
+    tag: Option<String>,
+    /// Do not ask before deleting parts
+    #[arg(short, long)]
+    yes: bool,
+    /// Look up the tags of all images again, instead of keeping their digests
+    #[arg(long)]
+    pull: bool,
+    /// Tool that builds images [default: the first that is installed]
+    #[arg(long, value_name = "TOOL", env = "NARUN_BUILDER")]
+    builder: Option<Builder>,
+    /// Deploy every route with `tls: off`, for the cluster of `narun dev`, which has no certificates
+    #[arg(long, hide = true)]
+    no_tls: bool,
+    /// Deploy every part that has limits with `enforce: best-effort`, because `narun dev` may have no cgroups
+    #[arg(long, hide = true)]
+    relax_limits: bool,
+    #[command(flatten)]
+    compose: ComposeArgs,
+}
+
+/// A part with what is known about it before the upload.
+struct Prepared {
+    spec: ServiceSpec,
+    source: Vec<PathBuf>,
+    files: Vec<(FileName, Content)>,
+    history: Vec<Revision>,
+    /// The container image, for each platform.
+    pulled: Vec<ImageRef>,
+}
+
+/// The programs by their paths. Parts with the same source share its upload and its build.
+type Programs = BTreeMap<Vec<PathBuf>, Program>;
+
+impl Up {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
+        let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
+        let mut file = match AppFile::read(&self.from, &self.compose) {
+            Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
+            Ok(file) => file,
+            Err(Unusable { failure, converted }) => {
+                if let Some((app, text)) = converted.filter(|_| self.print) {
+                    print(&app, &text)?;
+                    output.flush()?;
+                }
+                return Err(failure);
+            }
+        };
+        if self.no_tls {
+            let routes = file.app.parts.iter_mut().flat_map(|part| &mut part.spec.traffic.routes);
+            routes.for_each(|route| route.tls = Tls::Off);
+        }
+        if self.relax_limits {
+            for confinement in file.app.parts.iter_mut().map(|part| &mut part.spec.confinement) {
+                confinement.best_effort |= confinement.limits != Limits::default();
+            }
+        }
+        let client = connection.client()?;
+        if !Feature::Apps.is_in(&client.version().await?.version) {
+            return Err(
+                Failure::failed("the node runs a version of narun without apps").hint("upgrade all nodes first")
+            );
+        }
+        let (mut programs, mut parts) = (Programs::new(), Vec::new());
+        let built = builder::build_all(&client, &file, self.builder).await?;
+        for part in &file.app.parts {
+            let prepared = prepare(&client, &file, part, &mut programs, &built, self.pull).await;
+            parts.push(prepared.map_err(|failure| within(part, failure))?);
+        }
+        let mut request = self.request(&file, &programs, &mut parts);
+        let checked = client.up(&request).await?;
+        print_notes(&checked);
+        if self.diff {
+            return diff(&client, output, (&request, &checked), &parts, &programs).await;
+        }
+        request.remove = confirm_removal(&client, &checked, self.yes).await?;
+        for ((part, prepared), new) in file.app.parts.iter().zip(&parts).zip(&mut request.parts) {
+            let program = programs.get_mut(&prepared.source).expect("it was inspected");
+            for (_, content) in &prepared.files {
+                content.upload(&client).await?;
+            }
+            // A token need not be allowed to build a part that stays as it is.
+            let stays = |it: &wire::PartRevised| {
+                it.service == prepared.spec.name.as_str() && it.change == PartChange::Unchanged
+            };
+            if client.has_token() && prepared.spec.release.build.is_some() && checked.parts.iter().any(stays) {
+                continue;
+            }
+            // These secrets are stored with the revision, so that a failed build changes nothing.
+            let is_stored_later = |name: &_| file.app.secrets.iter().any(|(own, _)| own == name);
+            let mut built = prepared.spec.clone();
+            built.env.retain(|variable| !variable.secret.as_ref().is_some_and(is_stored_later));
+            // A token's scope covers a part only once it exists.
+            if prepared.history.is_empty() && client.has_token() && built.secrets().is_empty() {
+                built.name = file.app.name.clone();
+            }
+            let images = program.provide(&client, &built, &prepared.history, &prepared.pulled).await;
+            new.images = images.map_err(|failure| within(part, failure))?;
+        }
+        let revised = client.up(&wire::Up { dry_run: false, ..request }).await?;
+        if !revised.secrets.is_empty() {
+            note(format!("stored the secrets {}", super::text::quoted(&revised.secrets)));
+        }
+        wait::finish(connection, &client, output, &revised, "deployed").await
+    }
+
+    /// The request for a dry run. Gives the parts their tag.
+    fn request(&self, file: &AppFile, programs: &Programs, parts: &mut [Prepared]) -> wire::Up {
+        // The app's own folder, or else the first that a part runs.
+        let own = programs.get(&vec![file.resolve(".")]).into_iter();
+        let folder = own.chain(parts.iter().map(|part| &programs[&part.source])).find_map(|it| it.folder.as_ref());
+        let tag = self.tag.clone().or_else(|| Some(folder?.default_tag())).unwrap_or_else(|| UNTAGGED.to_owned());
+        let new_part = |(part, prepared): (&Part, &mut Prepared)| {
+            prepared.spec.tag.clone_from(&tag);
+            NewPart {
+                name: part.name.to_string(),
+                spec: prepared.spec.to_yaml(),
+                images: programs[&prepared.source].images(&prepared.spec, &prepared.history, &prepared.pulled),
+                files: prepared.files.iter().map(|(name, content)| files::named(name.to_string(), content)).collect(),
+                depends_on: part.depends_on.iter().map(ToString::to_string).collect(),
+                pre_deploy: file.app.pre_deploy.as_ref() == Some(&part.name),
+                stopped: false,
+                given: Some(Given {
+                    nodes: part.given.place,
+                    replicas: part.given.replicas,
+                    mode: true,
+                    complete: true,
+                }),
+            }
+        };
+        let secrets = file.app.secrets.iter();
+        let secrets = secrets
+            .map(|(name, value)| (name.to_string(), Hidden::new(String::from_utf8_lossy(value.expose()).into_owned())));
+        wire::Up {
+            app: file.app.name.to_string(),
+            parts: file.app.parts.iter().zip(parts).map(new_part).collect(),
+            commit: folder.and_then(|folder| folder.commit()).map(str::to_owned),
+            tag,
+            secrets: secrets.collect(),
+            remove: Vec::new(),
+            dry_run: true,
+        }
+    }
+}
+
+/// Inspects a part's program and files, pulls its image, and fetches its history.
+async fn prepare(
+    client: &Client,
+    file: &AppFile,
+    part: &Part,
+    programs: &mut Programs,
+    built: &Built,
+    refreshes: bool,
+) -> Result<Prepared, Failure> {
+    let mut spec = part.spec.clone();
+    let source: Vec<PathBuf> = part.source.iter().map(|path| file.resolve(path)).collect();
+    let is_folder = Program::is_folder(&source);
+    let has_image = spec.container.image.is_some();
+    if source.is_empty() && !has_image && of_host(&spec, &[]).is_none() {
+        return Err(Failure::failed(
+            "with `source: none`, `command` must be the absolute path of a program on the hosts",
+        )
+        .hint("a command line, such as `redis-server --port 6379`, also works"));
+    }
+    if is_folder && !has_image && spec.command.is_none() {
+        return Err(Failure::failed("it has no `command` to run in its folder")
+            .hint("set `command`, or name a binary in `source`"));
+    }
+    if let Some(warning) = spec.port_warning(is_folder) {
+        note(format!("warning: service `{}`: {warning}", part.name));
+    }
+    if let Entry::Vacant(unknown) = programs.entry(source.clone()) {
+        unknown.insert(Program::look_at_without(&source, spec.command.is_some(), &file.own_files())?);
+    }
+    let given: Vec<String> = part.files.iter().map(|path| file.resolve(path).display().to_string()).collect();
+    let mut files = given_files(&given, &mut spec)?;
+    for (_, content) in &mut files {
+        content.prepare(client).await?;
+    }
+    let history = match client.history(spec.name.as_str()).await {
+        Ok(history) => history,
+        // A new part has no history.
+        Err(ClientError::Refused(_)) => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+    let own = spec.container.image.as_ref().and_then(|name| built.get(name));
+    spec.container.image = own.cloned().or(spec.container.image);
+    let pulled = container::pull(client, &spec, own.is_none() && (refreshes || part.always_pulls)).await?;
+    Ok(Prepared { spec, source, files, history, pulled })
+}
+
+/// Names the part that a failure is about.
+pub(super) fn within(part: &Part, failure: Failure) -> Failure {
+    match failure {
+        Failure::Said { code, message, hint } => {
+            Failure::Said { code, message: format!("service `{}`: {message}", part.name), hint }
+        }
+        other => other,
+    }
+}
+
+/// Prints what a dry run has found.
+async fn diff(
+    client: &Client,
+    output: &mut Output,
+    (request, checked): (&wire::Up, &AppRevised),
+    parts: &[Prepared],
+    programs: &Programs,
+) -> Result<(), Failure> {
+    let AppRevised { app, revision, changed, secrets, .. } = checked;
+    let verdict = if *changed { "would be deployed; nothing was changed" } else { "is unchanged" };
+    let (mut text, mut rows) = (format!("app `{app}` {verdict}\n"), Vec::new());
+    for (at, part) in checked.parts.iter().enumerate() {
+        let spec = part.spec.as_deref().and_then(|text| ServiceSpec::from_yaml(text).ok());
+        let plan = spec.filter(|_| part.change == PartChange::Changed).zip(parts.get(at).zip(request.parts.get(at)));
+        let plan =
+            plan.map(|(spec, (prepared, new))| Plan::of_part(&spec, &new.images, &prepared.history, part.replaces));
+        text += &format!("{}: {}\n", part.service, part.change);
+        match &plan {
+            Some(plan) if !plan.changes.is_empty() => text += &plan.text(),
+            _ if part.replaces => {
+                text += "  running instances would be replaced, for new files or secrets or after a failure\n";
+            }
+            _ => {}
+        }
+        let files = match parts.get(at).filter(|_| part.change == PartChange::Changed) {
+            Some(it) => changed_files(client, &it.spec, &programs[&it.source], &it.files).await?,
+            None => Vec::new(),
+        };
+        text += &changed_files::text(&files);
+        let changes = plan.map(|plan| plan.changes).unwrap_or_default();
+        rows.push(
+            json!({ "service": part.service, "change": part.change, "changes": changes, "files": files, "replaces": part.replaces }),
+        );
+    }
+    text.extend(secrets.iter().map(|name| format!("secret {name}: new value\n")));
+    let value = json!({
+        "app": app, "revision": revision, "tag": request.tag, "changed": changed, "dry_run": true, "parts": rows, "secrets": secrets,
+    });
+    output.answer(&value, || text)
+}

@@ -1,0 +1,177 @@
+//! The options that open a bucket, and `narun backup-target extract`, which needs no node. Wiring.
+
+use std::io::IsTerminal;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use narun_client::wire::Hidden;
+use narun_crdt::target::Location;
+use narun_describe::backups::{credentials, stored};
+use narun_folders::beneath::Folder;
+use narun_snapshots::{Bucket, Error, Restore, Totals};
+
+use super::export::{key_file, passphrase_for};
+use super::target::print_stored;
+use crate::connection::from_env;
+use crate::console::failure::Failure;
+use crate::console::output::Output;
+use crate::console::progress::Progress;
+use crate::console::words;
+
+/// How often the progress bar advances.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+#[derive(Args, Debug)]
+pub(crate) struct Access {
+    /// `s3://BUCKET` or `s3://BUCKET/PREFIX`
+    url: String,
+    /// URL of the S3 server [default: Amazon S3]
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// Region of the bucket [default: us-east-1]
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// Access key ID [env: AWS_ACCESS_KEY_ID]
+    #[arg(long, value_name = "ID")]
+    access_key: Option<String>,
+    /// File with the secret access key [default: AWS_SECRET_ACCESS_KEY, or a prompt]
+    #[arg(long, value_name = "PATH")]
+    secret_key_file: Option<PathBuf>,
+    /// File with the passphrase [default: a prompt]
+    #[arg(long, value_name = "PATH")]
+    passphrase_file: Option<PathBuf>,
+}
+
+impl Access {
+    pub(super) fn location(&self) -> Result<Location, Failure> {
+        Location::parse(&self.url, self.endpoint.as_deref(), self.region.as_deref()).map_err(Failure::usage)
+    }
+
+    /// The access key and the secret key.
+    pub(super) fn keys(&self) -> Result<(Hidden, Hidden), Failure> {
+        let access_key = self.access_key.clone().or_else(|| from_env("AWS_ACCESS_KEY_ID"));
+        let access_key = access_key.ok_or_else(|| {
+            Failure::usage("no access key was given").hint("use --access-key, or set AWS_ACCESS_KEY_ID")
+        })?;
+        let secret_key = match (&self.secret_key_file, from_env("AWS_SECRET_ACCESS_KEY")) {
+            (Some(path), _) => key_file(path)?.trim_start_matches('\u{feff}').to_owned(),
+            (None, Some(key)) => key,
+            (None, None) if std::io::stdin().is_terminal() => {
+                rpassword::prompt_password("Secret access key (not shown): ").map_err(Failure::failed)?
+            }
+            (None, None) => {
+                return Err(Failure::usage("no secret key was given")
+                    .hint("use --secret-key-file, or set AWS_SECRET_ACCESS_KEY"));
+            }
+        };
+        Ok((Hidden::new(access_key), Hidden::new(secret_key)))
+    }
+
+    pub(super) fn passphrase(&self, may_be_new: bool) -> Result<Zeroizing<String>, Failure> {
+        passphrase_for("the backups", self.passphrase_file.as_deref(), may_be_new)
+    }
+}
+
+/// Restore a snapshot from a bucket to a local directory, without a cluster
+///
+/// Needs only the bucket's keys and the passphrase. Without `--to`, lists what the
+/// bucket contains, as `snapshots` does. Owners are restored only for root. JSON keys: id, to, files, size.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun backup-target extract s3://backups/narun                          list the snapshots
+  narun backup-target extract s3://backups/narun --volume db-0/data --to ./data
+  narun backup-target extract s3://backups/narun --snapshot 3f9c2a71b0de --path uploads/a.png --to ./found")]
+pub(crate) struct Extract {
+    #[command(flatten)]
+    access: Access,
+    /// Destination directory; must be empty or not exist
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// ID of the snapshot [default: the newest of the volume]
+    #[arg(long, value_name = "ID", requires = "to")]
+    snapshot: Option<String>,
+    /// The volume, if the bucket or the snapshot has several
+    #[arg(long, value_name = "INSTANCE/NAME", requires = "to")]
+    volume: Option<String>,
+    /// Restore only this file or directory; can be repeated
+    #[arg(long = "path", value_name = "PATH", requires = "to")]
+    paths: Vec<PathBuf>,
+}
+
+impl Extract {
+    pub(super) async fn run(self, output: &mut Output) -> Result<(), Failure> {
+        let (location, (access_key, secret_key)) = (self.access.location()?, self.access.keys()?);
+        let credentials = credentials(&access_key, &secret_key).map_err(|refusal| Failure::usage(refusal.message))?;
+        let (passphrase, id) = (self.access.passphrase(false)?, self.snapshot.clone());
+        let (bucket, mut labels) = blocking(move || {
+            let bucket = Bucket::unlock(&location, &credentials, &passphrase)?;
+            id.map_or_else(|| bucket.snapshots(), |id| bucket.find(&id)).map(|labels| (bucket, labels))
+        })
+        .await?;
+        let Some(to) = self.to else { return print_stored(&labels.iter().map(stored).collect::<Vec<_>>(), output) };
+
+        labels.retain(|label| match &self.volume {
+            Some(volume) => label.series == *volume,
+            None => self.snapshot.is_some() || stored(label).volume.is_some(),
+        });
+        let hint = "without --to, this command lists the snapshots";
+        let label =
+            labels.pop().ok_or_else(|| Failure::failed("the bucket has no snapshot of such a volume").hint(hint))?;
+        if let Some(other) = labels.iter().find(|other| other.series != label.series) {
+            let text = format!("there are several volumes, such as `{}` and `{}`", other.series, label.series);
+            return Err(Failure::failed(text).hint("select one with --volume"));
+        }
+        let (id, paths, counter) = (label.id.clone(), self.paths, Arc::<narun_snapshots::Progress>::default());
+        let bar = if paths.is_empty() {
+            Progress::new(&label.series, label.bytes)
+        } else {
+            Progress::open_ended(&label.series)
+        };
+        let (folder, progress) = (empty_folder(&to)?, counter.clone());
+        let mut restored = std::pin::pin!(blocking(move || {
+            let options = Restore { paths: &paths, ..Restore::default() };
+            bucket.series(&label.series).open(&label.id)?.restore(&folder, &options, &progress)
+        }));
+        let mut shown = 0;
+        let result = loop {
+            match tokio::time::timeout(LOOK_EVERY, &mut restored).await {
+                Ok(result) => break result,
+                Err(_) => {
+                    let bytes = counter.bytes();
+                    bar.sent((bytes - std::mem::replace(&mut shown, bytes)) as usize);
+                }
+            }
+        };
+        bar.done();
+        let Totals { files, bytes } = result.map_err(|failure| match counter.files() {
+            0 => failure,
+            _ => failure.hint(format!("`{}` is incomplete; do not use it", to.display())),
+        })?;
+        output.answer(&json!({ "id": id, "to": to, "files": files, "size": bytes }), || {
+            let files = words::count(files as usize, "file");
+            format!("restored {files} ({}) of snapshot {id} to {}\n", words::size(bytes), to.display())
+        })
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work).await.map_err(Failure::failed)?.map_err(Failure::failed)
+}
+
+/// Creates a private directory, or opens an empty one.
+fn empty_folder(path: &Path) -> Result<Folder, Failure> {
+    let failed = |error| Failure::failed(format!("cannot use `{}`: {error}", path.display()));
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+    let folder = path.canonicalize().and_then(|path| Folder::open(&path)).map_err(failed)?;
+    match folder.names().map_err(failed)?.next() {
+        None => Ok(folder),
+        Some(_) => Err(Failure::failed(format!("`{}` is not empty", path.display()))),
+    }
+}

@@ -1,0 +1,228 @@
+//! `narun backup --target` and `narun restore --target`: the whole cluster. Wiring.
+//!
+//! A restore imports everything stopped, restores the volumes, and then starts what was running. A service whose
+//! volumes cannot be restored stays stopped, so that it never starts on empty ones. The command can be repeated.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use futures::TryStreamExt;
+use serde::Serialize;
+use tempfile::NamedTempFile;
+
+use narun_client::Client;
+use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
+use narun_client::wire::transfers::VolumeRestore;
+use narun_describe::backups::{EXPORT, IDENTITY};
+
+use super::choice::{Volumes, choose, is_per_node, plan_volumes};
+use super::export_format::Catalog;
+use super::import::{Change, Import, failed, text};
+use crate::connection::Connection;
+use crate::console::confirm::confirmed;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::progress::Progress;
+use crate::console::words;
+use crate::transfers::finished;
+
+/// The polling interval while a backup runs.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// How often a running backup is reported.
+const REPEAT_EVERY: Duration = Duration::from_secs(15);
+
+/// Backs up the cluster, and waits for the result.
+pub(super) async fn back_up(
+    client: &Client,
+    name: &str,
+    within: Option<Duration>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (id, started) = (client.back_up_cluster(name).await?.id, std::time::Instant::now());
+    let mut reported = 0;
+    let (run, backups) = loop {
+        let target = client.backup_targets().await?.into_iter().find(|target| target.name == name);
+        let found = target.and_then(|target| Some((target.last_run.filter(|run| run.id == id)?, target.backups)));
+        let (run, backups) =
+            found.ok_or_else(|| Failure::failed("another backup has started, or the target was deleted"))?;
+        if run.error.is_some() || run.state == "complete" {
+            break (run, backups);
+        }
+        let doing =
+            if run.state == "volumes" { "taking snapshots of the volumes" } else { "storing the configuration" };
+        if within.is_some_and(|within| started.elapsed() > within) {
+            return Err(Failure::failed(format!("the backup is still {doing}")).hint("see `narun backup-target list`"));
+        }
+        if started.elapsed() > REPEAT_EVERY * (reported + 1) {
+            reported += 1;
+            note(format!("{doing} (after {})", words::age(started.elapsed())));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    };
+    let backup = backups.into_iter().find(|backup| backup.id == id);
+    backup.iter().for_each(warn_of_omissions);
+    match (backup, run.error) {
+        (Some(backup), None) => output.answer(&backup, || {
+            let instances = words::count(backup.snapshots.len(), "instance");
+            format!("backed up the cluster and the volumes of {instances} to `{name}` as {id}\n")
+        }),
+        (Some(_), Some(error)) => Err(Failure::failed(format!("backup {id} was stored, but {error}"))),
+        (None, error) => Err(Failure::failed(format!("the backup failed: {}", error.unwrap_or_default()))),
+    }
+}
+
+fn warn_of_omissions(backup: &ClusterBackup) {
+    for secret in &backup.omitted_secrets {
+        note(format!("warning: the backup lacks the secret `{secret}`, which is limited to other nodes"));
+    }
+}
+
+/// The options of a restore from a target.
+#[derive(Args, Debug)]
+pub(crate) struct Rebuild {
+    /// ID of the backup [default: the newest]
+    #[arg(long, value_name = "ID", requires = "target")]
+    backup: Option<String>,
+    /// Give each volume its newest snapshot in the target, even if that is later than the backup
+    #[arg(long, requires = "target")]
+    newest: bool,
+    /// Move everything bound to node OLD to node NEW, or to `any`; can be repeated
+    #[arg(long = "node", value_name = "OLD=NEW", requires = "target")]
+    nodes: Vec<String>,
+    /// Start nothing, and leave workflows paused
+    #[arg(long, requires = "target")]
+    stopped: bool,
+    /// Show what would change, without restoring
+    #[arg(long, requires = "target")]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long, requires = "target")]
+    yes: bool,
+}
+
+#[derive(Serialize)]
+struct Restored<'a> {
+    id: &'a str,
+    changes: &'a [Change],
+}
+
+impl Rebuild {
+    pub(super) async fn run(self, name: &str, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
+        let stored = client.stored_snapshots(name).await?;
+        let (label, backup) = choose(name, self.backup.as_deref(), &stored)?;
+        note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
+        warn_of_omissions(backup);
+        let export = download(&client, name, label, EXPORT).await?;
+        let identity = download(&client, name, label, IDENTITY).await?;
+        let import = Import::of_backup(export.path(), identity.path(), self.nodes.clone());
+        let (mut package, mut changes) = import.plan(&client).await?;
+
+        // A service that runs has data of its own, or an earlier attempt has completed it.
+        let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
+        let running: BTreeSet<String> = running.map(|service| service.service).collect();
+        let catalog = package.catalog.clone();
+        let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
+        for service in running.iter().filter(|name| volumes.iter().any(|it| it.service.name == **name)) {
+            note(format!("warning: `{service}` is running and keeps its volumes; stop it to restore them"));
+        }
+        volumes.retain(|it| !running.contains(&it.service.name));
+        problems.retain(|service, _| !running.contains(service));
+        let imported = changes.len();
+        changes.extend(volumes.iter().map(|it| {
+            let note = format!("snapshot {} of {}", it.snapshot.id, words::seconds(&it.snapshot.taken_at));
+            Change::of(
+                "volume",
+                it.volume.map_or(it.instance.to_owned(), |name| format!("{}/{name}", it.instance)),
+                note,
+            )
+        }));
+        changes.extend(problems.iter().map(|(service, error)| Change {
+            error: Some(error.clone()),
+            ..Change::of("volume", service.clone(), "the service stays stopped".to_owned())
+        }));
+        if !self.dry_run {
+            if !self.yes {
+                note(text(&changes).trim_end());
+            }
+            if !confirmed("Restore this backup? The old cluster must not run any more.", self.yes)? {
+                note("nothing was changed");
+                return Ok(());
+            }
+            import.apply(connection, &client, &mut package, &mut changes[..imported]).await?;
+            for (one, change) in volumes.iter().zip(&mut changes[imported..]) {
+                change.error = match self.restore(&client, name, one).await {
+                    Err(failure) if failure.is_out_of_reach() => return Err(failure),
+                    result => result.err().map(|failure| failure.message()),
+                };
+                problems.extend(change.error.clone().map(|error| (one.service.name.clone(), error)));
+            }
+            if !self.stopped {
+                start(&client, &catalog, |service| !running.contains(service) && !problems.contains_key(service))
+                    .await?;
+            }
+        }
+        output.answer(&Restored { id: &backup.id, changes: &changes }, || text(&changes))?;
+        failed(&changes, if self.dry_run { "would not be restored" } else { "could not be restored" })
+    }
+
+    async fn restore(&self, client: &Client, target: &str, one: &Volumes<'_>) -> Result<(), Failure> {
+        client.adopt_snapshot(target, &one.snapshot.id).await?;
+        let old = one.snapshot.node.as_deref().unwrap_or_default();
+        let mapped = self.nodes.iter().filter_map(|pair| pair.split_once('=')).find(|(from, _)| *from == old);
+        let node = mapped.map_or(old, |(_, to)| to).to_owned();
+        let is_member = client.nodes().await?.iter().any(|member| member.name == node);
+        let (node, from) = match (is_per_node(one.service), is_member) {
+            (true, true) => (None, Some(node)),
+            (true, false) => {
+                return Err(Failure::failed(format!(
+                    "there is no node `{node}`; use `--node {old}=NEW` to choose one"
+                )));
+            }
+            (false, _) => (is_member.then_some(node), None),
+        };
+        let (volume, snapshot) = (one.volume.map(str::to_owned), Some(one.snapshot.id.clone()));
+        let mut wanted = VolumeRestore { volume, snapshot, node, from, dry_run: false };
+        let started = match client.restore_volumes(one.instance, &wanted).await {
+            // The node with the old name is only a preference.
+            Err(_) if mapped.is_none() && wanted.node.take().is_some() => {
+                client.restore_volumes(one.instance, &wanted).await
+            }
+            started => started,
+        };
+        finished(client, started?, None).await.map(drop)
+    }
+}
+
+/// Starts the services and workflows that were active in the old cluster.
+async fn start(client: &Client, catalog: &Catalog, may_start: impl Fn(&String) -> bool) -> Result<(), Failure> {
+    let (services, workflows) = (client.services().await?, client.workflows().await?);
+    for service in catalog.services.iter().filter(|service| !service.stopped && may_start(&service.name)) {
+        if services.iter().any(|there| there.service == service.name) {
+            client.start_service(&service.name).await?;
+        }
+    }
+    for workflow in catalog.workflows.iter().filter(|workflow| !workflow.paused) {
+        if workflows.iter().any(|there| there.workflow == workflow.name && there.paused) {
+            client.pause_workflow(&workflow.name, false).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Downloads a file of a backup to a private temporary file.
+async fn download(client: &Client, target: &str, label: &StoredSnapshot, name: &str) -> Result<NamedTempFile, Failure> {
+    let failed =
+        |error| Failure::failed(format!("cannot download `{name}` to `{}`: {error}", std::env::temp_dir().display()));
+    let (mut content, progress) = (client.backup_file(target, &label.id, name).await?, Progress::new(name, label.size));
+    let mut file = NamedTempFile::with_prefix("narun-restore-").map_err(failed)?;
+    while let Some(piece) = content.try_next().await.map_err(failed)? {
+        file.write_all(&piece).map_err(failed)?;
+        progress.sent(piece.len());
+    }
+    progress.done();
+    Ok(file)
+}

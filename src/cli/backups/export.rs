@@ -1,0 +1,346 @@
+//! `narun export`. Wiring.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use data_encoding::BASE64;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use narun_client::Client;
+use narun_client::wire::Hidden;
+use narun_client::wire::export::SecretsExport;
+use narun_client::wire::operations::Setting;
+use narun_client::wire::routes::Route;
+use narun_sys::clock::now;
+
+use super::export_format::{
+    BLOBS, CATALOG, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
+    FORMAT, SECRETS, STATES,
+};
+use crate::connection::Connection;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::progress::Progress;
+use crate::console::words;
+use crate::local::output_file::Target;
+use crate::states::exported as states;
+
+/// Export the cluster's configuration to a file
+///
+/// The export contains apps, services and schedules with their binaries, workflows, shared files, secrets and Terraform
+/// states. It does not contain instance data, logs, run history, settings, or the targets of notifications and backups.
+/// Use `narun import` to load it into another cluster. Secrets and states are encrypted with a passphrase, which narun
+/// prompts for, or to age public keys. JSON keys: to, services, files, secrets, workflows, size.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun export cluster.tar                                          prompts for a passphrase
+  narun export cluster.tar --recipient age1...
+  narun export - --passphrase-file /root/backup.key | ssh backup 'cat >cluster.tar'")]
+pub(crate) struct Export {
+    /// File to write; `-` is standard output
+    #[arg(value_name = "FILE")]
+    to: PathBuf,
+    /// Encrypt secrets to this age public key; can be repeated
+    #[arg(short, long, value_name = "KEY", conflicts_with_all = ["passphrase_file", "no_secrets"])]
+    recipient: Vec<String>,
+    /// Encrypt secrets with the passphrase in this file
+    #[arg(long, value_name = "PATH", conflicts_with = "no_secrets")]
+    passphrase_file: Option<PathBuf>,
+    /// Omit this secret, for example if this node may not read it; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "no_secrets")]
+    without_secret: Vec<String>,
+    /// Omit the values of all secrets, and the Terraform states
+    #[arg(long)]
+    no_secrets: bool,
+    /// Overwrite an existing file
+    #[arg(short, long)]
+    force: bool,
+}
+
+impl Export {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
+        let to_output = self.to.as_os_str() == "-";
+        if !to_output && self.to.exists() && !self.force {
+            return Err(
+                Failure::failed(format!("`{}` already exists", self.to.display())).hint("use --force to overwrite it")
+            );
+        }
+        if to_output && io::stdout().is_terminal() {
+            return Err(Failure::usage("refusing to write an archive to a terminal")
+                .hint("specify a file, or redirect the output"));
+        }
+        let catalog = Catalog {
+            format: FORMAT,
+            narun: env!("CARGO_PKG_VERSION").to_owned(),
+            at: now().to_string(),
+            services: client.services().await?.iter().map(ExportedService::from).collect(),
+            files: client.files().await?.iter().map(ExportedFile::from).collect(),
+            secrets: self.secrets(&client).await?,
+            workflows: workflows(&client).await?,
+            apps: apps(&client).await?,
+            states: if self.no_secrets { Vec::new() } else { states::current(&client).await? },
+            acme: crate::certificates::changed_settings(&client).await?,
+        };
+        let sealed = self.sealed(&client, &catalog).await?;
+        let failed = |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", self.to.display()));
+        let size = if to_output {
+            let size = write(&client, &catalog, &sealed, |bytes| output.bytes(bytes)).await;
+            size.and_then(|size| output.flush().map(|()| size)).map_err(whole)?
+        } else {
+            // Readable only by the owner, because specifications may contain passwords.
+            let mut file = Target::open(&self.to, 0o600).map_err(failed)?;
+            let size = write(&client, &catalog, &sealed, |bytes| file.write_all(bytes).map_err(failed));
+            let size = size.await?;
+            file.finish().map_err(failed)?;
+            size
+        };
+        omitted(&client, &catalog).await.into_iter().for_each(note);
+        let Catalog { services, files, secrets, .. } = &catalog;
+        let of_secrets = if self.no_secrets { " without values" } else { "" };
+        let with_workflows = match catalog.workflows.len() {
+            0 => String::new(),
+            count => format!("{}, ", words::count(count, "workflow")),
+        };
+        let said = format!(
+            "exported {}, {with_workflows}{} and {}{of_secrets}: {}",
+            words::count(services.len(), "service"),
+            words::count(files.len(), "shared file"),
+            words::count(secrets.len(), "secret"),
+            words::size(size)
+        );
+        if to_output {
+            note(said);
+            return Ok(());
+        }
+        let (services, files, secrets) = (services.len(), files.len(), secrets.len());
+        let workflows = catalog.workflows.len();
+        let value = json!({ "to": self.to, "services": services, "files": files, "secrets": secrets, "workflows": workflows, "size": size });
+        output.answer(&value, || format!("{said}\n"))
+    }
+
+    /// The secrets to export.
+    async fn secrets(&self, client: &Client) -> Result<Vec<ExportedSecret>, Failure> {
+        let mut secrets: Vec<_> = client.secrets().await?.iter().map(ExportedSecret::from).collect();
+        if let Some(name) = self.without_secret.iter().find(|name| !secrets.iter().any(|one| one.name == **name)) {
+            return Err(Failure::failed(format!("no secret `{name}`")).hint("see `narun secret list`"));
+        }
+        secrets.retain(|secret| !self.without_secret.contains(&secret.name));
+        Ok(secrets)
+    }
+
+    /// The encrypted entries of the archive.
+    async fn sealed(&self, client: &Client, catalog: &Catalog) -> Result<Vec<(&'static str, Vec<u8>)>, Failure> {
+        let mut entries = Vec::new();
+        if self.no_secrets || (catalog.secrets.is_empty() && catalog.states.is_empty()) {
+            return Ok(entries);
+        }
+        let lock = self.lock()?;
+        if !catalog.secrets.is_empty() {
+            let values = client.export_secrets(&lock).await?;
+            entries.push((SECRETS, BASE64.decode(values.sealed.as_bytes()).map_err(Failure::failed)?));
+        }
+        if !catalog.states.is_empty() {
+            entries.push((STATES, states::sealed(client, &catalog.states, &lock).await?));
+        }
+        Ok(entries)
+    }
+
+    /// Chooses how to encrypt the secrets.
+    fn lock(&self) -> Result<SecretsExport, Failure> {
+        let without = self.without_secret.clone();
+        if !self.recipient.is_empty() {
+            return Ok(SecretsExport { recipients: self.recipient.clone(), passphrase: None, without });
+        }
+        let passphrase = passphrase_for("the secrets", self.passphrase_file.as_deref(), true)?;
+        Ok(SecretsExport { recipients: Vec::new(), passphrase: Some(Hidden::new(passphrase.to_string())), without })
+    }
+}
+
+/// Warnings about the settings, targets and states that an export does not contain. Earlier versions have none.
+async fn omitted(client: &Client, catalog: &Catalog) -> BTreeSet<String> {
+    let setting = |route: Route| match route.service {
+        None => Some(format!("the API's route `{}`; set it again with `narun route api`", route.host)),
+        Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
+    };
+    let settings = client.routes().await.into_iter().flatten().filter_map(setting);
+    let is_set = |setting: &Setting| setting.cluster.is_some() || !setting.nodes.is_empty();
+    let values = client.settings().await.into_iter().flatten().filter(is_set);
+    let values = values.map(|it| format!("the setting `{}`; set it again with `narun settings set`", it.name));
+    let notified = client.notification_targets().await.into_iter().flatten();
+    let notified =
+        notified.map(|it| format!("the notification target `{}`; add it again with `narun notify add`", it.name));
+    let buckets = client.backup_targets().await.into_iter().flatten();
+    let buckets = buckets.map(|it| format!("the backup target `{}`", it.name));
+    let settings = settings.chain(values).chain(notified).chain(buckets);
+    let settings = settings.chain(states::omitted(client, &catalog.states).await);
+    settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
+}
+
+/// The apps that have any part.
+pub(crate) async fn apps(client: &Client) -> Result<Vec<ExportedApp>, Failure> {
+    match client.apps().await {
+        Ok(apps) => Ok(apps.into_iter().map(ExportedApp::from).filter(|app| !app.parts.is_empty()).collect()),
+        // The node runs a version without apps.
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn workflows(client: &Client) -> Result<Vec<ExportedWorkflow>, Failure> {
+    let mut workflows = Vec::new();
+    for one in client.workflows().await? {
+        let spec = client.workflow(&one.workflow).await?.spec.unwrap_or_default();
+        workflows.push(ExportedWorkflow {
+            name: one.workflow,
+            spec,
+            paused: one.paused,
+            deployer: one.deployer,
+            images: one.images,
+        });
+    }
+    Ok(workflows)
+}
+
+/// Reads a file that contains a passphrase or age keys.
+pub(crate) fn key_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
+    /// Enough for thousands of keys. A larger file is the wrong file.
+    const LEN_MAX: usize = 1 << 20;
+    let failed = |reason: String| Failure::failed(format!("cannot read `{}`: {reason}", path.display()));
+    // Allocate the full size up front: a growing string leaves copies of the key in memory.
+    let mut text = Zeroizing::new(String::with_capacity(LEN_MAX + 64));
+    let read = std::fs::File::open(path).and_then(|file| file.take(LEN_MAX as u64 + 1).read_to_string(&mut text));
+    match read.map_err(|error| failed(error.to_string()))? > LEN_MAX {
+        true => Err(failed(format!("it has more than {LEN_MAX} bytes and is probably the wrong file"))),
+        false => Ok(text),
+    }
+}
+
+/// Reads the passphrase from a file or the terminal. A new passphrase must be typed twice.
+pub(crate) fn passphrase_for(what: &str, file: Option<&Path>, is_new: bool) -> Result<Zeroizing<String>, Failure> {
+    if let Some(path) = file {
+        let text = key_file(path)?;
+        let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+        return match line.is_empty() {
+            true => Err(Failure::failed(format!("`{}` contains no passphrase", path.display()))),
+            false => Ok(line.to_owned().into()),
+        };
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Failure::failed(format!("{what} require a passphrase, but standard input is not a terminal"))
+            .hint("use --passphrase-file to read it from a file"));
+    }
+    let ask = |question: &str| {
+        let typed = rpassword::prompt_password(question).map(Zeroizing::new);
+        typed.map_err(|error| Failure::failed(format!("cannot prompt for the passphrase: {error}")))
+    };
+    let typed = ask(&format!("Passphrase for {what} (not shown): "))?;
+    if typed.is_empty() {
+        return Err(Failure::failed("no passphrase was entered; nothing was changed"));
+    }
+    if is_new && *ask("Repeat the passphrase: ")? != *typed {
+        return Err(Failure::failed("the passphrases do not match; nothing was written"));
+    }
+    Ok(typed)
+}
+
+/// Turns a broken pipe into an error, because the reader has an incomplete export.
+fn whole(failure: Failure) -> Failure {
+    match failure {
+        Failure::NoReader => Failure::failed("standard output was closed: the export is incomplete"),
+        failure => failure,
+    }
+}
+
+/// Streams the archive to `sink` and returns its size.
+async fn write(
+    client: &Client,
+    catalog: &Catalog,
+    sealed: &[(&str, Vec<u8>)],
+    mut sink: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<u64, Failure> {
+    let mut size = 0;
+    let mut put = |bytes: &[u8]| {
+        size += bytes.len() as u64;
+        sink(bytes)
+    };
+    let text = serde_json::to_vec_pretty(catalog).map_err(Failure::failed)?;
+    let digest = blake3::hash(&text).to_string();
+    let plain = [(CATALOG, text.as_slice()), (DIGEST, digest.as_bytes())];
+    for (name, content) in plain.into_iter().chain(sealed.iter().map(|(name, content)| (*name, content.as_slice()))) {
+        put(&header(name, content.len() as u64)?)?;
+        put(content)?;
+        put(padding(content.len() as u64))?;
+    }
+    // Write each blob once. Binaries are fetched by hash, shared files by name.
+    let images = catalog.services.iter().flat_map(|service| &service.images);
+    let images = images.chain(catalog.workflows.iter().flat_map(|workflow| &workflow.images));
+    let mut blobs: BTreeMap<&str, (u64, Option<&str>)> =
+        images.flat_map(|image| image.blobs()).map(|(hash, size)| (hash.as_str(), (size, None))).collect();
+    blobs.extend(catalog.files.iter().map(|file| (file.hash.as_str(), (file.size, Some(file.name.as_str())))));
+    for (hash, (len, file)) in blobs {
+        let content = match file {
+            Some(name) => client.file_content(name).await,
+            None => client.blob_content(hash).await,
+        };
+        let of = || match file {
+            Some(name) => format!("the shared file `{name}`"),
+            None => format!("the binary of {}", users(catalog, hash)),
+        };
+        let mut content: BoxStream<'_, _> =
+            content.map_err(|error| Failure::failed(format!("cannot read {}: {error}", of())))?;
+        put(&header(&format!("{BLOBS}{hash}"), len)?)?;
+        let progress = Progress::new(file.unwrap_or("binary"), len);
+        let mut hasher = blake3::Hasher::new();
+        while let Some(piece) = content.next().await {
+            let piece = piece.map_err(|error| Failure::failed(format!("cannot read {}: {error}", of())))?;
+            hasher.update(&piece);
+            progress.sent(piece.len());
+            put(&piece)?;
+        }
+        progress.done();
+        if hasher.count() != len || hasher.finalize().to_string() != hash {
+            return Err(Failure::failed(format!("the blob {hash} changed while it was being read")).hint("try again"));
+        }
+        put(padding(len))?;
+    }
+    // Two zero blocks end a tar archive.
+    put(&[0; 2 * BLOCK])?;
+    Ok(size)
+}
+
+/// The names of the services and workflows that use a blob.
+fn users(catalog: &Catalog, hash: &str) -> String {
+    let uses =
+        |service: &&ExportedService| service.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
+    let steps_use =
+        |it: &&ExportedWorkflow| it.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
+    let workflows = catalog.workflows.iter().filter(steps_use).map(|workflow| &workflow.name);
+    let names = catalog.services.iter().filter(uses).map(|service| &service.name).chain(workflows);
+    let names = names.map(|name| format!("`{name}`"));
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// The tar block size.
+const BLOCK: usize = 512;
+
+fn header(name: &str, len: u64) -> Result<[u8; BLOCK], Failure> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(name).map_err(Failure::failed)?;
+    header.set_size(len);
+    header.set_mode(0o600);
+    header.set_mtime(now().0 / 1_000);
+    header.set_cksum();
+    Ok(*header.as_bytes())
+}
+
+fn padding(len: u64) -> &'static [u8] {
+    let over = usize::try_from(len % BLOCK as u64).unwrap_or(0);
+    &[0; BLOCK][..(BLOCK - over) % BLOCK]
+}

@@ -1,0 +1,174 @@
+//! The format of `narun export` and `narun import`: a tar archive.
+//!
+//! | entry | content |
+//! |---|---|
+//! | `catalog.json` | a [`Catalog`]: apps, services, workflows, shared files, and secrets without their values |
+//! | `catalog.b3` | the BLAKE3 hash of `catalog.json`; remove it after editing the catalog by hand |
+//! | `secrets.age` | the secret values, encrypted with `age`: a JSON array of names and base64 values |
+//! | `states.age` | the Terraform states, encrypted in the same way: a JSON object of names and file texts |
+//! | `blobs/HASH` | binaries and shared files by BLAKE3 hash; directories as tar archives |
+
+use serde::{Deserialize, Serialize};
+
+use narun_client::wire::apps::{App, AppPart};
+use narun_client::wire::workflows::WorkflowDeployer;
+use narun_client::wire::{ImageRef, Secret, Service, SharedFile};
+
+/// The format version. Adding a key does not change it; changing the meaning of a key does.
+pub(crate) const FORMAT: u32 = 1;
+
+pub(crate) const CATALOG: &str = "catalog.json";
+pub(crate) const DIGEST: &str = "catalog.b3";
+pub(crate) const SECRETS: &str = "secrets.age";
+pub(crate) const STATES: &str = "states.age";
+pub(crate) const BLOBS: &str = "blobs/";
+
+/// The size limit of `catalog.json`, in bytes: enough for more than ten thousand typical services.
+pub(crate) const CATALOG_LEN_MAX: u64 = 512 << 20;
+
+/// The desired state of a cluster.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Catalog {
+    pub(crate) format: u32,
+    /// The version of narun that wrote the export.
+    pub(crate) narun: String,
+    pub(crate) at: String,
+    pub(crate) services: Vec<ExportedService>,
+    pub(crate) files: Vec<ExportedFile>,
+    pub(crate) secrets: Vec<ExportedSecret>,
+    /// Absent in exports from versions without workflows, which also ignore this key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) workflows: Vec<ExportedWorkflow>,
+    /// Their parts are among `services`. Versions without apps import those as plain services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) apps: Vec<ExportedApp>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) states: Vec<crate::states::exported::ExportedState>,
+    /// Absent if they are the defaults. The certificates are not exported: each cluster orders its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acme: Option<narun_client::wire::certificates::AcmeSettings>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedApp {
+    pub(crate) name: String,
+    pub(crate) tag: String,
+    pub(crate) commit: Option<String>,
+    pub(crate) parts: Vec<ExportedPart>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedPart {
+    pub(crate) name: String,
+    pub(crate) service: String,
+    pub(crate) depends_on: Vec<String>,
+    pub(crate) pre_deploy: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedWorkflow {
+    pub(crate) name: String,
+    /// The text of the workflow file.
+    pub(crate) spec: String,
+    #[serde(default)]
+    pub(crate) paused: bool,
+    /// The limited token that deployed the workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deployer: Option<WorkflowDeployer>,
+    /// The container images of its steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) images: Vec<ImageRef>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedService {
+    pub(crate) name: String,
+    /// In YAML.
+    pub(crate) spec: String,
+    pub(crate) stopped: bool,
+    pub(crate) images: Vec<ImageRef>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedFile {
+    pub(crate) name: String,
+    pub(crate) hash: String,
+    pub(crate) size: u64,
+    pub(crate) directory: bool,
+    pub(crate) executable: bool,
+    pub(crate) original_filename: String,
+    /// The service that the file was deployed with.
+    pub(crate) service: Option<String>,
+    /// The services that may mount the file; empty means all.
+    #[serde(default)]
+    pub(crate) services: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedSecret {
+    pub(crate) name: String,
+    pub(crate) description: String,
+    pub(crate) services: Vec<String>,
+    pub(crate) nodes: Vec<String>,
+}
+
+impl From<App> for ExportedApp {
+    /// Leaves out the parts whose services do not exist.
+    fn from(App { app, revision, mut parts }: App) -> Self {
+        parts.retain(|part| part.revision.is_some());
+        let names: Vec<String> = parts.iter().map(|part| part.name.clone()).collect();
+        let part = |AppPart { name, service, mut depends_on, pre_deploy, .. }| {
+            depends_on.retain(|other| names.contains(other));
+            ExportedPart { name, service, depends_on, pre_deploy }
+        };
+        Self { name: app, tag: revision.tag, commit: revision.commit, parts: parts.into_iter().map(part).collect() }
+    }
+}
+
+impl Catalog {
+    /// The parts of an app, each with its service.
+    pub(crate) fn parts<'a>(
+        &'a self,
+        app: &'a ExportedApp,
+    ) -> impl Iterator<Item = (&'a ExportedPart, &'a ExportedService)> {
+        app.parts.iter().filter_map(|part| Some((part, self.services.iter().find(|one| one.name == part.service)?)))
+    }
+
+    pub(crate) fn is_part(&self, service: &ExportedService) -> bool {
+        self.apps.iter().flat_map(|app| &app.parts).any(|part| part.service == service.name)
+    }
+}
+
+impl From<&Service> for ExportedService {
+    fn from(service: &Service) -> Self {
+        let revision = &service.revision;
+        Self {
+            name: service.service.clone(),
+            spec: revision.spec.clone(),
+            stopped: revision.stopped,
+            images: revision.images.clone(),
+        }
+    }
+}
+
+impl From<&SharedFile> for ExportedFile {
+    fn from(file: &SharedFile) -> Self {
+        Self {
+            name: file.name.clone(),
+            hash: file.digest.trim_start_matches("blake3:").to_owned(),
+            size: file.size,
+            directory: file.directory,
+            executable: file.executable,
+            original_filename: file.original_filename.clone(),
+            service: file.service.clone(),
+            services: file.services.clone(),
+        }
+    }
+}
+
+impl From<&Secret> for ExportedSecret {
+    fn from(secret: &Secret) -> Self {
+        let Secret { name, description, services, nodes, .. } = secret.clone();
+        Self { name, description, services, nodes }
+    }
+}

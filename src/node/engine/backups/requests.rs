@@ -1,0 +1,250 @@
+//! Requests about backup targets and the keys of snapshots. Pure.
+
+use std::ops::RangeInclusive;
+
+use narun_core::ids::{SecretName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::current;
+use narun_crdt::certificate::task::Sealed;
+use narun_crdt::doc_kind::DocKind;
+use narun_crdt::snapshot::{Snapshot, SnapshotId};
+use narun_crdt::target::{Backup, KEY_AREA, Location, RunState, Target, Timing, secret_of};
+use narun_ledger_core::survey::Survey;
+use narun_spec::backup::NODES;
+use narun_spec::schedule::{Schedule, Zone};
+
+use super::TargetView;
+use super::runs::back_up_now;
+use super::runs::record_backup;
+use crate::ClusterState;
+use crate::compat::Feature;
+use crate::input::{NewSecret, SealedSecret};
+use crate::out::Out;
+use crate::secrets::Readability;
+use crate::secrets::change_secret;
+use crate::secrets::delete_secret;
+use crate::secrets::put_secret;
+
+/// The maximum number of targets. Every node stores their keys.
+const TARGETS_MAX: usize = 16;
+
+/// How many backups of the cluster are kept by default: a week of daily ones.
+const KEEP_DEFAULT: u32 = 7;
+
+/// The limits of `keep`. Every node knows each snapshot of each backup.
+const KEEP: RangeInclusive<u32> = 1..=100;
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Store a target, or its new keys and address. Without `sealed`, only check that the name is acceptable.
+    Put {
+        name: ServiceName,
+        may_replace: bool,
+        sealed: Option<Box<(Location, String, SealedSecret)>>,
+    },
+    /// Change when the cluster is backed up. `None` keeps a value, and an empty expression ends the schedule.
+    Schedule {
+        name: ServiceName,
+        expression: Option<String>,
+        timezone: Option<String>,
+        keep: Option<u32>,
+    },
+    Delete {
+        name: ServiceName,
+        force: bool,
+    },
+    /// Return the sealed keys of a target.
+    Open(ServiceName),
+    /// Return the sealed keys of snapshots, oldest first.
+    Keys,
+    /// Start a backup of the cluster.
+    BackUp(ServiceName),
+    /// Record the state of a run, or the backups that the bucket has now, or both.
+    Report {
+        name: ServiceName,
+        run: Option<(SnapshotId, RunState)>,
+        backups: Option<Vec<Backup>>,
+    },
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Response {
+    Done,
+    Deleted {
+        existed: bool,
+    },
+    Started(SnapshotId),
+    /// What this node can decrypt, and whether other nodes are about to give it more.
+    Sealed {
+        readable: Vec<Sealed>,
+        is_more_coming: bool,
+    },
+}
+
+fn invalid(text: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::Invalid, text)
+}
+
+pub(crate) fn backup_target_request(
+    cluster: &ClusterState,
+    request: Request,
+    out: &mut Out,
+) -> Result<Response, Refusal> {
+    match request {
+        Request::Put { name, may_replace, sealed } => {
+            cluster.check_backup_target(&name, may_replace)?;
+            if let Some((location, key_name, sealed)) = sealed.map(|boxed| *boxed) {
+                put_backup_target(cluster, &name, (location, key_name), sealed, out)?;
+            }
+        }
+        Request::Schedule { name, expression, timezone, keep } => {
+            let old = cluster.backup_target(&name)?.target.clone();
+            let schedule = cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
+            let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
+            let keep = keep.ok_or_else(|| invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
+            let description = Some(Target { schedule, keep, ..old }.to_description());
+            change_secret(
+                cluster,
+                NewSecret { name: secret_of(&name), description, services: None, nodes: None },
+                out,
+            )?;
+        }
+        Request::Delete { name, force } => return delete_backup_target(cluster, &name, force, out),
+        Request::Open(name) => {
+            return cluster.backup_target(&name).map(|_| cluster.sealed_keys([&secret_of(&name)]));
+        }
+        Request::Keys => {
+            let mut keys: Vec<_> = cluster.secrets.internal(KEY_AREA).map(|(name, key)| (key.created, name)).collect();
+            // The caller creates the first key. An old member that joins later must not block existing backups.
+            if keys.is_empty() {
+                cluster.all_know("snapshots", Feature::Snapshots)?;
+            }
+            keys.sort();
+            return Ok(cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
+        }
+        Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
+        Request::Report { name, run, backups } => record_backup(cluster, &name, run, backups, out)?,
+    }
+    Ok(Response::Done)
+}
+
+fn put_backup_target(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    (location, key_name): (Location, String),
+    mut sealed: SealedSecret,
+    out: &mut Out,
+) -> Result<(), Refusal> {
+    let old = cluster.targets.all.get(name).map(|known| &known.target);
+    // The records of snapshots name the target, so it must continue to have them.
+    if old.is_some_and(|old| old.key_name != key_name) {
+        let text = format!("`{location}` does not have the backups of the target `{name}`");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("delete the target first, or choose another name"));
+    }
+    // Each name would apply its own retention to the same backups.
+    let is_twin = |(other, known): &(&ServiceName, &TargetView)| *other != name && known.target.key_name == key_name;
+    if let Some((other, _)) = cluster.targets.all.iter().find(is_twin) {
+        return Err(Refusal::new(RefusalCode::Conflict, format!("`{location}` already is the target `{other}`")));
+    }
+    let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
+    sealed.new.description = Some(Target { location, key_name, schedule, keep }.to_description());
+    put_secret(cluster, sealed, out).map(drop)
+}
+
+/// Deletes a target and the records of the snapshots that only it has. The bucket keeps its content.
+fn delete_backup_target(
+    cluster: &ClusterState,
+    name: &ServiceName,
+    force: bool,
+    out: &mut Out,
+) -> Result<Response, Refusal> {
+    if !cluster.targets.all.contains_key(name) {
+        return Ok(Response::Deleted { existed: false });
+    }
+    let users = cluster.services.iter().filter(|service| {
+        let mut backups = service.current.spec.volumes.iter().filter_map(|volume| volume.backup.as_ref());
+        backups.any(|backup| backup.to.buckets.contains(name))
+    });
+    let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).collect();
+    let only_here = cluster.snapshots.complete().filter(|it| !it.on_nodes && it.buckets == std::slice::from_ref(name));
+    let only_here: Vec<_> = only_here.map(|it| (it.id, it.volume.name.clone())).collect();
+    if !force && !users.is_empty() {
+        let text = format!("the backups of {} go to `{name}`", users.join(", "));
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("remove it from `backup.to` first, or use `--force`; those backups then fail"));
+    }
+    if !force && !only_here.is_empty() {
+        let text = format!("{} of the cluster's snapshots are stored only in `{name}`", only_here.len());
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("with `--force`, the cluster forgets them; they stay in the bucket"));
+    }
+    delete_secret(cluster, &secret_of(name), true, &Survey::default(), out)?;
+    let key = DocKey::backups(name);
+    out.delete_document(&key);
+    // A released document would make its node delete the snapshot from a target that is added again. A snapshot
+    // that a restore is reading stays, and is reported as lost.
+    let is_dropped = |it: Snapshot| !cluster.transfers.uses(&it.id) && only_here.contains(&(it.id, it.volume.name));
+    let documents = cluster.catalog.iter().filter(|(key, _)| key.kind() == DocKind::Snapshot);
+    let dropped = documents.filter(|(_, entry)| current(entry.content()).is_some_and(is_dropped));
+    for key in dropped.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        out.delete_document(&key);
+    }
+    Ok(Response::Deleted { existed: true })
+}
+
+impl ClusterState {
+    pub(super) fn backup_target(&self, name: &ServiceName) -> Result<&TargetView, Refusal> {
+        self.targets.all.get(name).ok_or_else(|| {
+            Refusal::new(RefusalCode::NotFound, format!("no backup target is named `{name}`"))
+                .hint("`narun backup-target list` lists the targets, and `narun backup-target add` adds one")
+        })
+    }
+
+    fn check_backup_target(&self, name: &ServiceName, may_replace: bool) -> Result<(), Refusal> {
+        self.all_know("backup targets", Feature::Snapshots)?;
+        match self.targets.all.contains_key(name) {
+            _ if name.as_str() == NODES => {
+                Err(invalid(format!("the name `{NODES}` is reserved for the cluster's nodes")))
+            }
+            true if !may_replace => {
+                Err(Refusal::new(RefusalCode::Conflict, format!("the backup target `{name}` already exists"))
+                    .hint("`--replace` changes its keys or its address"))
+            }
+            false if self.targets.all.len() >= TARGETS_MAX => {
+                Err(Refusal::new(RefusalCode::Limit, format!("too many backup targets: the limit is {TARGETS_MAX}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn sealed_keys<'a>(&self, names: impl IntoIterator<Item = &'a SecretName>) -> Response {
+        let (mut readable, mut is_more_coming) = (Vec::new(), false);
+        for name in names {
+            match self.readability(name) {
+                Readability::Readable(sealed) => readable.push(sealed),
+                Readability::Coming => is_more_coming = true,
+                Readability::Missing => {}
+            }
+        }
+        Response::Sealed { readable, is_more_coming }
+    }
+
+    fn timing(
+        &self,
+        name: &ServiceName,
+        old: Option<Timing>,
+        expression: Option<String>,
+        timezone: Option<String>,
+    ) -> Result<Option<Timing>, Refusal> {
+        let expression = expression.or(old.as_ref().map(|old| old.expression.clone())).unwrap_or_default();
+        let timezone = timezone.or(old.as_ref().map(|old| old.timezone.clone())).unwrap_or("UTC".to_owned());
+        let (expression, zone) = (expression.trim(), Zone::parse(timezone.trim()).map_err(invalid)?);
+        if expression.is_empty() {
+            return Ok(None);
+        }
+        Schedule::parse(expression, zone, name.as_str()).map_err(invalid)?;
+        let new = Timing { expression: expression.to_owned(), timezone: zone.name().to_owned(), since: self.now.wall };
+        Ok(old.filter(|old| (&old.expression, &old.timezone) == (&new.expression, &new.timezone)).or(Some(new)))
+    }
+}

@@ -1,0 +1,151 @@
+//! What transfers mean for placement: where an instance belongs, and when it must not run. Pure.
+
+use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use narun_core::time::Wall;
+use narun_crdt::roster::HeldVolume;
+use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
+use narun_spec::{Place, Placement, RunMode, ServiceSpec};
+
+use crate::ClusterState;
+use crate::services::Service;
+use crate::services::placement::{Assignment, Withheld};
+use crate::transfers::Transfers;
+use crate::volumes::runs_once;
+
+/// Whether an index exists on at most one node. Named nodes and `all` number the instances of each node from 0.
+pub(super) fn is_unique(spec: &ServiceSpec) -> bool {
+    runs_once(spec) || (spec.mode == RunMode::Service && matches!(spec.placement, Placement::Cluster { .. }))
+}
+
+/// Whether a specification's `nodes` leaves a node out.
+pub(super) fn excludes(spec: &ServiceSpec, node: &NodeName) -> bool {
+    let Placement::Named(places) = &spec.placement else { return false };
+    places.iter().all(|place| !matches!(&place.node, Place::Node(name) if name == node))
+}
+
+impl Transfers {
+    /// The time under which this node must set a volume aside, if a transfer has replaced it.
+    pub(crate) fn makes_way(&self, cluster: &ClusterState, held: &HeldVolume) -> Option<Wall> {
+        if let Some(replaced) = cluster.replaced(&cluster.me, held) {
+            return Some(replaced.kept_as.unwrap_or(cluster.now.wall));
+        }
+        self.installing(cluster, &held.id.instance)?.displaced.contains(held).then_some(cluster.now.wall)
+    }
+
+    /// Withholds the instances that must not run on their volumes for now.
+    pub(crate) fn hold_for_volumes(&self, cluster: &ClusterState, name: &ServiceName, assignments: &mut [Assignment]) {
+        let Some(service) = cluster.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
+        for Assignment { index, node, withheld, .. } in assignments {
+            let Some(node) = node else { continue };
+            let hold = cluster.volume_hold(service, *index, node);
+            *withheld = hold.or(withheld.take()).or_else(|| self.lacks_start_permit(cluster, service, node));
+        }
+    }
+}
+
+impl ClusterState {
+    /// The indices of a service that transfers have bound, with their nodes.
+    pub(crate) fn transferred<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (u32, NodeKey)> {
+        let all = self.transfers.of_service(&service.name);
+        all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
+    }
+
+    /// The record of a volume that a transfer has left behind.
+    pub(crate) fn replaced(&self, node: &NodeKey, held: &HeldVolume) -> Option<&Replaced> {
+        let custody = self.transfers.all.get(&held.id.instance).filter(|_| !bug!(GenerationIgnored))?;
+        custody.replaced.iter().find(|one| one.node == *node && one.volume == *held)
+    }
+
+    /// Whether a volume that was set aside may have writes that its successor lacks.
+    pub(crate) fn is_kept_aside(&self, node: &NodeKey, deleted: &HeldVolume) -> bool {
+        let is_it =
+            |one: &Replaced| (&one.node, &one.volume.id, one.kept_as) == (node, &deleted.id, Some(deleted.since));
+        self.transfers.all.get(&deleted.id.instance).is_some_and(|custody| custody.replaced.iter().any(is_it))
+    }
+
+    /// Why an instance must not run on a node for now, as far as its volumes are the cause.
+    pub(crate) fn volume_hold(&self, service: &Service, index: u32, node: &NodeKey) -> Option<Withheld> {
+        let spec = &service.current.spec;
+        if !spec.has_volumes() {
+            return None;
+        }
+        let instance = InstanceId { service: service.name.clone(), index };
+        let custody = self.transfers.all.get(&instance)?;
+        let concerns = |it: &&Transfer| {
+            it.origin == service.current.revision.origin
+                && (is_unique(spec) || it.to == *node || it.from == Some(*node))
+        };
+        let latest = Some(&custody.latest).filter(concerns);
+        let switched = self.switched(service, custody).filter(concerns);
+        let mut both = latest.filter(|it| self.nodes.is_member(&it.to)).into_iter().chain(switched);
+        if let Some(transfer) = both.find(|it| it.stage.holds_instance()) {
+            return Some(Withheld::Transfer(transfer.kind));
+        }
+        let is_own = |(holder, held): (&NodeKey, &HeldVolume)| holder == node && held.id.instance == instance;
+        let home = switched.and(self.bound_by(service, &instance, custody));
+        if latest.is_some_and(|it| (it.stage, it.kind) == (Stage::Failed, Kind::Restore))
+            && home != Some(*node)
+            && !self.volumes_of(service).any(is_own)
+        {
+            return Some(Withheld::Unrestored);
+        }
+        let is_replaced = |held: &HeldVolume| {
+            (&held.id.instance, held.id.origin) == (&instance, service.current.revision.origin)
+                && self.replaced(node, held).is_some()
+        };
+        let has_replaced = self.reports.volumes_on(node).iter().any(is_replaced);
+        match home.filter(|home| home != node).and_then(|home| self.name_of(&home)) {
+            // If `nodes` names both, each has an instance of its own.
+            Some(home) if is_unique(spec) || excludes(spec, home) || has_replaced => {
+                Some(Withheld::Moved(home.clone()))
+            }
+            _ => has_replaced.then_some(Withheld::Outdated),
+        }
+    }
+
+    /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.
+    pub(crate) fn is_transferring(&self, instance: &InstanceId) -> bool {
+        let mut here = self.reports.volumes_on(&self.me).iter().filter(|held| held.id.instance == *instance);
+        self.transfers.open(instance).is_some_and(|open| open.stage.holds_instance() && self.nodes.is_member(&open.to))
+            || here.any(|held| self.replaced(&self.me, held).is_some())
+    }
+
+    /// The instances that a restore or move is bringing to a node.
+    pub(crate) fn arrivals<'a>(&'a self, node: &'a NodeKey) -> impl Iterator<Item = &'a InstanceId> {
+        let all = self.transfers.all.iter();
+        all.filter(|(_, custody)| custody.open().is_some_and(|open| open.to == *node)).map(|(instance, _)| instance)
+    }
+
+    /// Whether the move of an instance to a node has finished, or was cancelled or replaced.
+    pub(crate) fn has_move_ended(&self, instance: &InstanceId, node: &NodeKey) -> bool {
+        let is_it = |open: &Transfer| open.kind == Kind::Move && open.to == *node;
+        self.transfers.all.get(instance).is_some_and(|custody| !custody.open().is_some_and(is_it))
+    }
+
+    /// Why a run of a schedule cannot start on this node.
+    pub(crate) fn schedule_hold(&self, instance: &InstanceId) -> Option<Withheld> {
+        let service = self.services.get(&instance.service).filter(|it| it.current.spec.mode != RunMode::Service)?;
+        self.volume_hold(service, instance.index, &self.me)
+    }
+
+    /// Whether an instance of a service is on its way to this node, which then fetches its binary.
+    pub(crate) fn is_arriving(&self, name: &ServiceName) -> bool {
+        self.transfers.of_service(name).any(|(_, custody)| custody.open().is_some_and(|it| it.to == self.me))
+    }
+
+    /// The last transfer that has switched the instance of this service to a node that is still a member.
+    fn switched<'a>(&self, service: &Service, custody: &'a Custody) -> Option<&'a Transfer> {
+        let applies = |it: &&Transfer| it.origin == service.current.revision.origin && self.nodes.is_member(&it.to);
+        custody.switched.as_ref().filter(|_| service.current.spec.has_volumes()).filter(applies)
+    }
+
+    /// The node to which a transfer has bound an instance. That node's report of the volumes may arrive later than the
+    /// transfer, so only their deletion ends the binding.
+    fn bound_by(&self, service: &Service, instance: &InstanceId, custody: &Custody) -> Option<NodeKey> {
+        let Transfer { to, stage, origin, .. } = self.switched(service, custody)?;
+        let there = self.reports.volumes_on(to).iter();
+        let mut there = there.filter(|held| held.id.instance == *instance && held.id.origin == *origin).peekable();
+        let is_deleted = there.peek().is_some() && there.all(|held| self.node_settings.discarded(to).contains(held));
+        (*stage == Stage::Switched || (*stage == Stage::Done && !is_deleted && !bug!(GenerationIgnored))).then_some(*to)
+    }
+}

@@ -1,0 +1,505 @@
+//! Volumes: which nodes have them, which instances they pin there, and which must be deleted. Pure.
+//!
+//! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
+//! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
+//! node is down. The node sets the data aside and deletes it a day later; `volume_deletion` has the requests.
+//! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
+
+pub(crate) mod deletion;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report};
+use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
+
+use crate::compat::Feature;
+use crate::effect::{Effect, VolumeChange};
+use crate::out::Out;
+use crate::services::eligibility::Obstacle;
+use crate::services::placement::Incumbent;
+use crate::services::{Rev, Service};
+use crate::view::{NodeStatus, VolumeState, VolumeView};
+use crate::{ClusterState, Engine};
+
+/// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
+pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
+
+/// This node's volumes.
+#[derive(Debug, Default)]
+pub(crate) struct Volumes {
+    /// False before the first scan.
+    is_known: bool,
+    /// Whether a scan is due.
+    is_due: bool,
+    /// A scan or a change is in progress. There is one at a time, so that no listing is out of date.
+    is_asked: bool,
+    /// Volumes that are being changed. Their instances are not started in the meantime.
+    removing: BTreeSet<VolumeId>,
+}
+
+impl Volumes {
+    /// Schedules a scan, because an instance was started or a user may have copied a volume.
+    pub(crate) fn look(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Whether this node's report has every volume on its disk.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_known && !self.is_due && !self.is_asked
+    }
+
+    /// Whether a volume of a service is being removed.
+    pub(crate) fn is_removing(&self, service: &ServiceName) -> bool {
+        self.removing.iter().any(|id| id.instance.service == *service)
+    }
+}
+
+/// Whether one node at a time runs a specification, under a lease.
+pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
+    match &spec.mode {
+        RunMode::Service => spec.singleton,
+        RunMode::Cron(cron) => cron.scope == CronScope::Cluster,
+        RunMode::Job(_) => false,
+    }
+}
+
+impl Engine {
+    pub(crate) fn settle_volumes(&mut self, out: &mut Out) {
+        if self.cluster.volumes.is_asked {
+            return;
+        }
+        if !self.cluster.volumes.is_known || self.cluster.volumes.is_due {
+            (self.cluster.volumes.is_asked, self.cluster.volumes.is_due) = (true, false);
+            return out.act(Effect::ListVolumes);
+        }
+        // A user may have undone a deletion while this node was down.
+        let changes = if self.cluster.instances.is_known() && self.cluster.caught_up {
+            self.volume_changes()
+        } else {
+            Vec::new()
+        };
+        if !changes.is_empty() {
+            self.cluster.volumes.is_asked = true;
+            let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
+            self.cluster.volumes.removing = moved.map(|(id, _)| id.clone()).collect();
+            out.act(Effect::ChangeVolumes(changes));
+        }
+    }
+
+    /// The changes to this node's volumes that are due.
+    fn volume_changes(&self) -> Vec<(VolumeId, VolumeChange)> {
+        let (me, settings, here) =
+            (&self.cluster.me, &self.cluster.node_settings, self.cluster.reports.volumes_on(&self.cluster.me));
+        let is_used = |id: &VolumeId| {
+            let InstanceId { service, index } = &id.instance;
+            self.cluster.instances.is_active(service, *index) || self.cluster.runs.has_attempts(service)
+        };
+        let discarded = settings.discarded(me).iter().filter(|held| here.contains(held) && !is_used(&held.id));
+        let deletions = discarded.map(|held| match settings.purged(me).contains(held) || bug!(DeletedVolumeWiped) {
+            true => (held.id.clone(), VolumeChange::Remove),
+            false => (held.id.clone(), VolumeChange::SetAside(self.cluster.now.wall)),
+        });
+        let replaced = here.iter().filter(|held| !settings.discarded(me).contains(held) && !is_used(&held.id));
+        let replaced = replaced.filter_map(|held| {
+            Some((held.id.clone(), VolumeChange::SetAside(self.components.transfers.makes_way(&self.cluster, held)?)))
+        });
+        let of_deleted = self.cluster.reports.deleted_volumes_on(me).iter().filter_map(|held| {
+            let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
+            let is_expired =
+                || self.cluster.now.wall.since(held.since) >= DELETED_KEPT && !self.cluster.is_kept_aside(me, held);
+            let change = if settings.undeleted(me).contains(held) && is_free() {
+                VolumeChange::Restore(held.since)
+            } else if settings.purged(me).contains(held) || is_expired() {
+                VolumeChange::Purge(held.since)
+            } else {
+                return None;
+            };
+            Some((held.id.clone(), change))
+        });
+        let changes =
+            deletions.chain(replaced).chain(self.components.transfers.installations(&self.cluster)).chain(of_deleted);
+        changes
+            .filter(|(id, _)| !self.components.unsynced.waits_for_sync(&self.cluster, &id.instance.service))
+            .collect()
+    }
+
+    /// Handles the result of a scan. Changes that have failed are due again afterwards.
+    pub(crate) fn found_volumes(&mut self, present: &BTreeSet<VolumeId>, deleted: BTreeSet<HeldVolume>, out: &mut Out) {
+        (self.cluster.volumes.is_asked, self.cluster.volumes.is_known) = (false, true);
+        let changed = std::mem::take(&mut self.cluster.volumes.removing);
+        self.dirty.services.extend(changed.into_iter().map(|id| id.instance.service));
+        let before = self.cluster.reports.volumes_on(&self.cluster.me);
+        let held = |id: &VolumeId| {
+            let known = before.iter().find(|held| held.id == *id);
+            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.cluster.now.wall })
+        };
+        let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
+        let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
+        self.components.transfers.volumes_vanished(&self.cluster, vanished.collect());
+        self.publish(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
+    }
+}
+
+impl ClusterState {
+    /// A service's current volumes with their nodes, except those that are pending deletion or were replaced.
+    pub(crate) fn volumes_of<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+        let spec = &service.current.spec;
+        let volumes = self.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
+        volumes.filter(move |(node, held)| {
+            held.id.origin == service.current.revision.origin
+                && spec.volumes.iter().any(|volume| volume.name == held.id.name)
+                && !self.node_settings.discarded(node).contains(held)
+                && self.replaced(node, held).is_none()
+        })
+    }
+
+    /// The nodes to which instances are bound by their volumes.
+    pub(crate) fn homes(
+        &self,
+        service: &Service,
+        incumbents: &BTreeMap<u32, Vec<Incumbent>>,
+    ) -> BTreeMap<u32, NodeKey> {
+        let mut homes: BTreeMap<u32, (_, NodeKey)> = BTreeMap::new();
+        for (node, held) in self.volumes_of(service) {
+            let index = held.id.instance.index;
+            let claim = incumbents.get(&index).into_iter().flatten().find(|claim| claim.node == *node);
+            // Several nodes may have volumes for one index, after a partition or a manual copy.
+            let rank = (claim.is_some_and(|claim| claim.running), claim.is_some(), held.since);
+            let home = homes.entry(index).or_insert((rank, *node));
+            *home = (*home).max((rank, *node));
+        }
+        homes.into_iter().map(|(index, (_, node))| (index, node)).chain(self.transferred(service)).collect()
+    }
+
+    /// For a singleton or a cluster-wide cron spec, the obstacle for a node if the service's volumes are elsewhere.
+    pub(crate) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
+        if !runs_once(&service.current.spec) {
+            return None;
+        }
+        // An earlier revision may have had more instances, whose volumes are of no use to this one.
+        let holders = self.holders_of(service, 0);
+        let name = self.name_of(holders.first()?).cloned()?;
+        (!holders.contains(node)).then_some(Obstacle::Volumes(name))
+    }
+
+    /// Rejects a deploy that would silently leave data behind.
+    pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        if spec.has_volumes() {
+            self.all_know("volumes", Feature::Volumes)?;
+        }
+        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
+            return Ok(());
+        };
+        let named = |places: &[NamedPlace]| -> BTreeSet<NodeKey> {
+            let members = places.iter().filter_map(|place| match &place.node {
+                Place::Node(name) => self.nodes.by_name(name),
+                Place::Local => None,
+            });
+            members.map(|member| member.key).collect()
+        };
+        let holders: BTreeSet<NodeKey> = self.volumes_of(service).map(|(node, _)| *node).collect();
+        // Nodes that earlier revisions named may still have volumes, unused since then.
+        let used = match &service.current.spec.placement {
+            Placement::Named(places) => &holders & &named(places),
+            _ => holders.clone(),
+        };
+        let wanted = named(places);
+        let left = (&used - &wanted).pop_first();
+        let new = (&wanted - &used).pop_first().filter(|_| spec.has_volumes());
+        let (Some(left), Some(new)) = (left, new) else { return Ok(()) };
+        let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
+        let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
+        let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
+        Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
+            "`narun volume move {name}-0 --from {left} --node {to}` moves them; \
+             `narun volume delete {name} --node {left}` deletes them"
+        )))
+    }
+
+    pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
+        let view = |(node, held): (&NodeKey, &HeldVolume)| {
+            let VolumeId { instance, origin, name } = &held.id;
+            let service = self.services.get(&instance.service);
+            let service = service.filter(|service| service.current.revision.origin == *origin);
+            let is_wanted = |service: &Service| {
+                let assignments = self.assignments.get(&service.name).into_iter().flatten();
+                service.current.spec.volumes.iter().any(|volume| volume.name == *name)
+                    // A singleton has no node while nobody holds its lease.
+                    && assignments.into_iter().any(|it| it.index == instance.index && it.node.is_none_or(|it| it == *node))
+            };
+            let state = match service {
+                _ if self.node_settings.discarded(node).contains(held) => VolumeState::Deleting,
+                None => VolumeState::Orphaned,
+                Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
+                Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
+                Some(service) if is_wanted(service) => VolumeState::Idle,
+                Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
+                    VolumeState::Idle
+                }
+                Some(_) => VolumeState::Unused,
+            };
+            Some(VolumeView {
+                id: held.id.clone(),
+                node: self.name_of(node)?.clone(),
+                node_key: *node,
+                since: held.since,
+                state,
+            })
+        };
+        let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
+            let state = match self.node_settings.purged(node).contains(held) {
+                true => VolumeState::Deleting,
+                false => VolumeState::Deleted,
+            };
+            let (id, since) = (held.id.clone(), held.since);
+            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state })
+        };
+        let mut views: Vec<VolumeView> = self.reports.volumes().filter_map(view).collect();
+        views.extend(self.reports.deleted_volumes().filter_map(deleted));
+        views.sort_by(|one, other| (&one.id, &one.node).cmp(&(&other.id, &other.node)));
+        views
+    }
+
+    /// Whether a running instance uses a volume, as far as is known.
+    pub(crate) fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
+        let has_it = |one: &InstanceReport| {
+            let Some(service) = self.services.get(&id.instance.service) else { return true };
+            let Rev { revision, spec, launch_hash, .. } = &service.current;
+            // An instance of an earlier revision with the same origin may use it.
+            let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
+            revision.origin == id.origin && is_given
+        };
+        let report = self.reports.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
+        let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
+        running.any(has_it) && self.nodes.status(node).0 != NodeStatus::Down
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use narun_blobs_core::event::BlobEvent;
+    use narun_core::ids::{NodeName, VolumeName};
+    use narun_gossip_core::event::NetworkEvent;
+
+    use super::*;
+    use crate::effect::Response;
+    use crate::input::WhichVolumes;
+    use crate::input::{FilesEvent, Input, Request};
+    use crate::requests::Answer;
+    use crate::tests::{BINARY, Node, exchange, two_nodes};
+
+    const DB: &str = "{name: db, tag: v1, volumes: [{name: data, path: data}]}";
+
+    fn db() -> ServiceName {
+        ServiceName::new("db").unwrap()
+    }
+
+    /// Responds as a host with the volumes in `disk`, and adds the volumes of launched instances.
+    fn obey(node: &mut Node, disk: &mut BTreeSet<VolumeId>) -> usize {
+        let mut started = 0;
+        loop {
+            let plans = node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes | Effect::ChangeVolumes(_)));
+            started += plans.len();
+            disk.extend(plans.iter().flat_map(|plan| &plan.volumes).map(|volume| volume.id.clone()));
+            let asked = node.take(|effect| match effect {
+                Effect::ListVolumes => Some(Vec::new()),
+                Effect::ChangeVolumes(changes) => Some(changes.clone()),
+                _ => None,
+            });
+            if asked.is_empty() {
+                return started;
+            }
+            for changes in asked {
+                disk.retain(|id| changes.iter().all(|(deleted, _)| deleted != id));
+                node.input(Input::Files(FilesEvent::Volumes { present: disk.clone(), deleted: BTreeSet::new() }));
+            }
+        }
+    }
+
+    fn delete(node: &mut Node) -> Answer {
+        let which = WhichVolumes { service: db(), index: None, name: None, node: None, unused: false };
+        node.request(Request::DeleteVolumes { which, now: true })
+    }
+
+    fn states(node: &Node) -> Vec<VolumeState> {
+        node.engine.view().volumes.iter().map(|volume| volume.state).collect()
+    }
+
+    #[test]
+    fn a_volume_lives_until_somebody_deletes_it() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        assert_eq!(obey(&mut node, &mut disk), 1);
+        assert_eq!(states(&node), [VolumeState::Used]);
+        assert_eq!(delete(&mut node).unwrap_err().code, RefusalCode::Conflict, "it is used");
+        node.deploy("{name: db, tag: v2}").unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Unused]);
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Idle]);
+        let Ok(Response::VolumesChanged(volumes)) = delete(&mut node) else { panic!("it is not used") };
+        assert_eq!(volumes.len(), 1);
+        obey(&mut node, &mut disk);
+        assert!(disk.is_empty() && states(&node).is_empty());
+        assert_eq!(delete(&mut node), Ok(Response::VolumesChanged(vec![])));
+        // A new volume of the same name is a different volume.
+        node.wait(Duration::from_secs(1));
+        node.request(Request::Start { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!((disk.len(), states(&node)), (1, vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn a_deletion_that_a_concurrent_start_blocks_is_a_problem() {
+        let (mut a, mut b) = two_nodes();
+        let mut disk = BTreeSet::new();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, nodes: [{name: n1}]")).unwrap();
+        obey(&mut a, &mut disk);
+        a.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut a, &mut disk);
+        exchange(&mut a, &mut b);
+        let which = WhichVolumes { service: db(), index: None, name: None, node: None, unused: false };
+        b.request(Request::DeleteVolumes { which: which.clone(), now: false }).unwrap();
+        a.request(Request::Start { service: db() }).unwrap();
+        obey(&mut a, &mut disk);
+        exchange(&mut a, &mut b);
+        let codes = |node: &Node| node.engine.view().problems.iter().map(|it| it.code.words().0).collect::<Vec<_>>();
+        assert_eq!([codes(&a), codes(&b)], [["volume-deletion-pending"]; 2]);
+        a.request(Request::UndeleteVolumes(which)).unwrap();
+        assert_eq!((codes(&a), states(&a)), (vec![], vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn a_singleton_is_not_drawn_to_the_volumes_of_another_index() {
+        let (mut a, mut b) = two_nodes();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
+        exchange(&mut a, &mut b);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        obey(&mut a, &mut disks[0]);
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        a.deploy(&DB.replace("tag: v1", "tag: v2, singleton: true")).unwrap();
+        let service = a.engine.cluster.services.get(&db()).unwrap();
+        for (node, disk) in [a.engine.cluster.me, b.engine.cluster.me].iter().zip(disks) {
+            let has_first = disk.first().unwrap().instance.index == 0;
+            assert_eq!(a.engine.cluster.lacks_volumes(service, node).is_none(), has_first);
+        }
+    }
+
+    #[test]
+    fn a_volume_stays_until_its_deletion_is_durable() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        node.unsynced = Some(Vec::new());
+        delete(&mut node).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(disk.len(), 1);
+        let writes = node.unsynced.take().unwrap();
+        node.inputs(writes);
+        obey(&mut node, &mut disk);
+        assert!(disk.is_empty());
+    }
+
+    #[test]
+    fn the_volumes_of_a_deleted_service_are_not_given_to_the_next_one() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Delete { service: db(), keep_data: false }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Orphaned]);
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(disk.iter().map(|id| id.origin).collect::<Vec<_>>(), [0, 2]);
+        assert_eq!(states(&node), [VolumeState::Orphaned, VolumeState::Used]);
+    }
+
+    #[test]
+    fn named_nodes_are_not_changed_without_a_word_on_the_data() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        let on = |node: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{{name: {node}}}]"));
+        a.deploy(&on("n2")).unwrap();
+        exchange(&mut a, &mut b);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        assert_eq!(disks[1].len(), 1);
+        let refusal = a.deploy(&on("n1")).unwrap_err();
+        assert!(refusal.message.contains("has volumes on `n2`"), "{refusal:?}");
+        a.deploy(&on("n2").replace("nodes: [", "nodes: [{name: n1}, ")).unwrap();
+        a.deploy(&on("n2")).unwrap();
+        a.request(Request::Stop { service: db() }).unwrap();
+        exchange(&mut a, &mut b);
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        delete(&mut a).unwrap();
+        a.deploy(&on("n1")).unwrap();
+        exchange(&mut a, &mut b);
+        obey(&mut b, &mut disks[1]);
+        assert!(disks[1].is_empty());
+        assert_eq!(obey(&mut a, &mut disks[0]), 1);
+    }
+
+    #[test]
+    fn nobody_returns_to_older_data_without_a_word() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        let on = |nodes: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]"));
+        let (first, second) = ("{name: n1}", "{name: n2}");
+        let mut settle = |a: &mut Node, b: &mut Node| {
+            exchange(a, b);
+            b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+            obey(a, &mut disks[0]);
+            obey(b, &mut disks[1]);
+            exchange(a, b);
+            disks.each_ref().map(BTreeSet::len)
+        };
+        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+        assert_eq!(settle(&mut a, &mut b), [1, 1]);
+        a.deploy(&on(second)).unwrap();
+        settle(&mut a, &mut b);
+        let refusal = a.deploy(&on(first)).unwrap_err();
+        assert!(
+            refusal.message.contains("has volumes on `n2`, and would start with older ones on `n1`"),
+            "{refusal:?}"
+        );
+        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+    }
+
+    #[test]
+    fn a_singleton_runs_where_its_volumes_are() {
+        let (mut a, b) = two_nodes();
+        let (me, other) = (a.engine.cluster.me, b.engine.cluster.me);
+        let mut disk = BTreeSet::new();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, singleton: true")).unwrap();
+        obey(&mut a, &mut disk);
+        let eligible = |node: &Node| node.engine.cluster.eligible(node.engine.cluster.services.get(&db()).unwrap());
+        assert_eq!(eligible(&a).len(), 2);
+        let instance = InstanceId { service: db(), index: 0 };
+        disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
+        a.input(Input::Files(FilesEvent::Volumes { present: disk, deleted: BTreeSet::new() }));
+        assert_eq!(eligible(&a), [me]);
+        let service = a.engine.cluster.services.get(&db()).unwrap();
+        assert_eq!(
+            a.engine.cluster.lacks_volumes(service, &other),
+            Some(Obstacle::Volumes(NodeName::new("n1").unwrap()))
+        );
+        a.input(Input::Network(NetworkEvent::Broken(other)));
+    }
+}

@@ -1,4 +1,0 @@
-//! This node's part in workflow runs, which the ledger owns once they are started. Pure.
-
-pub(crate) mod plans;
-pub(crate) mod start;
