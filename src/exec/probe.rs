@@ -98,8 +98,8 @@ async fn get(
 
 /// Percent-encodes a path for a request.
 fn escaped(path: &str) -> String {
-    let byte = |byte: u8| if byte.is_ascii_graphic() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    path.bytes().map(byte).collect()
+    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ');
+    percent_encoding::utf8_percent_encode(path, ESCAPED).to_string()
 }
 
 /// Creates a socket in the network namespace of a process.

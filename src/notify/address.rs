@@ -1,6 +1,6 @@
 //! The secret part of a target: its URL, credentials and recipients. Pure.
 
-use data_encoding::{BASE64, HEXUPPER_PERMISSIVE};
+use data_encoding::BASE64;
 use lettre::message::Mailbox;
 use url::Url;
 
@@ -183,11 +183,5 @@ pub(crate) fn credentials(url: &Url) -> Option<(String, String)> {
 }
 
 fn unescaped(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some((first, others)) = rest.split_first() {
-        let escaped = others.get(..2).filter(|_| *first == b'%').and_then(|it| HEXUPPER_PERMISSIVE.decode(it).ok());
-        rest = if escaped.is_some() { &others[2..] } else { others };
-        bytes.extend(escaped.unwrap_or_else(|| vec![*first]));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

@@ -164,12 +164,6 @@ fn pgpass_password(line: &str) -> Option<&str> {
 
 /// Decodes `%XX`. `None` if the text has no valid escapes.
 fn percent_decoded(text: &str) -> Option<String> {
-    let (start, rest) = text.split_once('%')?;
-    let mut bytes = Vec::from(start);
-    for piece in rest.split('%') {
-        let (digits, literal) = piece.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(literal.bytes());
-    }
-    String::from_utf8(bytes).ok()
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
+    (decoded != text).then(|| decoded.into_owned())
 }

@@ -38,15 +38,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
 
 /// Percent-decodes part of a URL: `a%20b` becomes `a b`.
 pub fn unescaped(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let code = after.get(..2).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        let (byte, len) = code.filter(|_| *first == b'%').map_or((*first, 1), |byte| (byte, 3));
-        bytes.push(byte);
-        rest = &rest[len..];
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {

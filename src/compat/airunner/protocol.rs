@@ -168,11 +168,8 @@ pub(super) fn take_envelope(bytes: &mut BytesMut) -> Option<(u8, Bytes)> {
 
 /// Percent-encodes the text of the trailer `grpc-message`.
 pub(super) fn grpc_message(text: &str) -> String {
-    let byte = |byte: u8| match byte {
-        b' '..=b'~' if byte != b'%' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(byte).collect()
+    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b'%');
+    percent_encoding::utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

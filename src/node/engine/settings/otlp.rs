@@ -57,7 +57,7 @@ pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
     let header = |(index, pair): (usize, &str)| {
         let invalid = || format!("header {} is invalid: expected `Name=value`, with `%2C` for a comma", index + 1);
         let (name, value) = pair.split_once(['=', ':']).ok_or_else(invalid)?;
-        let (name, value) = (name.trim().to_ascii_lowercase(), percent_decoded(value.trim()));
+        let (name, value) = (name.trim().to_ascii_lowercase(), narun_spec::unescaped(value.trim()));
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         if !is_name || value.is_empty() || !value.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
             return Err(invalid());
@@ -68,20 +68,6 @@ pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
         }
     };
     text.split(',').filter(|pair| !pair.trim().is_empty()).enumerate().map(header).collect()
-}
-
-/// A `%` without two hexadecimal digits stays as it is.
-fn percent_decoded(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut decoded = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => decoded.extend([char::from(byte)].into_iter().chain(part[2..].chars())),
-            None => decoded.extend(["%", part]),
-        }
-    }
-    decoded
 }
 
 /// The errors do not repeat the URL, which may contain a password.
