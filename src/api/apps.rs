@@ -23,13 +23,12 @@ use narun_spec::app::is_secret_of;
 use narun_spec::inherit::Given;
 use narun_spec::{ENV_MAX, ServiceSpec};
 
-use crate::ApiState;
 use crate::access::{Detail, State, Subject};
 use crate::explain::apps::{app_of, revision_of};
-use crate::secrets;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::images::expect_image;
 use crate::services::{WAIT_MAX, given_of, program_of, service_name, unexpected};
+use crate::{ApiState, secrets};
 
 type Revised = (Extension<Subject>, Extension<Detail>, Json<wire::AppRevised>);
 

@@ -14,12 +14,11 @@ use narun_engine::effect;
 use narun_engine::input::{self, Request};
 use narun_engine::view::{FileView, ServiceView, View};
 
-use crate::ApiState;
 use crate::access::{Access, State, Subject};
-use crate::blobs;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::{Next, part};
 use crate::services::unexpected;
+use crate::{ApiState, blobs};
 
 /// `GET /v1/files`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<SharedFile>>) {

@@ -44,9 +44,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::middleware;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 

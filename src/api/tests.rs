@@ -291,7 +291,7 @@ async fn an_upload_and_a_deploy_reach_the_engine() {
     let content = pieces(vec![Ok(Bytes::from_static(b"w")), Ok(Bytes::from_static(b"eb"))]);
     let blob = api.client.upload(content).await.unwrap();
     assert_eq!((blob.hash.as_str(), blob.size), (image.hash.as_str(), 3));
-    assert!(blob.no_program.unwrap().contains("text"), "it is told at once that this is no program");
+    assert!(blob.no_program.unwrap().contains("text"), "the response says that this is not a program");
     assert_eq!(api.client.blob(BlobHash::of(b"web")).await.unwrap().unwrap().size, 3);
 
     let answer = api.client.deploy(&deploy_of(WEB, vec![image.clone()])).await.unwrap();
@@ -334,7 +334,7 @@ async fn an_upload_that_breaks_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_even_while_the_client_still_writes() {
+async fn a_full_disk_is_reported_even_while_the_client_still_writes() {
     let api = Api::start(view(), revised).await;
     let piece = Bytes::from(vec![7; 256 * 1024]);
     let content = pieces((0..64).map(|_| Ok(piece.clone())).collect());
@@ -483,7 +483,7 @@ async fn what_runs_once_is_waited_for_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_is_told_once_with_what_it_waits_for() {
+async fn a_slow_answer_is_reported_once_with_what_it_waits_for() {
     static TOLD: Mutex<Vec<String>> = Mutex::new(Vec::new());
     /// A ledger that is slow to respond.
     struct Slow;

@@ -20,11 +20,10 @@ use narun_folders::copy::{self, Marks};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
-use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
 use crate::console::table::table;
-use crate::console::words;
+use crate::console::{impact, words};
 use crate::deploy::send::check_size;
 use crate::deploy::upload::{Content, pieces};
 use crate::local::output_file::Target;
@@ -353,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stand_in_a_table() {
+    fn files_are_shown_in_a_table() {
         assert_eq!(
             text(&[shared("conf", "app.yaml", false), shared("site", "public", true)]),
             "\

@@ -136,7 +136,7 @@ fn options_stand_anywhere() {
 }
 
 #[test]
-fn the_first_predecessors_spellings_are_taken() {
+fn the_first_predecessors_spellings_are_accepted() {
     let line = "deploy --name n --tag v1 --runMode cron --cronSchedule @daily --jobMaxRetries 1 --jobTimeoutSeconds 5 --dataDir /x ./a";
     parse(["narun"].into_iter().chain(line.split(' '))).unwrap();
     for line in [
@@ -290,7 +290,7 @@ async fn a_drain_asks_waits_and_tells() {
     let failure = done.unwrap_err();
     assert!(failure.text().contains("web-0, web-1") && failure.text().contains("-y"), "{}", failure.text());
     let (done, _) = against(settled(), set, "node drain n1 -y").await;
-    assert!(done.unwrap_err().text().contains("was uncordoned"), "somebody undid it meanwhile");
+    assert!(done.unwrap_err().text().contains("was uncordoned"), "a user has undone it in the meantime");
     let (done, text) = against(settled(), set, "node uncordon n1").await;
     done.unwrap();
     assert_eq!(text, "node `n1` is uncordoned\n");
@@ -345,7 +345,7 @@ async fn stopping_waits_for_the_end() {
 }
 
 #[tokio::test]
-async fn lines_are_printed_and_the_rest_is_told_elsewhere() {
+async fn lines_go_to_standard_output_and_notices_to_standard_error() {
     let (done, text) = against(view(), revised, "logs --app web").await;
     done.unwrap();
     // The second line is not UTF-8 and is printed unchanged.
@@ -392,7 +392,7 @@ mod deploying {
     }
 
     #[tokio::test]
-    async fn by_file_the_specification_is_taken_from_it() {
+    async fn the_specification_is_read_from_the_given_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web.yaml");
         std::fs::write(&file, "name: web\ntag: v2\nreplicas: 2\n").unwrap();

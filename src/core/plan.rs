@@ -316,7 +316,7 @@ pub const REPORT_LEN_MAX: u64 = 256 << 10;
 pub struct Check {
     /// Set if the binary has not been uploaded yet: the first line of a script, or an empty string for other binaries.
     #[n(0)]
-    pub stand_in: Option<String>,
+    pub placeholder: Option<String>,
     /// If set, updates the files of a running instance instead, using that instance's directories.
     #[n(1)]
     pub refresh: Option<Refresh>,
@@ -703,7 +703,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_as_earlier_versions_tell_it_is_read() {
+    fn an_exit_in_the_format_of_earlier_versions_is_read() {
         // `{0: 137, 2: 0, 3: 2}`
         let bytes = [0xa3, 0x00, 0x18, 0x89, 0x02, 0x00, 0x03, 0x02];
         let ended: Ended = minicbor::decode(&bytes).unwrap();

@@ -629,7 +629,7 @@ impl Catalog {
     /// Creates a document. If the key was forgotten here, the new document wins over any old copies on other nodes.
     fn begin(&self, key: &DocKey) -> Document {
         let highest = |known: &Forgotten| known.revisions.last().map_or(0, |id| id.number);
-        self.forgotten.get(key).map_or_else(Document::default, |known| Document::anew(known.epoch, highest(known)))
+        self.forgotten.get(key).map_or_else(Document::default, |known| Document::successor(known.epoch, highest(known)))
     }
 
     /// Stores a merged or loaded document, compacting it if it is too long. Returns true if it was compacted. The
@@ -778,9 +778,9 @@ mod tests {
         }
         cluster.delete(&key("web"), actor(1), Wall(1)).unwrap();
         let forgotten = cluster.forget(&key("web"), Wall(2)).unwrap().clone();
-        let mut anew = Catalog::default();
-        put(&mut anew, 2, "web", b"deployed by one who never heard of the old one");
-        assert_eq!(anew.forget_as(&key("web"), forgotten.clone(), false), None);
+        let mut fresh = Catalog::default();
+        put(&mut fresh, 2, "web", b"deployed by one who never heard of the old one");
+        assert_eq!(fresh.forget_as(&key("web"), forgotten.clone(), false), None);
         assert_eq!(asleep.forget_as(&key("web"), forgotten.clone(), false), None);
         assert!(asleep.forget_as(&key("web"), forgotten, true).is_some());
     }
@@ -936,7 +936,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thing_that_is_deployed_again_wins_over_what_somebody_still_has_of_the_old_one() {
+    fn a_recreated_object_wins_over_stale_copies_of_its_predecessor() {
         let mut a = Catalog::default();
         for mark in 0..30 {
             put(&mut a, 1, "web", &authored(1, mark, 10));

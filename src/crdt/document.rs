@@ -213,7 +213,7 @@ impl Default for Document {
 impl Document {
     /// Creates a document for an object that was deleted and forgotten in `epoch`. It wins over any remaining copy of
     /// the old document. Revision numbers continue after `highest`.
-    pub fn anew(epoch: Epoch, highest: u32) -> Self {
+    pub fn successor(epoch: Epoch, highest: u32) -> Self {
         let basis = rule("narun/anew/1", &[&epoch.number.to_be_bytes(), &epoch.basis, &highest.to_be_bytes()]);
         let epoch = Epoch { number: epoch.number.saturating_add(1), basis };
         let past = Past { epoch: epoch.number, floor: highest.saturating_add(1), ..Past::default() };
@@ -812,7 +812,7 @@ mod tests {
             assert_eq!(content.revisions.len(), 2, "the deleted one is kept as history");
         }
         put(&mut one, 1, b"c");
-        assert_eq!(one.content().outlived, None, "it is told until the next change");
+        assert_eq!(one.content().outlived, None, "it is reported until the next change");
     }
 
     #[test]

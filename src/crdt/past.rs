@@ -143,7 +143,7 @@ mod tests {
         past.see(id(3), &body(1));
         assert!(past.has_seen(id(9), &body(1)) && past.has_seen(id(4), &body(1)));
         assert!(!past.has_seen(id(10), &body(1)));
-        assert!(!past.has_seen(id(2), &body(2)), "a low number by somebody else is news");
+        assert!(!past.has_seen(id(2), &body(2)), "a low number from another author is new");
         assert!(!past.has_seen(id(2), b"no author"));
         let mut other = Past { floor: 3, ..Past::default() };
         other.join(&past);

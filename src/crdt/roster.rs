@@ -843,7 +843,7 @@ mod tests {
         assert!(roster.write(&me, Subject::holdings(), stamp(1, 2), Some(&holdings)).is_none());
         assert!(
             roster.write(&me, Subject::holdings(), stamp(2, 1), Some(&holdings)).is_some(),
-            "a new life speaks anew"
+            "a new boot publishes again"
         );
         assert_eq!(roster.read::<Holdings>(&me.key(), &Subject::holdings()), Some(holdings));
     }
@@ -893,7 +893,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_are_taken_for_a_record(body in proptest::collection::vec(any::<u8>(), 0..200), signature in any::<[u8; 32]>()) {
+        fn arbitrary_bytes_are_not_accepted_as_a_record(body in proptest::collection::vec(any::<u8>(), 0..200), signature in any::<[u8; 32]>()) {
             let signed = Signed { body, signature: signature.to_vec() };
             prop_assert_eq!(Roster::default().take(&signatures(1), &signed), Taken::Forged);
         }

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_an_address_that_they_can_dial() {
+    fn the_advertised_address_can_be_dialled() {
         let lan = host(&[
             ("192.168.1.5", Reach::DefaultRoute),
             ("fd07::5", Reach::DefaultRoute),
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn new_networks_are_told_at_once_and_new_bridges_once_they_stay() {
+    fn new_networks_are_reported_at_once_and_new_bridges_once_they_stay() {
         let start = Instant::now();
         let addresses = |network: &str, bridges: &[&str]| Addresses {
             networks: vec![network.to_owned()],
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_stands_for_loopback_is_told() {
+    fn a_name_that_resolves_to_loopback_is_reported() {
         let at = |listen: &str, bound: &str| {
             hidden(listen, bound.parse().ok()).map(|reachability_hint| reachability_hint.message)
         };

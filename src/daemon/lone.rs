@@ -3,9 +3,8 @@
 //! The node joins with a new key, because hosts that were cloned from one image share the old one. The old key and
 //! databases stay in place until the node is admitted, so a join that fails changes nothing.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use narun_crdt::admission::Founding;
 use narun_crdt::catalog::DocKey;

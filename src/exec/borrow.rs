@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parent_goes_on_when_the_child_has_become_another_program() {
+    fn the_parent_continues_after_the_child_has_executed() {
         let code = alone(|| {
             borrower(&|| {
                 let (path, none) = (c"/bin/false", std::ptr::null());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_is_killed_is_told_as_any_other() {
+    fn a_child_that_is_killed_is_reported_as_any_other() {
         let code = alone(|| {
             // SAFETY: as in `borrower`; nothing is changed.
             let child = unsafe {

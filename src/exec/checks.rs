@@ -27,8 +27,8 @@ use crate::launch::LaunchError;
 
 /// Writes a placeholder for a binary that is not on this node yet. A script's first line is enough to find its
 /// interpreter.
-pub(crate) fn put_stand_in(plan: &LaunchPlan) -> Result<(), LaunchError> {
-    let Some(line) = plan.check.as_ref().and_then(|check| check.stand_in.as_ref()) else { return Ok(()) };
+pub(crate) fn write_placeholder(plan: &LaunchPlan) -> Result<(), LaunchError> {
+    let Some(line) = plan.check.as_ref().and_then(|check| check.placeholder.as_ref()) else { return Ok(()) };
     let write = || {
         let (work_dir, name) = Folder::parent_of(&plan.binary)?;
         let mut file = work_dir.create_file(name)?;

@@ -391,7 +391,7 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
         files::refresh(plan, user, refresh)?;
         checks::end(0)
     }
-    checks::put_stand_in(plan)?;
+    checks::write_placeholder(plan)?;
     let overlay = Overlay::mount(start)?;
     if let Some(overlay) = overlay.as_ref().filter(|_| plan.check.is_none()) {
         overlay.fill(&plan.volumes, user)?;

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_is_told_by_its_control_group() {
+    fn an_instance_is_identified_by_its_cgroup() {
         let node = "4:memory:/\n0::/system.slice/narun.service\n";
         assert!(is_instance(node, "0::/system.slice/narun.service/narun-0123456789abcdef/web-0-aabbccdd\n"));
         assert!(is_instance(node, "4:memory:/x\n0::/narun-0123456789abcdef/web-0-aabbccdd\n"));

@@ -271,8 +271,8 @@ impl<'a> Program<'a> {
         if let Some(error) = self.missing_for_env() {
             return Err(error);
         }
-        let stands_in = self.plan.check.as_ref().is_some_and(|check| check.stand_in.is_some());
-        if stands_in && self.interpreter.is_none() && !self.binary.is_script {
+        let has_placeholder = self.plan.check.as_ref().is_some_and(|check| check.placeholder.is_some());
+        if has_placeholder && self.interpreter.is_none() && !self.binary.is_script {
             // The binary is not on this node yet.
             return Ok(());
         }
@@ -291,12 +291,12 @@ impl<'a> Program<'a> {
 
     /// Converts an exec failure into a launch error.
     fn explain(&self, errno: Errno) -> LaunchError {
-        let stands_in = self.plan.check.as_ref().is_some_and(|check| check.stand_in.is_some());
+        let has_placeholder = self.plan.check.as_ref().is_some_and(|check| check.placeholder.is_some());
         let path = match (&self.plan.called, self.plan.binary.file_name()) {
             // Users know the program by this name.
             (Some(name), _) => PathBuf::from(name),
             // The placeholder's location is irrelevant to users.
-            (None, Some(name)) if stands_in => PathBuf::from(name),
+            (None, Some(name)) if has_placeholder => PathBuf::from(name),
             _ => self.plan.binary.clone(),
         };
         match (errno, &self.plan.interpreter) {

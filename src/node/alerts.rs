@@ -44,7 +44,7 @@ struct Known {
     message: String,
     began: Mono,
     seen: Mono,
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// A line for the log.
@@ -60,13 +60,13 @@ impl Alerts {
     fn look(&mut self, now: Mono, view: &View) -> Vec<Alert> {
         let mut alerts = self.look_at_members(view);
         let me = view.me.name.as_ref();
-        for problem in view.problems.iter().filter(|problem| is_told_here(problem, me)) {
+        for problem in view.problems.iter().filter(|problem| is_logged_here(problem, me)) {
             let known = self.problems.entry((problem.subject.clone(), problem.code.clone()));
-            let new = || Known { message: problem.message.clone(), began: now, seen: now, is_told: false };
+            let new = || Known { message: problem.message.clone(), began: now, seen: now, is_reported: false };
             let known = known.or_insert_with(new);
             known.seen = now;
-            if !known.is_told && now.since(known.began) >= TOLD_AFTER {
-                known.is_told = true;
+            if !known.is_reported && now.since(known.began) >= TOLD_AFTER {
+                known.is_reported = true;
                 let Problem { subject, message, .. } = problem.clone();
                 alerts.push(Alert::Wrong { subject, message });
             }
@@ -79,7 +79,7 @@ impl Alerts {
         for ((subject, _), known) in over {
             // A subject whose problem has turned into another, such as a crash loop, has not recovered.
             let is_well = self.problems.keys().all(|(other, _)| *other != subject);
-            if known.is_told && is_well {
+            if known.is_reported && is_well {
                 alerts.push(Alert::Over { subject, message: known.message });
             }
         }
@@ -105,7 +105,7 @@ fn node_of(subject: &str) -> Option<&str> {
 }
 
 /// Only the node that runs an instance logs its problems.
-fn is_told_here(problem: &Problem, me: Option<&NodeName>) -> bool {
+fn is_logged_here(problem: &Problem, me: Option<&NodeName>) -> bool {
     node_of(&problem.subject).is_none_or(|node| me.is_some_and(|me| me.as_str() == node))
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_member_is_told_when_it_goes_and_when_it_is_back() {
+    fn a_lost_member_is_reported_when_it_goes_and_when_it_is_back() {
         let wrong = |at: u64| match at {
             10_000..40_000 => {
                 vec![("n2", ProblemCode::OutOfReach, "out of reach since 2026-11-21T10:00:00Z".to_owned())]

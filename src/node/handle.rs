@@ -134,14 +134,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_shown_before_the_first_view_and_every_handle_is_told_of_it() {
+    fn every_handle_waits_for_the_first_view() {
         let (commands, _asked) = mpsc::channel(1);
         let (show, view) = watch::channel(Arc::new(View::default()));
         let handle = NodeHandle::new(commands, view);
         assert_eq!(handle.shows().now_or_never(), None);
         show.send_replace(Arc::new(View::default()));
         assert_eq!(handle.shows().now_or_never(), Some(()));
-        assert_eq!(handle.clone().shows().now_or_never(), Some(()), "also where somebody has waited before");
+        assert_eq!(handle.clone().shows().now_or_never(), Some(()), "also after an earlier wait");
     }
 
     #[test]

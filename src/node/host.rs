@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn layouts_are_told_apart_by_what_is_mounted() {
+    fn layouts_are_distinguished_by_their_mounts() {
         let v1 = "cgroup /sys/fs/cgroup/memory cgroup rw,nosuid,memory 0 0\n";
         let unified = "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n";
         let other = "proc /proc proc rw 0 0\nnonsense\n";

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_anywhere_is_told_or_harmless_and_never_a_panic() {
+    fn damage_anywhere_is_reported_or_harmless_and_never_a_panic() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("catalog.redb");
         let rows: Vec<Change> = (0..200_u32).map(|n| change(&n.to_be_bytes(), Some(&[7; 500]))).collect();

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_by_field() {
+    fn changes_are_reported_by_field() {
         assert!(changes("args: [a, b]", "args: [a, b]\nstopGraceSeconds: 10").is_empty());
         assert_eq!(
             changes(

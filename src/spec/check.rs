@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_refused_by_name_stands_in_the_table() {
+    fn every_field_refused_by_name_is_in_the_table() {
         for path in NOT_YET {
             let mut table = FIELDS;
             for part in path.split('.') {

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_as_people_write_them() {
+    fn addresses_are_accepted_as_people_write_them() {
         for (text, wanted) in [
             ("0.0.0.0:80", Some("0.0.0.0:80")),
             ("[::1]:8080", Some("[::1]:8080")),

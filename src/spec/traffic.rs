@@ -173,9 +173,9 @@ pub(crate) fn read(top: &Fields, mistakes: &mut Vec<Mistake>) -> Traffic {
     }
     for (at, node) in tree::list(top, "connect").iter().enumerate().take(CONNECT_MAX) {
         let Some(Ok(entry)) = node.text().map(connect) else { continue };
-        let is_taken =
+        let is_in_use =
             |other: &Connect| other.name == entry.name && (other.service != entry.service || entry.port.is_none());
-        let mut is_repeated = traffic.connect.iter().any(is_taken);
+        let mut is_repeated = traffic.connect.iter().any(is_in_use);
         let name = entry.to_string();
         traffic.connect.push(entry);
         let variables = traffic.connect_variables();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_finds_the_backlog_full_is_let_in_later() {
+    async fn a_client_that_finds_the_backlog_full_connects_later() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("narun.sock");
         let listener = UnixListener::from_std(listen(&path, Backlog::new(1).unwrap()).unwrap()).unwrap();

@@ -47,7 +47,7 @@ fn a_removed_node_ends_its_work_moves_and_it_comes_back_only_by_a_new_ticket() {
 }
 
 #[test]
-fn one_that_was_removed_while_it_was_down_is_told_at_the_join_server() {
+fn a_node_removed_while_down_learns_of_it_from_the_join_server() {
     let mut cluster = Cluster::start(3);
     let program = cluster.sleeper();
     cluster[0].ok(&["deploy", "--name", "agent", "--tag", "v1", "--node", "all", "--wait", &program]);

@@ -88,7 +88,7 @@ fn binaries_are_kept_on_three_nodes_and_run_on_all() {
 }
 
 #[test]
-fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
+fn a_transfer_continues_elsewhere_when_its_source_dies() {
     // The limit makes the transfer slow enough to interrupt.
     let mut cluster = Cluster::start_with(3, &["--upload-limit", "4MiB/s"]);
     let (content, deployed) = (program_of(24 * MIB, 1), Instant::now());

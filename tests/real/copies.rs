@@ -21,7 +21,7 @@ fn all_alive(node: &Node) -> bool {
 }
 
 #[test]
-fn a_copy_of_a_data_directory_ends_itself_and_the_original_goes_on() {
+fn a_copy_of_a_data_directory_ends_itself_and_the_original_continues() {
     let mut cluster = Cluster::start(3);
     let sleeper = cluster.sleeper();
     cluster[1].ok(&["deploy", "--name", "web", "--tag", "v1", "--node", "n2", &sleeper, "--wait"]);

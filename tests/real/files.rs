@@ -180,7 +180,7 @@ fn a_running_program_is_given_new_files_and_told() {
 }
 
 #[test]
-fn a_large_file_is_whole_whoever_is_killed_on_the_way() {
+fn a_large_file_is_whole_whichever_process_is_killed() {
     let mut cluster = Cluster::start(2);
     let content = program_of(96 * MIB, 1);
     let (large, empty) = (cluster.file("large", &content), cluster.file("empty", ""));

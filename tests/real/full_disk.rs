@@ -61,9 +61,9 @@ const APP: &str = r#"
 "#;
 
 #[test]
-fn a_full_disk_ends_nothing_and_is_told() {
+fn a_full_disk_ends_nothing_and_is_reported() {
     if !is_root() {
-        return skip("a_full_disk_ends_nothing_and_is_told", "only root can mount a small disk");
+        return skip("a_full_disk_ends_nothing_and_is_reported", "only root can mount a small disk");
     }
     let hosts = Cluster::empty();
     let mut node = hosts.host("n1");

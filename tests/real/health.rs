@@ -137,7 +137,7 @@ fn instances_on_one_node_have_ports_of_their_own() {
 }
 
 #[test]
-fn a_program_begins_where_it_is_told_with_as_many_files() {
+fn a_program_starts_in_its_directory_with_its_file_limit() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     let folder = cluster.file("app/file", "");

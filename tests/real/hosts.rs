@@ -373,7 +373,7 @@ fn a_host_whose_cable_is_pulled_is_missed_and_comes_back() {
 }
 
 #[test]
-fn one_that_is_removed_beyond_a_partition_is_told_when_it_heals() {
+fn a_node_removed_during_a_partition_learns_of_it_afterwards() {
     let Some(mut hosts) = Hosts::start(5) else { return };
     let (one, other) = ([0, 1, 2], [3, 4]);
     hosts.network.cut(&one, &other);

@@ -111,8 +111,8 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
     cluster[0].crash();
     let config = cluster.file("node.yaml", "store_limit: 7 MiB\nupload_limit: off\n");
     cluster[0].launch(&["start", "--config", &config]);
-    let is_told = || cluster[0].run(&["status"]).stdout.contains("over `--store-limit`");
-    eventually("the problem to show", || is_told().then_some(()));
+    let is_reported = || cluster[0].run(&["status"]).stdout.contains("over `--store-limit`");
+    eventually("the problem to show", || is_reported().then_some(()));
     assert_eq!(on_disk(&cluster[0]), 8, "every blob is referenced");
     cluster[0].ok(&["image", "gc", "--keep", "0", "-y"]);
     let start = |seed: u8| {
@@ -122,7 +122,7 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
     };
     let taken = [5, 6, 7, 8].map(start).map(|mut upload| usize::from(upload.wait().unwrap().success()));
     assert_eq!(taken.iter().sum::<usize>(), 1, "concurrent uploads share the free space");
-    eventually("the problem to go", || (!is_told()).then_some(()));
+    eventually("the problem to go", || (!is_reported()).then_some(()));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn lost_copies_are_replaced_at_a_limited_rate() {
 }
 
 #[test]
-fn files_that_somebody_removes_are_missed_and_replaced() {
+fn removed_files_are_detected_and_replaced() {
     let cluster = Cluster::start(4);
     (1..=2).for_each(|version| deploy(&cluster, version));
     is_kept_as(&cluster[0], "web:v1", &["cached", "replica", "replica", "replica"]);
@@ -214,7 +214,7 @@ fn a_transfer_ends_when_nothing_refers_to_its_blob() {
 }
 
 #[test]
-fn a_schedule_goes_on_after_its_executable_was_altered() {
+fn a_schedule_continues_after_its_executable_was_altered() {
     let cluster = Cluster::start(1);
     let (node, stamp) = (&cluster[0], cluster.dir().join("stamp"));
     let script = cluster.script("tick.sh", &format!("touch {}", stamp.display()));

@@ -118,7 +118,7 @@ fn a_lost_node_loses_its_jobs_or_gives_them_back() {
 }
 
 #[test]
-fn every_exit_code_and_signal_is_told() {
+fn every_exit_code_and_signal_is_reported() {
     let cluster = Cluster::start(2);
     // The signals whose default action terminates a process.
     let fatal = (1..=64).filter(|signal| !matches!(signal, 17..=23 | 28 | 32 | 33));

@@ -144,8 +144,8 @@ async fn a_memory_limit_is_written_where_the_kernel_looks() {
     };
     assert_eq!(number(&group.join(max)), 64 * MEBIBYTE);
     // Newer kernels ignore the soft limit of cgroup v1.
-    let is_told = node.enforced(&plan).await.missing.iter().any(|line| line.contains("only with cgroup v2"));
-    assert_eq!(number(&group.join(low)) == 32 * MEBIBYTE, !is_told);
+    let is_reported = node.enforced(&plan).await.missing.iter().any(|line| line.contains("only with cgroup v2"));
+    assert_eq!(number(&group.join(low)) == 32 * MEBIBYTE, !is_reported);
     if memory.is_unified {
         assert_eq!(number(&group.join("memory.oom.group")), 1);
         // A cgroup's reservation is capped by those of its ancestors.
@@ -249,9 +249,9 @@ async fn nobody_has_to_ask_for_a_limit_of_processes() {
 }
 
 #[tokio::test]
-async fn a_spinning_program_gets_its_share_of_a_processor_and_no_more() {
+async fn a_spinning_program_gets_its_share_of_a_cpu_and_no_more() {
     const SHARE: f64 = 0.25;
-    if !can_limit("a_spinning_program_gets_its_share_of_a_processor_and_no_more", &["cpu"]) {
+    if !can_limit("a_spinning_program_gets_its_share_of_a_cpu_and_no_more", &["cpu"]) {
         return;
     }
     let cpu = place("cpu").unwrap();
@@ -396,8 +396,8 @@ async fn groups_are_made_beneath_the_parent_that_is_named() {
 }
 
 #[tokio::test]
-async fn a_kill_for_the_limit_of_a_group_above_is_told_as_that() {
-    if !can_limit("a_kill_for_the_limit_of_a_group_above_is_told_as_that", &["memory"]) {
+async fn a_kill_for_the_limit_of_a_group_above_is_reported_as_that() {
+    if !can_limit("a_kill_for_the_limit_of_a_group_above_is_reported_as_that", &["memory"]) {
         return;
     }
     let memory = place("memory").unwrap();
@@ -433,8 +433,8 @@ async fn missing(node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_hierarchy_that_cannot_be_written_fails_the_start_or_is_told() {
-    let test = "a_hierarchy_that_cannot_be_written_fails_the_start_or_is_told";
+async fn a_hierarchy_that_cannot_be_written_fails_the_start_or_is_reported() {
+    let test = "a_hierarchy_that_cannot_be_written_fails_the_start_or_is_reported";
     if !can_limit(test, &["cpu"]) {
         return;
     }
@@ -510,8 +510,8 @@ async fn limits_that_an_unprivileged_user_cannot_have_are_refused_or_told() {
 }
 
 #[test]
-fn an_unprivileged_user_is_told_what_cannot_be_limited() {
-    let test = "an_unprivileged_user_is_told_what_cannot_be_limited";
+fn unenforceable_limits_are_reported_without_root() {
+    let test = "unenforceable_limits_are_reported_without_root";
     if host::is_unprivileged() {
         return;
     }
@@ -595,8 +595,8 @@ fn any_node_tells_what_the_instances_of_all_use() {
 }
 
 #[test]
-fn memory_that_was_used_up_is_told_with_the_instance() {
-    if !can_limit("memory_that_was_used_up_is_told_with_the_instance", &["memory"]) {
+fn memory_that_was_used_up_is_reported_with_the_instance() {
+    if !can_limit("memory_that_was_used_up_is_reported_with_the_instance", &["memory"]) {
         return;
     }
     let cluster = Cluster::start(1);

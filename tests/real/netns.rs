@@ -292,7 +292,7 @@ fn host_routes(address: Ipv4Addr) -> String {
 }
 
 #[test]
-fn a_network_does_what_it_is_told() {
+fn a_network_follows_its_rules() {
     if let Some(why) = Network::missing() {
         return skip("a star of network namespaces", &why);
     }
@@ -303,7 +303,7 @@ fn a_network_does_what_it_is_told() {
     let reached = |network: &Network| [0, 2].map(|host| network.namespace(host).inside(connects));
     // A restored link drops packets briefly, and TCP retransmits them a second later.
     let comes_to = |network: &Network, wanted: [bool; 2]| {
-        eventually("the network to be as it was told", || (reached(network) == wanted).then_some(()));
+        eventually("the network to be as configured", || (reached(network) == wanted).then_some(()));
     };
     comes_to(&network, [true, true]);
     network.cut(&[0], &[1, 2]);

@@ -143,7 +143,7 @@ fn a_drain_moves_the_work_away_and_says_when_it_is_done() {
 }
 
 #[test]
-fn what_cannot_move_stays_and_is_told() {
+fn what_cannot_move_stays_and_is_reported() {
     let cluster = Cluster::start(1);
     let program = cluster.sleeper();
     cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--node", "any", &program, "--wait"]);

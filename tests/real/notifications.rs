@@ -81,7 +81,7 @@ impl Receiver {
         notices.map(|notice| ["name", "code", "state"].map(|key| text(&notice[key])).join(" ")).collect()
     }
 
-    fn is_told(&self, path: &str, notice: &str) {
+    fn is_reported(&self, path: &str, notice: &str) {
         eventually(&format!("`{notice}` at {path}"), || self.notices(path).iter().any(|it| it == notice).then_some(()));
     }
 }
@@ -122,7 +122,7 @@ fn every_format_gets_the_start_and_the_end_of_a_problem() {
     for path in ["/slack", "/discord", "/ntfy", "mail"] {
         receiver.gets(path, "RESOLVED web");
     }
-    receiver.is_told("/hunter2", "web no-node-fits resolved");
+    receiver.is_reported("/hunter2", "web no-node-fits resolved");
     let mut notices = receiver.notices("/hunter2");
     notices.retain(|notice| notice.starts_with("web "));
     assert_eq!(notices, ["web no-node-fits started", "web no-node-fits resolved"]);
@@ -136,7 +136,7 @@ fn every_format_gets_the_start_and_the_end_of_a_problem() {
 }
 
 #[test]
-fn failed_runs_rollbacks_and_approvals_are_told() {
+fn failed_runs_rollbacks_and_approvals_are_reported() {
     let cluster = Cluster::start_with(1, &["--http", "off"]);
     let (node, Some(receiver)) = (&cluster[0], Receiver::start(&cluster)) else { return };
     receiver.add_webhook(node, "all", &["--kind", "run,approval,rollback"]);
@@ -154,9 +154,9 @@ fn failed_runs_rollbacks_and_approvals_are_told() {
     let update = cluster.file("web.yaml", "name: web\ntag: v2\nhealth: {exec: {command: [/bin/false]}, startSeconds: 1, intervalSeconds: 1, retries: 1}\n");
     node.ok(&["deploy", "--config", &update, &bad]);
     let expected = ["nightly run-failed started", "ship approval-waiting occurred", "web update-rolled-back occurred"];
-    expected.into_iter().for_each(|notice| receiver.is_told("/all", notice));
-    receiver.is_told("/all", "check workflow-run-failed occurred");
-    receiver.is_told("/jobs", "import-1 job-failed occurred");
+    expected.into_iter().for_each(|notice| receiver.is_reported("/all", notice));
+    receiver.is_reported("/all", "check workflow-run-failed occurred");
+    receiver.is_reported("/jobs", "import-1 job-failed occurred");
     assert_eq!((receiver.notices("/all").len(), receiver.notices("/jobs").len()), (4, 1));
 }
 
@@ -174,8 +174,8 @@ fn a_message_survives_an_outage_of_the_receiver_and_the_loss_of_the_sender() {
     let sender = text(&cluster[0].json(&["notify", "list"])[0]["sender"]);
     cluster.named(&sender).die();
     fs::remove_file(receiver.file("down")).unwrap();
-    receiver.is_told("/ops", "web no-node-fits started");
-    receiver.is_told("/ops", &format!("{sender} node-down started"));
+    receiver.is_reported("/ops", "web no-node-fits started");
+    receiver.is_reported("/ops", &format!("{sender} node-down started"));
     let (refused, accepted) = (&receiver.lines()[1], receiver.gets("/ops", ""));
     assert_eq!(
         (&refused["status"], &refused["headers"]["webhook-id"]),

@@ -82,7 +82,7 @@ async fn stop(node: &mut Node, plan: &LaunchPlan) {
 /// Runs a check and returns its error.
 async fn check(node: &mut Node, plan: LaunchPlan, refresh: Option<Refresh>) -> Option<String> {
     let name = plan.run;
-    node.client.check(LaunchPlan { check: Some(Check { stand_in: None, refresh, probe: None }), ..plan });
+    node.client.check(LaunchPlan { check: Some(Check { placeholder: None, refresh, probe: None }), ..plan });
     node.when(|event| match event {
         ProcessEvent::Checked { run, error } if *run == name => Some(error.clone()),
         _ => None,

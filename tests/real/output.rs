@@ -54,7 +54,7 @@ fn counted(lines: &[String]) -> Vec<String> {
 }
 
 #[test]
-fn history_is_told_by_every_node_and_ends() {
+fn every_node_serves_the_history_to_its_end() {
     let mut cluster = Cluster::start(2);
     let program = cluster.script(
         "talks",

@@ -29,7 +29,7 @@ fn deployed(name: &str, binary: &str, fields: &str) -> Cluster {
 
 /// Returns the directory of a file, for use in `landlock.paths`.
 fn folder(cluster_file: &str) -> &Path {
-    Path::new(cluster_file).parent().expect("a file stands in a folder")
+    Path::new(cluster_file).parent().expect("a file is in a folder")
 }
 
 /// Sends one line of a text protocol and returns the response.

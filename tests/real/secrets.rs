@@ -112,9 +112,9 @@ fn a_secret_is_found_only_in_the_programs_that_asked_for_it() {
 }
 
 #[test]
-fn a_secret_file_stands_in_memory_and_is_its_owners_alone() {
+fn a_secret_file_is_in_memory_and_private_to_its_owner() {
     if !is_root() {
-        return skip("a_secret_file_stands_in_memory_and_is_its_owners_alone", "only root may mount");
+        return skip("a_secret_file_is_in_memory_and_private_to_its_owner", "only root may mount");
     }
     let cluster = Cluster::start(1);
     let node = &cluster[0];
@@ -141,7 +141,9 @@ fn a_secret_file_stands_in_memory_and_is_its_owners_alone() {
     node.run(&["secret", "delete", "tls", "-y"]).refused(1, &["`web`", "--force"]);
     node.ok(&["secret", "delete", "tls", "-y", "--force"]);
     node.ok(&["service", "restart", "web"]);
-    eventually("the reason to be told", || node.run(&["why", "web"]).stdout.contains("no secret `tls`").then_some(()));
+    eventually("the reason to be reported", || {
+        node.run(&["why", "web"]).stdout.contains("no secret `tls`").then_some(())
+    });
     node.feed(&["secret", "set", "tls"], pem).done();
     node.running("web", 1);
 }

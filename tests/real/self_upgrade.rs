@@ -185,11 +185,11 @@ fn a_node_returns_from_a_binary_that_fails_crashes_or_hangs() {
 fn a_node_restarts_and_powers_off_on_request() {
     let mut cluster = Cluster::empty();
     // The nodes' PATH has only this stand-in, so they cannot reach the real `poweroff`.
-    let stand_in =
+    let placeholder =
         cluster.script("poweroff", "[ -e \"$0.allowed\" ] || { echo 'access denied' >&2; exit 1; }\nkill -INT $PPID");
     for name in ["n1", "n2"] {
         let mut node = cluster.host(name);
-        node.env.push(("PATH", Path::new(&stand_in).parent().unwrap().to_owned()));
+        node.env.push(("PATH", Path::new(&placeholder).parent().unwrap().to_owned()));
         cluster.admit(node);
     }
     cluster.settled();
@@ -206,7 +206,7 @@ fn a_node_restarts_and_powers_off_on_request() {
     cluster[0].run(&["node", "poweroff", "n2"]).refused(1, &["confirmation is required"]);
     cluster[0].run(&["node", "poweroff", "n2", "-y"]).refused(1, &["stays on", "access denied"]);
     assert!(cluster[0].running("web", 2).iter().all(|instance| instance.node == "n1"));
-    fs::write(format!("{stand_in}.allowed"), "").unwrap();
+    fs::write(format!("{placeholder}.allowed"), "").unwrap();
     assert!(cluster[0].ok(&["node", "poweroff", "n2", "-y"]).contains("is down"));
     cluster[1].ends();
     cluster[0].run(&["node", "restart", "n2"]).refused(1, &["is not reachable"]);

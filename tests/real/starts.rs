@@ -76,7 +76,7 @@ async fn the_keepers_memory_is_borrowed_where_nothing_can_hold_it_up() {
         Confinement { namespaces: Namespaces { pid: true, ipc: false, mount: false }, ..Confinement::default() };
     let cases: [(&str, Confinement, bool); 4] = [
         ("plain", Confinement::default(), true),
-        ("half-a-processor", limited(500), true),
+        ("half-a-cpu", limited(500), true),
         ("a-hundredth-of-one", limited(10), false),
         ("with-an-init", with_an_init, false),
     ];

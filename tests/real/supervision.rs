@@ -215,7 +215,7 @@ fn what_fell_over_for_the_first_time_is_back_at_once() {
 }
 
 #[test]
-fn a_program_that_puts_itself_into_the_background_is_told_to_stay() {
+fn a_daemonizing_program_gets_a_hint_to_stay_in_the_foreground() {
     let cluster = Cluster::start(1);
     deploy(&cluster, "daemon", "replicas: 1", "sleep 600 &", &[]).done();
     let node = &cluster[0];

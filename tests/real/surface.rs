@@ -71,7 +71,7 @@ fn every_command_explains_itself() {
 }
 
 #[test]
-fn wrong_words_are_told_before_any_node_is_asked() {
+fn invalid_arguments_are_reported_before_any_request() {
     for (words, told) in [
         (&["frobnicate"][..], "frobnicate"),
         (&["service", "lst"], "list"),

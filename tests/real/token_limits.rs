@@ -74,7 +74,7 @@ fn the_audit_log_is_found_by_job_name_short_id_and_token() {
 }
 
 #[test]
-fn an_approver_who_starts_a_run_is_told_that_it_cannot_be_approved() {
+fn an_approver_is_warned_that_an_own_run_cannot_be_approved() {
     let (cluster, _, ci) = with_ci();
     let flow = "{name: shop-gate, steps: [{approve: Go?, approvers: [ci, bob], approvalsRequired: 2}]}";
     cluster[0].feed(&words("workflow deploy -"), flow).done();
@@ -83,7 +83,7 @@ fn an_approver_who_starts_a_run_is_told_that_it_cannot_be_approved() {
 }
 
 #[test]
-fn a_limited_token_is_told_what_it_can_do_about_a_refusal() {
+fn a_refusal_gives_a_limited_token_a_usable_hint() {
     let (cluster, _, ci) = with_ci();
     let has_hint = |line: &str, hint: &str| {
         let answer = ci.run(&words(line));

@@ -23,7 +23,7 @@ fn pending(node: &Node, service: &str) -> Option<Value> {
 }
 
 #[test]
-fn an_unstartable_revision_is_told_and_replaces_nothing_until_it_can_start() {
+fn an_unstartable_revision_is_reported_and_replaces_nothing_until_it_can_start() {
     let cluster = Cluster::start(2);
     let node = &cluster[0];
     let (interpreter, sleeper) = (cluster.dir().join("interpreter"), cluster.sleeper());

@@ -100,7 +100,7 @@ async fn with_nobody_in_reach_the_reason_is_named() {
 }
 
 #[tokio::test]
-async fn with_nobody_in_reach_a_node_tells_of_its_own_runs_and_says_so() {
+async fn an_isolated_node_lists_its_own_runs_with_a_notice() {
     for fields in ["", "cronScope: node"] {
         let ledger = Arc::new(FakeLedger(Mutex::new(None)));
         let api = Api::start_with(with_cron(fields), own, ledger).await;
@@ -210,7 +210,7 @@ async fn what_cannot_be_run_or_told_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn what_was_deleted_is_told_while_the_ledger_remembers_it() {
+async fn deleted_schedules_are_listed_while_the_ledger_has_them() {
     let (api, _) = started(view(), held()).await;
     let found = api.client.cron_history("nightly", &everything()).await.unwrap();
     assert_eq!((found.rows.len(), found.barred.len()), (2, 0));

@@ -35,7 +35,7 @@ const EVENTS_MAX: usize = 16;
 /// Pause before retrying a node that did not respond, or the ledger.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// How long a job may be queued before the client is told why. Longer than nodes take to report what they can run.
+/// How long a job may be queued before the client gets the reason. Longer than nodes take to report what they can run.
 const WAITS_SILENTLY: Duration = Duration::from_secs(2);
 
 /// Number of nodes queried concurrently for the log of an earlier attempt.
@@ -114,7 +114,7 @@ impl Follower {
         let mut attempt = self.wanted.attempt.or(self.wanted.first_attempt).unwrap_or(first).max(1);
         let JobEvents { after, since_ns, tail, .. } = self.wanted;
         let mut from = From { after, since_ns, tail };
-        while self.has_begun(attempt).await? {
+        while self.has_started(attempt).await? {
             self.show(attempt, from).await?;
             if self.wanted.attempt.is_some() {
                 break;
@@ -135,7 +135,7 @@ impl Follower {
     }
 
     /// Whether the attempt exists. When following, waits for it until the job has finished.
-    async fn has_begun(&mut self, attempt: u32) -> Result<bool, Stop> {
+    async fn has_started(&mut self, attempt: u32) -> Result<bool, Stop> {
         let mut told = None;
         loop {
             if self.job.run.attempt >= attempt {
@@ -184,13 +184,13 @@ impl Follower {
 
     /// Sends the events of an attempt; when following, until the attempt ends.
     async fn show(&mut self, attempt: u32, mut from: From) -> Result<(), Stop> {
-        let mut was_told = false;
+        let mut was_reported = false;
         while let Some(node) = self.node_of(attempt).filter(|_| self.wanted.follow && self.job.run.end.is_none()) {
             match self.look(attempt, node, from).await? {
                 Ok(Look::Whole) => return Ok(()),
                 Ok(Look::Until(number)) => from.after = from.after.max(number),
                 Err(why) => {
-                    if !std::mem::replace(&mut was_told, true) {
+                    if !std::mem::replace(&mut was_reported, true) {
                         let name = name_of(&self.state.node.view(), &node);
                         self.tell(Heard::Notice(format!("cannot follow the job's output on node `{name}`: {why}")))
                             .await?;

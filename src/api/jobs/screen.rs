@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_leave_are_told_and_bounded() {
+    fn scrolled_rows_are_sent_up_to_a_limit() {
         let mut drawn = Drawn::new(true);
         let lines: String = (0..LEFT_MAX + 100).map(|number| format!("line {number}\r\n")).collect();
         drawn.takes(&output(lines.as_bytes()));
@@ -263,6 +263,6 @@ mod tests {
         drawn.takes(&LogEvent { number: 1, at_ns: 1, what });
         let told = screen(&mut drawn);
         assert_eq!((told.columns, told.rows, told.changed.len()), (20, 5, 5));
-        assert!(!Drawn::new(false).takes(&output(b"a")), "whoever interprets output gets it as it is");
+        assert!(!Drawn::new(false).takes(&output(b"a")), "a client that interprets the output gets it unchanged");
     }
 }

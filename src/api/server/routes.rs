@@ -14,19 +14,17 @@ use narun_crdt::access::Action::{self, *};
 use super::description;
 use crate::access::{HOOK, audit, exchange, identity, sign_in, tokens};
 use crate::blobs::{images, stores, uploads};
-use crate::cluster::{hosts, settings};
-use crate::cluster::{impact, ledger, nodes, status, tickets, upgrade};
+use crate::cluster::{hosts, impact, ledger, nodes, settings, status, tickets, upgrade};
 use crate::explain::why;
 use crate::jobs::{legacy, sessions};
-use crate::monitoring::notifications;
-use crate::monitoring::{events, metrics, programs, targets};
+use crate::monitoring::{events, metrics, notifications, programs, targets};
 use crate::secrets::export;
 use crate::services::{builds, contents, endpoints, instances, logs, usage};
-use crate::states;
-use crate::transfers;
 use crate::volumes::copy;
-use crate::{apps, cron, jobs, services, traffic, web_ui, workflows};
-use crate::{blobs, certificates, files, secrets, volumes};
+use crate::{
+    apps, blobs, certificates, cron, files, jobs, secrets, services, states, traffic, transfers, volumes, web_ui,
+    workflows,
+};
 
 /// A path and method, with their handler.
 pub(crate) struct Route {

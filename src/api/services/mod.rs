@@ -38,13 +38,12 @@ use narun_spec::inherit::Given;
 use narun_spec::{RunMode, ServiceSpec};
 
 use self::images::{expect_image, images_of};
-use crate::ApiState;
 use crate::access::{Detail, State, Subject};
 use crate::blobs::containers;
 use crate::explain::wait;
-use crate::files;
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::part;
+use crate::{ApiState, files};
 use failures::{Lines, failure_of};
 
 /// Maximum duration of a long poll. A client that wants to wait longer repeats the request.

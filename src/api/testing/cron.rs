@@ -170,5 +170,5 @@ pub fn held() -> Held {
 pub fn own(_: &Request) -> Result<Response, Refusal> {
     let done = Run { end: Some(ended(RunStatus::Success, Some(0))), ..run(60) };
     let open = Run { is_started: true, started: Some(Wall(120_000)), ..run(120) };
-    Ok(Response::OwnRuns(vec![OwnRun { run: done, is_told: true }, OwnRun { run: open, is_told: false }]))
+    Ok(Response::OwnRuns(vec![OwnRun { run: done, is_reported: true }, OwnRun { run: open, is_reported: false }]))
 }

@@ -235,7 +235,7 @@ async fn a_damaged_base_or_manifest_costs_bytes_and_blames_nobody() {
 }
 
 #[tokio::test]
-async fn a_transfer_that_was_cut_goes_on_with_what_is_still_right() {
+async fn an_interrupted_transfer_keeps_its_valid_pieces() {
     let [cutter, honest, mut one] = members([Trick::Cut(6 * MIB), Trick::None, Trick::None]).await;
     let bytes = noise(8 * MIB, 1);
     cutter.holds(&bytes).await;
@@ -251,7 +251,7 @@ async fn a_transfer_that_was_cut_goes_on_with_what_is_still_right() {
 }
 
 #[tokio::test]
-async fn a_transfer_from_an_older_node_goes_on_where_it_stopped() {
+async fn a_transfer_from_an_older_node_continues_where_it_stopped() {
     let [older, one] = members([Trick::Older, Trick::None]).await;
     let bytes = noise(3 * MIB, 1);
     older.holds(&bytes).await;
@@ -289,7 +289,7 @@ async fn a_member_that_sends_wrong_bytes_or_a_wrong_manifest_is_not_asked_again(
 }
 
 #[tokio::test]
-async fn a_holder_learns_that_its_copy_is_damaged_and_mends_it() {
+async fn a_holder_detects_and_repairs_a_damaged_copy() {
     let [mut rotten, honest, one] = members([Trick::None; 3]).await;
     let bytes = noise(4 * MIB, 1);
     let hash = rotten.holds(&bytes).await;

@@ -51,7 +51,7 @@ fn flip_a_byte(path: &Path) {
 }
 
 #[tokio::test]
-async fn blobs_of_every_size_are_taken_in_and_outlive_the_node() {
+async fn blobs_of_every_size_are_imported_and_survive_a_restart() {
     let (folder, store) = store().await;
     let mut expected = Vec::new();
     for (seed, length) in [0, 1, 1024, 16 << 10, (16 << 10) + 1, (1 << 20) + 7, 5 << 20].into_iter().enumerate() {
@@ -174,7 +174,7 @@ async fn a_damaged_store_of_an_earlier_version_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_blob_whose_file_was_cut_is_taken_for_lost() {
+async fn a_truncated_blob_counts_as_lost() {
     let (folder, store) = store().await;
     let (hash, _) = store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
     let data = data_path(&store, &hash);

@@ -22,11 +22,10 @@ use narun_spec::ServiceSpec;
 use narun_spec::app::{Part, check_tag};
 use narun_spec::traffic::Tls;
 
-use super::builder;
 use super::builder::{Builder, Built};
 use super::compose::ComposeArgs;
 use super::file::{AppFile, Unusable};
-use super::{confirm_removal, print_notes, wait};
+use super::{builder, confirm_removal, print_notes, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};

@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_stand_in_a_table() {
+    fn images_are_shown_in_a_table() {
         let image = wire::Image {
             object_name: "web-v1-linux-amd64".into(),
             size: 10_000_000,

@@ -17,9 +17,8 @@ use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::escape::one_line;
 use crate::console::failure::Failure;
-use crate::console::impact;
 use crate::console::output::{Output, note};
-use crate::console::words;
+use crate::console::{impact, words};
 use crate::transfers::Evacuation;
 
 /// The default timeout. Other nodes may have to fetch binaries first, which takes minutes on a slow link.
@@ -210,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_told_with_its_reason() {
+    fn what_is_left_is_reported_with_its_reason() {
         let left = [wire::Left { instance: "web-0".into(), reason: "there is no other node".into() }];
         assert_eq!(
             late("n1", Duration::from_secs(600), &left),

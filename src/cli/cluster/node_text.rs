@@ -235,7 +235,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn members_stand_in_a_table() {
+    fn members_are_shown_in_a_table() {
         let silent = wire::Node { os: None, version: None, labels: BTreeMap::new(), ..node("n2", "unknown") };
         let usage = HostUsage { cpu_percent: Some(7.0), memory_used_bytes: 1, memory_bytes: 4, ..HostUsage::default() };
         let host = Host { node: "n1".into(), usage: Some(usage), error: None };

@@ -61,7 +61,7 @@ impl Remove {
         let readable = readable_by(&client, &node).await?;
         let how = Departure { force, now: false, timeout_ms: impact.map(|_| Deadline::of(connection).left_ms()) };
         let removed = with_progress(&client, &wanted, client.remove_node(&node, &how)).await?;
-        tell_of_secrets(&node, &readable);
+        warn_about_secrets(&node, &readable);
         output.answer(&removed, || match removed.removed {
             true => format!("node `{node}` removed; members disconnect it when they learn of the removal\n"),
             false => format!("node `{node}` was already removed\n"),
@@ -136,7 +136,7 @@ impl Leave {
             }
             return Err(error.into());
         }
-        tell_of_secrets(&name, &readable);
+        warn_about_secrets(&name, &readable);
         gone(&client, Instant::now() + END_WITHIN).await?;
         output.answer(&json!({ "left": true }), || format!("`{name}` has left the cluster and stopped\n"))
     }
@@ -173,7 +173,7 @@ async fn readable_by(client: &Client, node: &str) -> Result<Vec<String>, Failure
 }
 
 /// Warns that a removed node may still know these values.
-fn tell_of_secrets(node: &str, readable: &[String]) {
+fn warn_about_secrets(node: &str, readable: &[String]) {
     if !readable.is_empty() {
         note(format!(
             "note: `{node}` could read these secrets: {}\nhint: unless you trust its disk, replace them at their source and set the new \

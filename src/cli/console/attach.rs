@@ -109,7 +109,7 @@ pub(crate) enum End {
 /// State shared between the output loop and the input loop.
 struct Between {
     printer: RefCell<Printer>,
-    has_begun: Cell<bool>,
+    has_started: Cell<bool>,
     tell: mpsc::Sender<Told>,
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn stay_attached(line: Line, attach_options: AttachOptions) -> 
     let is_raw = raw.is_some();
     let (tell, told) = mpsc::channel(TOLD_MAX);
     let printer = Printer::new(attach_options.is_log, attach_options.has_terminal).into();
-    let between = Between { printer, has_begun: Cell::new(false), tell };
+    let between = Between { printer, has_started: Cell::new(false), tell };
     let ended = tokio::select! {
         shown = show(from, attach_options, is_raw, &between) => shown,
         left = type_in(&mut to, attach_options, told, &between) => left,
@@ -174,7 +174,7 @@ async fn show(
         match come {
             Come::Output(3, text) => say(String::from_utf8_lossy(&text).trim_end().to_owned()),
             Come::Output(stream, bytes) => {
-                between.has_begun.set(true);
+                between.has_started.set(true);
                 let reader = &mut has_reader[usize::from(stream == 2)];
                 if !*reader {
                     continue;
@@ -229,7 +229,7 @@ async fn show(
                 JobEvent::Refused { message, hint } => {
                     return Err(Failure::Said { code: 1, message, hint });
                 }
-                JobEvent::Start { .. } => between.has_begun.set(true),
+                JobEvent::Start { .. } => between.has_started.set(true),
                 JobEvent::Resize { .. } | JobEvent::Output { .. } | JobEvent::Screen { .. } => {}
             },
         }
@@ -284,7 +284,7 @@ async fn type_in(
                     if attach_options.may_leave && leaving.is_asked(&typed, std::time::Instant::now()) {
                         return Ok(End::Left);
                     }
-                    if attach_options.has_terminal && attach_options.awaits_end && !between.has_begun.get() && typed.contains(&CTRL_C) {
+                    if attach_options.has_terminal && attach_options.awaits_end && !between.has_started.get() && typed.contains(&CTRL_C) {
                         return Ok(End::Interrupted);
                     }
                     // The output stream reports the program's exit.

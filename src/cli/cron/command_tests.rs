@@ -133,7 +133,7 @@ async fn info_tells_all_that_is_known() {
 }
 
 #[tokio::test]
-async fn why_says_what_stands_in_the_way() {
+async fn why_names_the_obstacle() {
     let mut held = held();
     let failed = Run { end: Some(ended(RunStatus::Failure, Some(3))), scheduled: Wall(300_000), ..a_run(300) };
     held.accounts.get_mut(&cron_job(None)).unwrap().runs = vec![failed];

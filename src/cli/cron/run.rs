@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_request_waits_for_is_told() {
+    fn what_a_request_waits_for_is_reported() {
         assert_eq!(waits(&nightly(vec![run("success", 1)])), "node n1 holds the lease and has not started the run yet");
         let open = CronRow { ended_at: None, ..run("running", 1) };
         assert_eq!(waits(&nightly(vec![open])), "run ababababab is in progress and may have to finish first");

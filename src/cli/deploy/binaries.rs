@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_told_by_name() {
+    fn a_file_that_is_not_a_program_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let empty = file(dir.path(), "empty", b"");
         let text = file(dir.path(), "notes.txt", b"hello");

@@ -86,9 +86,9 @@ impl Sending<'_> {
                 retry_until = Instant::now() + RETRY_FOR;
             }
             if Instant::now() >= retry_until {
-                let has_begun = least_missing != u64::MAX;
+                let has_started = least_missing != u64::MAX;
                 let failure = Failure::from(error);
-                return Err(if has_begun {
+                return Err(if has_started {
                     failure.hint("run the same command again to resume the upload")
                 } else {
                     failure

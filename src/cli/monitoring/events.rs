@@ -61,11 +61,11 @@ impl Events {
         let mut lines = connection.client()?.events(&wanted).await?;
         let mut last = None;
         while let Some(line) = lines.next().await {
-            let goes_on = |failure: Failure| match &last {
+            let continues = |failure: Failure| match &last {
                 Some(id) => failure.hint(format!("resume with `narun events -f --after {id}`")),
                 None => failure,
             };
-            match line.map_err(|error| goes_on(error.into()))? {
+            match line.map_err(|error| continues(error.into()))? {
                 EventLine::Event(event) => {
                     match output.json {
                         true => output.line(&event)?,

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_stands_on_one_screen() {
+    fn status_fits_on_one_screen() {
         let cron = wire::ServiceCount { mode: "cron".into(), desired: 0, running: 0, ..service("nightly", 0) };
         let paused = wire::ServiceCount { service: "weekly".into(), stopped: true, ..cron.clone() };
         let stopped = wire::ServiceCount { stopped: true, running: 0, ..service("old", 0) };

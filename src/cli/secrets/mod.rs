@@ -22,10 +22,9 @@ use narun_core::secret_value::VALUE_LEN_MAX;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
-use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
-use crate::console::words;
+use crate::console::{impact, words};
 use crate::secrets::import::Import;
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::Operation;
@@ -360,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_stand_in_a_table() {
+    fn secrets_are_shown_in_a_table() {
         let secret = wire::Secret {
             name: "db-password".into(),
             description: "of the shop".into(),

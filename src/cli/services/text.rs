@@ -2,8 +2,7 @@
 
 use serde::Serialize;
 
-use narun_client::wire::states::RevisionHealth;
-use narun_client::wire::states::{NodeStatus, ServiceMode};
+use narun_client::wire::states::{NodeStatus, RevisionHealth, ServiceMode};
 use narun_client::wire::{Endpoint, Instance, Placement, Revision, Service};
 use narun_describe::why::last_exit;
 

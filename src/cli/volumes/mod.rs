@@ -14,10 +14,9 @@ use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
-use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
-use crate::console::words;
+use crate::console::{impact, words};
 use crate::transfers::restore::{Files, Restore};
 use crate::transfers::{Cancel, Move, Transfers};
 use crate::volumes::copy::Cp;
@@ -309,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_stand_in_a_table() {
+    fn volumes_are_shown_in_a_table() {
         let row = Row {
             volume: "data".into(),
             instance: "db-0".into(),

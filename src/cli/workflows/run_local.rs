@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
 use chrono::Utc;
 use clap::Args;
@@ -26,10 +25,9 @@ use narun_spec::workflow::{self, STEP_COMMAND, STEP_VARIABLES, Step, Work, fail_
 use narun_spec::{RunMode, ServiceSpec};
 use narun_workflow::conflicts::{self, Baseline, Listing};
 
-use super::faults;
 use super::faults::Faults;
 use super::text::drawing;
-use super::{of_file, pair};
+use super::{faults, of_file, pair};
 use crate::console::confirm::ask;
 use crate::console::escape::log_line;
 use crate::console::failure::Failure;

@@ -9,8 +9,7 @@ use narun_core::time::Wall;
 use narun_spec::{RunMode, ServiceSpec};
 
 use super::Finding;
-use crate::slots;
-use crate::words;
+use crate::{slots, words};
 
 /// The inputs for explaining a cron spec.
 pub(super) struct Known<'a> {
@@ -276,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_the_way_comes_first() {
+    fn obstacles_are_listed_first() {
         let mut paused = spec();
         (paused.revision.suspended, paused.revision.cause) = (true, "pause".into());
         let mut history = nightly(Vec::new());

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_keeps_nothing_and_cannot_be_changed_is_told() {
+    fn a_group_that_keeps_nothing_and_cannot_be_changed_is_reported() {
         let (dir, groups) = groups("0");
         // A directory cannot be opened for writing, even by root.
         fs::remove_file(groups[2].join("memory.low")).unwrap();

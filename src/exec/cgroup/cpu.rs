@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn being_held_back_is_told_in_microseconds() {
+    fn throttling_is_reported_in_microseconds() {
         let dir = tempfile::tempdir().unwrap();
         let mut found = Usage::default();
         std::fs::write(dir.path().join("cpu.stat"), "nr_periods 9\nnr_throttled 4\nthrottled_time 2500000\n").unwrap();

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_stands_in_an_instance_is_seen() {
+    fn a_process_inside_an_instance_is_recognized() {
         let base = "/narun-0123456789abcdef";
         assert!(in_instance("/", &format!("{base}/web-0-aabbccdd")));
         assert!(in_instance(

@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(error, told);
         let own = [std::process::id().cast_signed()];
         assert!(sockets.open(&plan, &own).unwrap_err().ends_with("stop the service and start it again"));
-        let check = Check { stand_in: None, refresh: None, probe: None };
+        let check = Check { placeholder: None, refresh: None, probe: None };
         sockets.open(&LaunchPlan { check: Some(check), ..plan.clone() }, &own).unwrap();
         drop(free);
         sockets.open(&plan, &[]).unwrap();

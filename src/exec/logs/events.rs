@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_numbered_whoever_reads_them() {
+    fn event_numbers_do_not_depend_on_the_reader() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = LogWriter::open(dir.path()).unwrap();
         writer.note(RUN, &Happened::Started(7));

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_that_stays_unfinished_is_told_once_for_each_text() {
+    async fn a_line_that_stays_unfinished_is_reported_once_for_each_text() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = LogWriter::open(dir.path()).unwrap();
         writer.append(RUN, Stream::Stdout, b"connecting\nName? ");

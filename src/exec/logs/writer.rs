@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_run_lost_at_its_end_is_told_when_there_is_room() {
+    fn what_a_run_lost_at_its_end_is_reported_when_there_is_room() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = LogWriter::open(dir.path()).unwrap();
         writer.append(RUN, Stream::Stdout, b"before\nhalf");

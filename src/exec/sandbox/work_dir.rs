@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_its_way_is_told() {
+    fn a_file_in_its_way_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("file"), "").unwrap();
         for path in ["file", "file/beneath"] {

@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_the_cluster_that_a_lost_relay_left_out_is_told_from_the_others() {
+    fn members_that_a_lost_relay_has_missed_get_the_update_from_others() {
         let mut net = Net::new(100);
         let mut sent = 0;
         // Drop the first copy, and with it all copies that would have been relayed from it.
@@ -539,7 +539,7 @@ mod tests {
             asked.extend(node.tick(due, &peers).into_iter().map(|(to, _)| to));
         }
         assert_eq!(asked, [key(2), key(1), key(2), key(1)]);
-        assert!(node.heard(Mono(5_000), key(3), &[id]).is_some(), "who tells it later is asked anew");
+        assert!(node.heard(Mono(5_000), key(3), &[id]).is_some(), "a later announcer is asked again");
     }
 
     #[test]

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_of_a_later_version_is_told_from_garbage() {
+    fn a_message_of_a_later_version_is_distinguished_from_garbage() {
         let kind = |kind: u32| {
             let mut bytes = Vec::new();
             let mut encoder = minicbor::Encoder::new(&mut bytes);

@@ -108,7 +108,7 @@ impl Rounds {
 
     /// Whether a round that `peer` started should continue. If both nodes started a round simultaneously, as they do
     /// when they connect, only the round of the lower key continues; otherwise everything would be sent twice.
-    pub fn goes_on(&mut self, now: Mono, me: NodeKey, peer: NodeKey) -> bool {
+    pub fn continues(&mut self, now: Mono, me: NodeKey, peer: NodeKey) -> bool {
         self.met.retain(|met| *met != peer);
         let crossed = self.open.is_some_and(|(with, at)| with == peer && now.since(at) < CROSSING);
         !(crossed && me < peer)
@@ -490,7 +490,7 @@ mod tests {
         let mut begun = Vec::new();
         while begun.len() < peers.len() {
             let now = rounds.next_deadline();
-            begun.push((now, rounds.begin(now, &mut rng, &peers).expect("somebody is connected")));
+            begun.push((now, rounds.begin(now, &mut rng, &peers).expect("a peer is connected")));
         }
         assert!(begun.windows(2).all(|pair| pair[1].0.since(pair[0].0) == ROUND_PAUSE));
         assert_eq!(begun.iter().map(|(_, peer)| *peer).collect::<BTreeSet<_>>(), peers);
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_rounds_that_cross_one_goes_on() {
+    fn of_two_rounds_that_cross_one_continues() {
         use rand::SeedableRng;
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let (lesser, greater) = (NodeKey([1; 32]), NodeKey([2; 32]));
@@ -521,16 +521,16 @@ mod tests {
             rounds
         };
         let (mut of_lesser, mut of_greater) = (begun(greater), begun(lesser));
-        assert!(!of_lesser.goes_on(Mono(20), lesser, greater));
-        assert!(of_greater.goes_on(Mono(20), greater, lesser));
+        assert!(!of_lesser.continues(Mono(20), lesser, greater));
+        assert!(of_greater.continues(Mono(20), greater, lesser));
         // A round that arrives after the response, or after the window, is a separate round.
-        assert!(of_lesser.goes_on(Mono(600), lesser, greater));
+        assert!(of_lesser.continues(Mono(600), lesser, greater));
         of_lesser.answered(&greater);
-        assert!(of_lesser.goes_on(Mono(30), lesser, greater));
+        assert!(of_lesser.continues(Mono(30), lesser, greater));
         // A node need not start a round with a peer that has already started one.
         let mut met = Rounds::new(Mono(0));
         met.connected(Mono(0), lesser);
-        assert!(met.goes_on(Mono(0), greater, lesser));
+        assert!(met.continues(Mono(0), greater, lesser));
         assert!(met.met.is_empty());
     }
 

@@ -158,7 +158,7 @@ async fn the_secret_is_shown_to_nobody_but_the_maker() {
 }
 
 #[tokio::test]
-async fn each_address_that_does_not_answer_is_told_with_its_cause() {
+async fn each_address_that_does_not_answer_is_reported_with_its_cause() {
     let maker = Maker::start(|welcome| welcome).await;
     let mut ticket = maker.ticket();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();

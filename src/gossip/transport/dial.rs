@@ -227,14 +227,14 @@ mod tests {
         let third = ConnectionId::new_unchecked(3);
         dial.dialling(third, address(3));
         assert_eq!(dial.exhausted(later, 0), None);
-        dial.failed(third, "somebody else".into(), true);
+        dial.failed(third, "another node".into(), true);
         let failures = dial.exhausted(later, 0).unwrap();
         let told: Vec<_> = failures.iter().map(|failure| (failure.cause.as_str(), failure.impostor)).collect();
-        assert_eq!(told, [("refused", false), ("no route", false), ("somebody else", true)]);
+        assert_eq!(told, [("refused", false), ("no route", false), ("another node", true)]);
     }
 
     #[test]
-    fn the_address_that_worked_is_told_with_what_its_name_stood_for() {
+    fn the_reached_address_is_reported_with_its_resolved_name() {
         let now = Instant::now();
         let host = address(1).1;
         let connect = |given: &str| {

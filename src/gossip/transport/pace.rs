@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_wait_of_several_is_told_apart() {
+    fn the_first_of_several_waits_is_distinguished() {
         let now = Instant::now();
         let mut pace = Pace::new(now);
         assert_eq!(pace.read(BYTES.burst as usize, now), Verdict::GoOn);

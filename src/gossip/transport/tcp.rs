@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_that_can_be_dialled_are_taken() {
+    fn only_addresses_that_can_be_dialled_are_accepted() {
         let leads_to = |text: &str| socket_address(&text.parse().unwrap()).map(|to| to.to_string());
         assert_eq!(leads_to("/ip4/127.0.0.1/tcp/7470").as_deref(), Some("127.0.0.1:7470"));
         assert_eq!(leads_to("/ip6/::1/tcp/7470/p2p-circuit").as_deref(), Some("[::1]:7470"));

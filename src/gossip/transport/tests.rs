@@ -336,7 +336,7 @@ async fn a_port_in_use_is_named() {
 }
 
 #[tokio::test]
-async fn several_addresses_are_tried_and_each_failure_is_told() {
+async fn several_addresses_are_tried_and_each_failure_is_reported() {
     let (one, two, other) = (Node::start().await, Node::start().await, Node::start().await);
     let _incoming = two.transport.accept(Protocol::Blobs);
     let closed = Node::start().await;

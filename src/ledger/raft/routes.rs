@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_asked_at_once_whoever_was_asked_before() {
+    fn a_new_leader_is_asked_at_once_despite_an_open_request() {
         let mut asker = Asker::new(Some(3));
         assert_eq!(asker.asks(2), [3, 1]);
         asker.leader = Some(node(1));

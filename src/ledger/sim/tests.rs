@@ -241,7 +241,7 @@ caught! {
     clocks_that_nobody_judges_are_caught: ClocksNotJudged from 0 in Clocks,
     a_lease_that_never_moves_is_caught: LeaseNeverMoved from 0 in Users,
     a_lease_that_is_not_taken_away_is_caught: LeaseNotTakenAway from 0 in Users,
-    a_late_word_that_is_taken_is_caught: OldFenceAccepted from 1 in Echoes,
+    accepting_a_late_report_is_caught: OldFenceAccepted from 1 in Echoes,
     a_claim_that_is_not_looked_for_is_caught: UnknownClaimForgotten from 1 in Claims,
     a_deadline_that_is_ignored_is_caught: DeadlineIgnored from 1 in Outages,
     an_old_grant_that_is_carried_out_is_caught: OldGrantCarriedOut from 0 in Stalls,

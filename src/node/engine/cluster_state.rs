@@ -13,6 +13,7 @@ use narun_crdt::catalog::{Catalog, DocKey};
 use narun_crdt::document::Actor;
 use narun_crdt::roster::Roster;
 
+use crate::EngineConfig;
 use crate::access::tokens::Tokens;
 use crate::apps::Apps;
 use crate::backups::TargetTable;
@@ -23,10 +24,12 @@ use crate::cluster::Nodes;
 use crate::cluster::handover::OwnDepartures;
 use crate::cluster::node_settings::NodeSettingsTable;
 use crate::cluster::reports::Reports;
+use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::trust::TrustState;
 use crate::files::Files;
 use crate::input::HostState;
 use crate::instances::Instances;
+use crate::instances::drain::NodeDrain;
 use crate::out::Out;
 use crate::readmodel::ReadModel;
 use crate::runs::Runs;
@@ -35,18 +38,22 @@ use crate::secrets::Secrets;
 use crate::services::Services;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::placer::Placer;
+use crate::services::pre_deploy::PreDeploys;
 use crate::services::programs::Programs;
 use crate::settings::RunSettings;
 use crate::snapshots::SnapshotTable;
 use crate::states::StateTable;
 use crate::traffic::Traffic;
+use crate::traffic::names::NameIndex;
 use crate::traffic::proxy::ProxyHealth;
 use crate::transfers::TransferTable;
 use crate::upgrades::UpgradeTable;
+use crate::view::View;
+use crate::volumes::Volumes;
 use crate::workflows::documents::Workflows;
-use crate::{EngineConfig, NameIndex, NodeDrain, PreDeploys, ShutdownDrain, View, Volumes};
 
 pub(crate) struct ClusterState {
+    // This process.
     pub(crate) config: EngineConfig,
     pub(crate) me: NodeKey,
     /// The version of narun that this node runs.
@@ -55,8 +62,6 @@ pub(crate) struct ClusterState {
     pub(crate) boot: u64,
     pub(crate) now: Now,
     pub(crate) started_at: Wall,
-    pub(crate) catalog: Catalog,
-    pub(crate) roster: Roster,
     /// False until a starting node has learned what happened while it was down. Until then it starts nothing that
     /// another node may have taken over.
     pub(crate) caught_up: bool,
@@ -66,44 +71,54 @@ pub(crate) struct ClusterState {
     pub(crate) requester: Option<String>,
     /// The health of this node's host.
     pub(crate) host: HostState,
-    pub(crate) nodes: Nodes,
+
+    // The catalog, and the tables that `catalog::changes` derives from it.
+    pub(crate) catalog: Catalog,
     pub(crate) trust_state: TrustState,
-    pub(crate) reports: Reports,
+    pub(crate) node_settings: NodeSettingsTable,
+    pub(crate) settings: RunSettings,
     pub(crate) services: Services,
     pub(crate) apps: Apps,
     pub(crate) files: Files,
     pub(crate) secrets: Secrets,
-    pub(crate) settings: RunSettings,
-    pub(crate) node_settings: NodeSettingsTable,
+    pub(crate) workflows: Workflows,
+    pub(crate) tokens: Tokens,
+    pub(crate) token_rules: BTreeMap<ServiceName, TokenRule>,
+    pub(crate) traffic: Traffic,
+    pub(crate) names: NameIndex,
+    pub(crate) certificates: CertificateTable,
+    pub(crate) states: StateTable,
+    pub(crate) targets: TargetTable,
+
+    // The roster, and the tables that are derived from it or from both.
+    pub(crate) roster: Roster,
+    pub(crate) reports: Reports,
+    pub(crate) nodes: Nodes,
+    pub(crate) peers: Vec<Arc<Peer>>,
+    pub(crate) snapshots: SnapshotTable,
+    pub(crate) transfers: TransferTable,
+    pub(crate) upgrades: UpgradeTable,
+
+    // Where things belong.
     /// The drain progress of each drained member.
     pub(crate) drains: BTreeMap<NodeKey, Drain>,
     pub(crate) assignments: BTreeMap<ServiceName, Vec<Assignment>>,
     pub(crate) placer: Placer,
-    pub(crate) demand: Demand,
-    pub(crate) copies: Copies,
-    pub(crate) programs: Programs,
-    pub(crate) instances: Instances,
-    pub(crate) traffic: Traffic,
     pub(crate) leases: Leases,
+    pub(crate) demand: Demand,
+
+    // What is on this node.
+    pub(crate) instances: Instances,
     pub(crate) runs: Runs,
-    pub(crate) tokens: Tokens,
-    pub(crate) token_rules: BTreeMap<ServiceName, TokenRule>,
-    pub(crate) workflows: Workflows,
+    pub(crate) pre_deploys: PreDeploys,
+    pub(crate) copies: Copies,
+    pub(crate) volumes: Volumes,
+    pub(crate) programs: Programs,
     pub(crate) shutdown_drain: ShutdownDrain,
     pub(crate) node_drain: NodeDrain,
-    pub(crate) volumes: Volumes,
-    pub(crate) names: NameIndex,
-    pub(crate) peers: Vec<Arc<Peer>>,
-    pub(crate) certificates: CertificateTable,
-    pub(crate) states: StateTable,
-    pub(crate) targets: TargetTable,
-    pub(crate) snapshots: SnapshotTable,
-    pub(crate) transfers: TransferTable,
-    pub(crate) upgrades: UpgradeTable,
+    pub(crate) departures: OwnDepartures,
     /// The state of this node's proxy at the end of the last turn.
     pub(crate) proxy: ProxyHealth,
-    pub(crate) departures: OwnDepartures,
-    pub(crate) pre_deploys: PreDeploys,
     pub(crate) read_model: ReadModel,
 }
 

@@ -570,7 +570,7 @@ pub struct Deploy {
 pub struct DeployRules {
     /// The settings that the user specified. The others may be inherited from the existing service.
     pub given: Option<Given>,
-    /// Refuse the deploy if the name is taken.
+    /// Refuse the deploy if the name is in use.
     pub must_be_new: bool,
 }
 

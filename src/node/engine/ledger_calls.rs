@@ -78,14 +78,14 @@ impl Engine {
             (Call::Checkup, _) => self.components.checkup.search_problems(&self.cluster, out),
             (Call::Start(number), answer) => self.components.starts.start_answered(&self.cluster, number, answer, out),
             (Call::Plan(run, step), answer) => {
-                self.components.resealing.plan_found(&self.cluster, (run, step), answer, out)
+                self.components.resealing.plan_found(&self.cluster, (run, step), answer, out);
             }
             (Call::Voters(asked), answer) => {
-                self.components.handover.voters_answered(self.cluster.now.mono, asked, answer)
+                self.components.handover.voters_answered(self.cluster.now.mono, asked, answer);
             }
             (Call::Departure(node, asked), answer) => self.components.handover.survey_answered(&node, asked, answer),
             (Call::Depart(node, id), answer) => {
-                self.components.handover.depart_answered(self.cluster.now.mono, (&node, id), answer)
+                self.components.handover.depart_answered(self.cluster.now.mono, (&node, id), answer);
             }
             (Call::State(id), answer) => {
                 self.components.states.record_decisions(&self.cluster, id, &answer, out);
@@ -93,13 +93,13 @@ impl Engine {
                 self.components.states.state_answered(&self.cluster, id, answer, out);
             }
             (Call::Notifications(query), answer) => {
-                self.components.notifications.notifications_answered(&self.cluster, query, answer, out)
+                self.components.notifications.notifications_answered(&self.cluster, query, answer, out);
             }
             (Call::Generation(call), answer) => {
-                self.components.transfers.generation_answered(&self.cluster, call, answer, out)
+                self.components.transfers.generation_answered(&self.cluster, call, answer, out);
             }
             (Call::Backup(volumes, slot), answer) => {
-                self.components.snapshots.backup_claimed(&self.cluster, volumes, slot, &answer, out)
+                self.components.snapshots.backup_claimed(&self.cluster, volumes, slot, &answer, out);
             }
             (Call::Turn, answer) => self.components.upgrades.turn_answered(&self.cluster, &answer),
             (Call::Ignored, _) => {}

@@ -5,30 +5,9 @@
 //! lock or draws unseeded randomness, and all maps are ordered. A seed therefore replays byte for byte in
 //! `tests/netsim/`.
 //!
-//! The parts, in the order in which a turn visits them:
-//!
-//! - Inputs: `network` and `requests` apply them to the catalog, the roster and the parts below.
-//! - Members: `trust` (who is a member), `addresses`, `cluster` (health) and `links` (missing connections).
-//! - Desired state: `node_settings`, `files`, `secrets` (who can decrypt them), `services` and `apps`.
-//! - Scheduling: `eligibility` (which nodes can run a service), `placement` and `placer` (which nodes do),
-//!   `reservations` (of memory), `plans` (the nodes that a revision stores), `moves` and `rebalance`.
-//! - Blobs: `demand` (which are needed), `copies` (fetching them), `references` (why they are kept) and `retention`
-//!   (which can be removed).
-//! - Processes: `instances`, `successors` (their replacements), `refreshes` (files that change while they run) and
-//!   `failures` (their last lines).
-//! - Traffic: `traffic` (routes and the proxy's table), `proxy` (its runs) and `drain` (open requests before a stop).
-//! - Infrastructure: `states` (of OpenTofu and Terraform).
-//! - TLS: `certificates` (their orders, and those of users).
-//! - Backups: `snapshots` (taking them, their holders and their retention).
-//! - Operations: `settings` (those that change at run time) and `notifications`.
-//! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
-//! - Workflows: `workflow_runs` (starting runs, and keeping their plans readable).
-//! - Planned operations: `impact` (what would stop or be lost) and `handover` (departures of members).
-//! - Host: `programs` (host programs), `volumes`, `leftovers` (data of deleted services) and `undelete`.
-//! - Operations: `upgrades` (new binaries of narun, restarts and power-offs).
-//! - History: `housekeeping` (compaction) and `absence` (the members that it does not wait for).
-//! - API: `access` (tokens and their permissions), `audit`, `workflows`, `checkup` (problems that take a search),
-//!   `readmodel` (the view) and `endpoints` (where clients reach instances).
+//! `cluster_state` has what the node knows, `components` lists the features with working state of their own, and
+//! `mutation` has the changes that they can request. `settle` defines the order of a turn, `requests` dispatches
+//! clients' requests, and `readmodel` builds the view. Each folder is one feature.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
@@ -105,21 +84,15 @@ use catalog::housekeeping::Housekeeping;
 use cluster::absence::Absence;
 use cluster::addresses::ReachedAddresses;
 
-use cluster::shutdown_drain::ShutdownDrain;
 use cluster::tickets::Tickets;
 use cluster::{Availability, network};
 use cluster_state::ClusterState;
 use dirty::Dirty;
 use effect::Turn;
 use input::{FilesEvent, Input};
-use instances::drain::NodeDrain;
 use ledger_calls::Calls;
 use out::Out;
-use services::pre_deploy::PreDeploys;
-use traffic::names::NameIndex;
-use traffic::proxy::Proxies;
 use view::View;
-use volumes::Volumes;
 
 use crate::components::Components;
 
@@ -263,10 +236,10 @@ impl Engine {
                 self.dirty.cluster |= programs.apply(now.mono, found, runs);
             }
             Input::Files(FilesEvent::LastLines { service, run, lines }) => {
-                self.components.failures.found_last_lines(&self.cluster, service, run, lines, out)
+                self.components.failures.found_last_lines(&self.cluster, service, run, lines, out);
             }
             Input::Files(FilesEvent::Data(found)) => {
-                self.components.leftovers.found_data(&self.cluster, found, &self.components.proxies, out)
+                self.components.leftovers.found_data(&self.cluster, found, &self.components.proxies, out);
             }
             Input::Files(FilesEvent::Removed(service, data)) => {
                 self.components.leftovers.removed_data(&service, data, out);
@@ -274,11 +247,11 @@ impl Engine {
             }
             Input::Files(FilesEvent::Volumes { present, deleted }) => self.found_volumes(&present, deleted, out),
             Input::Secret(event) if self.components.resealing.is_about(&event) => {
-                self.components.resealing.plan_resealed(event, out)
+                self.components.resealing.plan_resealed(event, out);
             }
             Input::Secret(event) => self.components.sealer.apply_secret(&self.cluster, event, out),
             Input::Certified { id, outcome } => {
-                self.components.certificates.apply_certified(&self.cluster, id, *outcome, out)
+                self.components.certificates.apply_certified(&self.cluster, id, *outcome, out);
             }
             Input::Notified { id, outcome } => self.components.notifications.apply_notified(&self.cluster, id, outcome),
             Input::Staged(staged) => self.components.transfers.apply_staged(&self.cluster, staged),

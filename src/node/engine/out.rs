@@ -137,8 +137,8 @@ impl Out {
 
     /// Removes the messages to some recipients, and returns them.
     pub(crate) fn take_sends(&mut self, is_meant: impl Fn(&NodeKey) -> bool) -> Vec<(NodeKey, Vec<u8>)> {
-        let is_taken = |effect: &mut Effect| matches!(effect, Effect::Send { to, .. } if is_meant(to));
-        let taken = self.now.extract_if(.., is_taken).chain(self.gated.extract_if(.., is_taken));
+        let is_selected = |effect: &mut Effect| matches!(effect, Effect::Send { to, .. } if is_meant(to));
+        let taken = self.now.extract_if(.., is_selected).chain(self.gated.extract_if(.., is_selected));
         taken
             .filter_map(|effect| if let Effect::Send { to, bytes } = effect { Some((to, bytes)) } else { None })
             .collect()

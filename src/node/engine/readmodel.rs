@@ -13,8 +13,7 @@ use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 use narun_core::reason::{Awaited, InstanceSubject, Reason};
 use narun_crdt::admission::Admission;
 use narun_crdt::failure::Failure;
-use narun_crdt::roster::HashPart;
-use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
+use narun_crdt::roster::{Facts, HashPart, InstanceReport, PendingRevision, State};
 
 use crate::components::Component;
 use crate::services::outcomes::Outcomes;

@@ -18,21 +18,16 @@ use narun_ledger_core::question::Question;
 use narun_ledger_core::survey::{Survey, SurveyScope};
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec, inherit};
 
-use crate::access::rules::delete_token_rule;
-use crate::access::rules::put_token_rule;
-use crate::access::tokens::create_token;
-use crate::access::tokens::revoke_token;
+use crate::access::rules::{delete_token_rule, put_token_rule};
+use crate::access::tokens::{create_token, revoke_token};
 use crate::backups::requests::backup_target_request;
 use crate::blobs::containers::image_request;
 use crate::blobs::references::release_revisions;
 use crate::catalog::audit::publish_audit;
-use crate::certificates::settings::change_acme;
-use crate::certificates::settings::renew_certificate;
+use crate::certificates::settings::{change_acme, renew_certificate};
 use crate::cluster::addresses::to_dial;
-use crate::cluster::node_settings::address_node;
-use crate::cluster::node_settings::drain_node;
-use crate::cluster::node_settings::label_node;
-use crate::cluster::node_settings::uncordon_node;
+use crate::cluster::node_settings::{address_node, drain_node, label_node, uncordon_node};
+use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::tickets::Grant;
 use crate::compat::Feature;
 use crate::effect::Response;
@@ -44,11 +39,7 @@ use crate::ledger_calls::Call;
 use crate::mutation::Edit;
 use crate::out::Out;
 use crate::runs::submission::prepare_submission;
-use crate::secrets::ask_for_secret;
-use crate::secrets::change_secret;
-use crate::secrets::delete_secret;
-use crate::secrets::put_secret;
-use crate::secrets::renew_secret;
+use crate::secrets::{ask_for_secret, change_secret, delete_secret, put_secret, renew_secret};
 use crate::services::dry_runs::Preview;
 use crate::services::eligibility::held_against;
 use crate::services::outcomes::is_given_up;
@@ -58,14 +49,11 @@ use crate::services::undelete::DELETE;
 use crate::services::{Rev, Service};
 use crate::settings::settings_request;
 use crate::snapshots::requests::snapshot_request;
-use crate::traffic::settings::forget_maintenance;
-use crate::traffic::settings::set_api_route;
-use crate::traffic::settings::set_maintenance;
+use crate::traffic::settings::{forget_maintenance, set_api_route, set_maintenance};
 use crate::transfers::requests::transfer_request;
 use crate::upgrades::requests::upgrade_request;
-use crate::volumes::deletion::delete_volumes;
-use crate::volumes::deletion::undelete_volumes;
-use crate::{ClusterState, Engine, ShutdownDrain};
+use crate::volumes::deletion::{delete_volumes, undelete_volumes};
+use crate::{ClusterState, Engine};
 
 /// The maximum number of services in a cluster.
 pub(crate) const SERVICES_MAX: usize = 10_000;
@@ -252,10 +240,10 @@ impl Engine {
             let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
             return Some(Err(Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")));
         }
-        let is_taken =
+        let is_in_use =
             self.cluster.services.get(&spec.name).is_some() || self.cluster.services.unreadable().contains(&spec.name);
-        if rules.must_be_new && is_taken {
-            return Some(Err(name_is_taken(&spec.name)));
+        if rules.must_be_new && is_in_use {
+            return Some(Err(name_in_use(&spec.name)));
         }
         if let Err(refusal) =
             self.cluster.check_standalone(&spec.name).and_then(|()| self.cluster.check_claims(&[&spec], &[]))
@@ -889,7 +877,7 @@ pub(crate) fn unchanged(service: &Service) -> Response {
     Response::Revised { revision: service.current.revision.number, changed: false }
 }
 
-fn name_is_taken(name: &ServiceName) -> Refusal {
+fn name_in_use(name: &ServiceName) -> Refusal {
     Refusal::new(RefusalCode::Conflict, format!("a service or schedule named `{name}` already exists"))
         .hint(format!("choose another name, or delete it first with `narun service delete {name}`"))
 }

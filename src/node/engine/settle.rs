@@ -18,6 +18,7 @@ use narun_spec::{Placement, RunMode};
 
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
+use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::components::Components;
 use crate::effect::{Effect, Response};
 use crate::instances::drain::{DrainRules, NodeDrain};
@@ -27,7 +28,7 @@ use crate::out::Out;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service, failures};
-use crate::{ClusterState, Dirty, Engine, ShutdownDrain, components};
+use crate::{ClusterState, Dirty, Engine, components};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
 /// node's own report. A handful suffices; more means that the rules contradict each other.

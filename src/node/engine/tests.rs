@@ -466,7 +466,7 @@ pub(crate) fn two_nodes() -> (Node, Node) {
     let Ok(Response::Admitted(welcome)) = a.request(Request::Admit(admit.clone())) else { panic!("not admitted") };
     assert!(matches!(a.request(Request::Admit(admit.clone())), Ok(Response::Admitted(_))), "asking again is harmless");
     let third = Admit { key: NodeKey([3; 32]), ..admit.clone() };
-    assert_eq!(a.request(Request::Admit(third)).unwrap_err().code, RefusalCode::Conflict, "the name is taken");
+    assert_eq!(a.request(Request::Admit(third)).unwrap_err().code, RefusalCode::Conflict, "the name is in use");
     let third = Admit { key: NodeKey([3; 32]), name: NodeName::new("n3").unwrap(), ..admit };
     let refusal = a.request(Request::Admit(third)).unwrap_err();
     assert!(refusal.message.contains("used up"), "{refusal:?}");
@@ -522,7 +522,7 @@ fn a_node_that_is_cut_off_while_it_leaves_has_left() {
 }
 
 #[test]
-fn acknowledgements_are_counted_and_missing_ones_are_told() {
+fn acknowledgements_are_counted_and_missing_ones_are_reported() {
     let (mut a, mut b) = two_nodes();
     a.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
     let image = Image {
@@ -583,7 +583,7 @@ fn a_forged_record_is_counted_against_its_sender() {
 }
 
 #[test]
-fn what_an_earlier_boot_said_of_its_connections_is_taken_back() {
+fn the_link_report_of_an_earlier_boot_is_withdrawn() {
     use narun_crdt::roster::{Links, Record, Roster, Stamp, Subject};
 
     let (mut a, b) = two_nodes();
@@ -705,7 +705,7 @@ fn histories_and_tombstones_end_when_all_have_agreed_for_long() {
     for _ in 0..3 {
         node.jump(hour);
     }
-    assert!(node.engine.cluster.catalog.get(&web).is_some(), "somebody who was away may still have to hear of it");
+    assert!(node.engine.cluster.catalog.get(&web).is_some(), "a member that was away may still have to hear of it");
     node.jump(24 * hour);
     node.jump(hour);
     assert!(node.engine.cluster.catalog.get(&web).is_none());
@@ -768,7 +768,7 @@ fn a_member_is_dialled_where_it_was_reached_and_where_people_say() {
 
 /// The node's clock was rolled back with its disk, so its boot counters repeat.
 #[test]
-fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
+fn a_restored_node_raises_its_boot_counter_above_the_known_one() {
     let (mut a, mut b) = two_nodes();
     let (welcome, earlier) = (b.engine.cluster.config.welcome.clone(), b.stored.clone());
     for mono in 1..4 {
@@ -801,7 +801,7 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
 }
 
 #[test]
-fn a_node_that_is_taken_for_dead_in_its_present_boot_was_not_rolled_back() {
+fn a_node_declared_dead_in_its_current_boot_was_not_rolled_back() {
     let (mut a, mut b) = two_nodes();
     let (one, boot) = (a.engine.cluster.me, b.engine.cluster.boot);
     for incarnation in 0..3 {

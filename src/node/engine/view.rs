@@ -774,5 +774,5 @@ pub struct Problem {
 pub struct OwnRun {
     pub run: Run,
     /// False if only the keeper knows the run. Its trigger and attempt limit are then unknown.
-    pub is_told: bool,
+    pub is_reported: bool,
 }

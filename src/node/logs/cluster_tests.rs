@@ -253,7 +253,7 @@ async fn a_node_that_is_down_is_a_notice_and_no_failure() {
 }
 
 #[tokio::test]
-async fn following_goes_on_where_history_ended() {
+async fn following_continues_where_history_ended() {
     let cluster = Cluster::new(&TWO);
     let mut near = cluster.writer(0, "web-0");
     let mut far = cluster.writer(1, "web-1");
@@ -298,7 +298,7 @@ async fn a_broken_connection_loses_and_repeats_nothing() {
     }
     let (notices, lines): (Vec<_>, Vec<_>) = found.into_iter().partition(|text| text.starts_with("node "));
     assert_eq!(lines, expected);
-    assert!(!notices.is_empty(), "a break is told");
+    assert!(!notices.is_empty(), "a break is reported");
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ mod tests {
         past.take(2, vec![used(0, 11, 1_700), used(1, 20, 100)]);
         let samples = past.of(&web);
         assert_eq!(samples[0], Sample { minute: 1, memory: 30, cpu_us: 0 });
-        assert_eq!(samples[1], Sample { minute: 2, memory: 31, cpu_us: 800 }, "one was started anew");
+        assert_eq!(samples[1], Sample { minute: 2, memory: 31, cpu_us: 800 }, "one was restarted");
         let both = merged(samples.iter().copied().chain([Sample { minute: 2, memory: 1, cpu_us: 1 }]));
         assert_eq!((both.len(), both[1]), (2, Sample { minute: 2, memory: 32, cpu_us: 801 }));
     }

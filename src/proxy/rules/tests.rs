@@ -19,7 +19,7 @@ use super::{headers, path};
 use crate::tests::route;
 
 const BALANCER: &str = "10.0.0.1";
-const STRANGER: &str = "203.0.113.7";
+const UNTRUSTED: &str = "203.0.113.7";
 
 const SEGMENTS: [&str; 16] = [
     "admin", "public", "%61dmin", "", ".", "..", "%2e", "%2E%2e", ".%2e", "..%2f", "%2Fadmin", "..;x", "admin;x",
@@ -71,7 +71,7 @@ fn outcome(route: Route, from: &str, version: Version, target: &str, lines: &[&s
 }
 
 fn get(route: Route, target: &str, lines: &[&str]) -> String {
-    outcome(route, STRANGER, Version::HTTP_11, target, lines)
+    outcome(route, UNTRUSTED, Version::HTTP_11, target, lines)
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn hosts_are_normalized_or_refused() {
 }
 
 #[test]
-fn a_stranger_cannot_forge_or_remove_forwarded_headers() {
+fn an_untrusted_client_cannot_forge_or_remove_forwarded_headers() {
     let sent = [
         "host: a.test:81",
         "x-forwarded-for: 1.1.1.1",
@@ -178,7 +178,7 @@ fn the_prefix_is_stripped_and_reported() {
 #[test]
 fn only_grpc_goes_to_the_instance_as_http2() {
     let head = |content_type| {
-        outcome(route("a.test", "/"), STRANGER, Version::HTTP_2, "https://a.test/s/M", &[content_type, "te: trailers"])
+        outcome(route("a.test", "/"), UNTRUSTED, Version::HTTP_2, "https://a.test/s/M", &[content_type, "te: trailers"])
     };
     assert!(head("content-type: application/grpc+proto").starts_with("http://a.test/s/M content-type"));
     assert!(head("content-type: application/grpc").contains("te: trailers"));

@@ -261,11 +261,11 @@ impl Wire {
 #[tokio::test]
 async fn only_the_node_controls_the_proxy() {
     let proxy = Proxy::start().await;
-    let mut stranger = UnixStream::connect(proxy.folder.path().join("control")).await.unwrap();
+    let mut intruder = UnixStream::connect(proxy.folder.path().join("control")).await.unwrap();
     let mut bytes = vec![8; SEED.len()];
     control::write(&mut bytes, ToProxy::Table(Box::default())).await.unwrap();
-    stranger.write_all(&bytes).await.unwrap();
-    assert!(soon(control::read(&mut stranger)).await.is_err());
+    intruder.write_all(&bytes).await.unwrap();
+    assert!(soon(control::read(&mut intruder)).await.is_err());
 
     let mut client = proxy.client(GET).await;
     proxy.accept().await.serve().await;

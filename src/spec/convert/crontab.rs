@@ -181,7 +181,7 @@ fn program_of(command: &str) -> String {
 
 /// `name`, with a number if another entry has it.
 fn unique(name: &str, drafts: &[(String, Draft)]) -> String {
-    let is_taken = drafts.iter().any(|(other, _)| other == name);
+    let is_in_use = drafts.iter().any(|(other, _)| other == name);
     // No derived name contains an underscore, and no other entry has this position.
-    if is_taken { format!("{name}_{}", drafts.len() + 1) } else { name.to_owned() }
+    if is_in_use { format!("{name}_{}", drafts.len() + 1) } else { name.to_owned() }
 }

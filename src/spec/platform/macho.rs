@@ -24,10 +24,10 @@ pub(super) fn detect(head: Head<'_>) -> Option<Result<Detected, PlatformError>> 
 
 fn thin(head: Head<'_>, endian: Endian) -> Result<Detected, PlatformError> {
     let cut_off = || PlatformError::CutOff("Mach-O");
-    let processor = head.u32(4, endian).ok_or_else(cut_off)?;
+    let cpu = head.u32(4, endian).ok_or_else(cut_off)?;
     let file_type = head.u32(12, endian).ok_or_else(cut_off)?;
     let kind = match file_type {
-        2 => return arch(processor).map(|arch| Detected::one("darwin", arch)).ok_or_else(|| unknown(processor)),
+        2 => return arch(cpu).map(|arch| Detected::one("darwin", arch)).ok_or_else(|| unknown(cpu)),
         1 => "an object file (it was not linked)".to_owned(),
         4 => "a core dump".to_owned(),
         6 => "a shared library".to_owned(),
@@ -45,24 +45,24 @@ fn fat(head: Head<'_>, slice_len: usize) -> Result<Detected, PlatformError> {
         return Err(PlatformError::NotAProgram(format!("a fat Mach-O file with {count} slices")));
     }
     let mut platforms: Vec<Platform> = Vec::new();
-    let mut unknown_processor = 0;
+    let mut unknown_cpu = 0;
     for position in 0..count as usize {
-        let processor = head.u32(8 + position * slice_len, Endian::Big).ok_or_else(cut_off)?;
-        match arch(processor) {
+        let cpu = head.u32(8 + position * slice_len, Endian::Big).ok_or_else(cut_off)?;
+        match arch(cpu) {
             // One CPU may have two slices, for its subtypes.
             Some(arch) if platforms.iter().all(|known| known.arch != arch) => {
                 platforms.push(Platform::new("darwin", arch));
             }
             Some(_) => {}
-            None => unknown_processor = processor,
+            None => unknown_cpu = cpu,
         }
     }
     // A slice for an obsolete CPU does not prevent the others from running.
-    if platforms.is_empty() { Err(unknown(unknown_processor)) } else { Ok(Detected { platforms, interpreter: None }) }
+    if platforms.is_empty() { Err(unknown(unknown_cpu)) } else { Ok(Detected { platforms, interpreter: None }) }
 }
 
-fn arch(processor: u32) -> Option<&'static str> {
-    Some(match processor {
+fn arch(cpu: u32) -> Option<&'static str> {
+    Some(match cpu {
         0x0100_0007 => "amd64",
         0x0100_000c => "arm64",
         0x0000_0007 => "386",
@@ -73,6 +73,6 @@ fn arch(processor: u32) -> Option<&'static str> {
     })
 }
 
-fn unknown(processor: u32) -> PlatformError {
-    PlatformError::UnknownPlatform(format!("darwin on the CPU with Mach-O number {processor:#x}"))
+fn unknown(cpu: u32) -> PlatformError {
+    PlatformError::UnknownPlatform(format!("darwin on the CPU with Mach-O number {cpu:#x}"))
 }

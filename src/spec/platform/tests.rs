@@ -27,20 +27,20 @@ fn elf(class: u8, order: u8, os_abi: u8, file_type: u16, machine: u16) -> Vec<u8
     head
 }
 
-fn macho(magic: [u8; 4], endian: Endian, processor: u32, file_type: u32) -> Vec<u8> {
+fn macho(magic: [u8; 4], endian: Endian, cpu: u32, file_type: u32) -> Vec<u8> {
     let number = |number: u32| if endian == Endian::Little { number.to_le_bytes() } else { number.to_be_bytes() };
     let mut head = vec![0; 32];
     head[..4].copy_from_slice(&magic);
-    head[4..8].copy_from_slice(&number(processor));
+    head[4..8].copy_from_slice(&number(cpu));
     head[12..16].copy_from_slice(&number(file_type));
     head
 }
 
-fn fat(magic: u32, slice_len: usize, processors: &[u32]) -> Vec<u8> {
+fn fat(magic: u32, slice_len: usize, cpus: &[u32]) -> Vec<u8> {
     let mut head = magic.to_be_bytes().to_vec();
-    head.extend(u32::try_from(processors.len()).unwrap().to_be_bytes());
-    for processor in processors {
-        head.extend(processor.to_be_bytes());
+    head.extend(u32::try_from(cpus.len()).unwrap().to_be_bytes());
+    for cpu in cpus {
+        head.extend(cpu.to_be_bytes());
         head.extend(vec![0; slice_len - 4]);
     }
     head
@@ -61,7 +61,7 @@ const AMD64: u32 = 0x0100_0007;
 const ARM64: u32 = 0x0100_000c;
 
 #[test]
-fn elf_programs_are_told_by_system_and_processor() {
+fn elf_programs_are_detected_by_system_and_cpu() {
     for (class, order, os_abi, machine, platform) in [
         (2, 1, 0, 62, "linux/amd64"),
         (2, 1, 3, 62, "linux/amd64"),
@@ -110,7 +110,7 @@ fn elf_files_that_are_no_programs_are_refused() {
 }
 
 #[test]
-fn macho_programs_are_told_by_processor() {
+fn macho_programs_are_detected_by_cpu() {
     let little_64 = [0xcf, 0xfa, 0xed, 0xfe];
     let little_32 = [0xce, 0xfa, 0xed, 0xfe];
     let big_64 = [0xfe, 0xed, 0xfa, 0xcf];
@@ -149,7 +149,7 @@ fn a_java_class_is_no_fat_macho() {
 }
 
 #[test]
-fn pe_programs_are_told_by_processor() {
+fn pe_programs_are_detected_by_cpu() {
     for (machine, platform) in
         [(0x8664, "windows/amd64"), (0xaa64, "windows/arm64"), (0x014c, "windows/386"), (0x01c4, "windows/arm")]
     {
@@ -168,7 +168,7 @@ fn pe_programs_are_told_by_processor() {
 }
 
 #[test]
-fn headers_that_end_early_are_told() {
+fn headers_that_end_early_are_reported() {
     for (whole, what) in [
         (elf(2, 1, 0, 2, 62), "ELF"),
         (elf(1, 1, 0, 2, 3), "ELF"),
@@ -245,7 +245,7 @@ fn all_else_is_refused_by_what_it_is() {
 }
 
 #[test]
-fn this_very_program_is_told() {
+fn the_test_program_itself_is_detected() {
     let mut head = Vec::new();
     std::fs::File::open("/proc/self/exe").unwrap().take(HEAD_LEN as u64).read_to_end(&mut head).unwrap();
     let arch = match std::env::consts::ARCH {

@@ -491,7 +491,7 @@ proptest! {
 
 /// YAML 1.1, which many tools use, parses more words as booleans and numbers than narun does.
 #[test]
-fn texts_that_other_readers_retype_stand_in_quotes() {
+fn strings_that_other_parsers_would_convert_are_quoted() {
     let written = |value: &str| {
         let mut spec = parsed("name: a\ntag: v1\nenv: [{name: A, value: b}]");
         spec.env[0].value = value.to_owned();

@@ -54,7 +54,7 @@ fn a_field_given_twice_is_refused() {
 }
 
 #[test]
-fn a_wrong_type_is_told_with_what_was_found_and_wanted() {
+fn a_wrong_type_is_reported_with_what_was_found_and_wanted() {
     for (lines, expected) in [
         ("replicas: three", "`replicas`: found text `three`, expected a whole number"),
         ("replicas: '3'", "`replicas`: found text `3`, expected a whole number (remove the quotes)"),
@@ -485,7 +485,7 @@ fn what_is_not_carried_out_is_checked_all_the_same() {
 }
 
 #[test]
-fn all_mistakes_are_told_at_once() {
+fn all_mistakes_are_reported_at_once() {
     exactly(
         "name: My App\nreplicas: 0\nCPUCores: 2\nenv: [{name: 'A B'}, {name: B, value: [x]}]\nargs: x\nrunMode: cron\n",
         &[
@@ -538,7 +538,7 @@ fn mistakes_of_options_name_the_options() {
 }
 
 #[test]
-fn local_cannot_stand_beside_the_name_of_the_same_node() {
+fn local_conflicts_with_the_name_of_the_same_node() {
     let mut spec = parsed("name: web\ntag: v1\nnodes: [{name: n1}, {name: local, replicas: 2}]");
     let before = spec.clone();
     let mistakes = spec.resolve_local(&NodeName::new("n1").unwrap()).unwrap_err();

@@ -294,7 +294,7 @@ fn a_policy_is_no_part_of_what_runs() {
 }
 
 #[test]
-fn fields_that_ask_for_nothing_are_taken() {
+fn fields_that_ask_for_nothing_are_accepted() {
     let asks_nothing = "
 mounts: []
 user: ''

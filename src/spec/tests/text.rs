@@ -33,7 +33,7 @@ fn what_is_no_map_of_fields_is_refused_whole() {
 
 /// The YAML parser reports where it stopped. Users need to know why.
 #[test]
-fn mistakes_of_form_are_told_by_their_cause() {
+fn mistakes_of_form_are_reported_by_their_cause() {
     for (lines, reason) in [
         (
             "cronSchedule: */5 * * * *",

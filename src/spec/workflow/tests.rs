@@ -110,7 +110,7 @@ fn a_step_in_other_spellings_is_the_same() {
 }
 
 #[test]
-fn mistakes_are_told_with_their_places() {
+fn mistakes_are_reported_with_their_places() {
     for (text, told) in [
         ("", "empty"),
         ("name: w", "`steps`: missing"),

@@ -11,7 +11,7 @@ fn parse(steps: &str) -> Result<Workflow, String> {
 }
 
 fn recipe(workflow: &Workflow, step: usize) -> &Recipe {
-    let Work::Job { recipe, .. } = &workflow.steps[step].work else { panic!("step {step} is no job") };
+    let Work::Job { recipe, .. } = &workflow.steps[step].work else { panic!("step {step} is not a job") };
     recipe
 }
 

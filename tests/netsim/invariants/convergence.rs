@@ -19,7 +19,7 @@ pub(crate) fn members_see_one_another(world: &World, dead: &[usize]) -> Result<(
             let shown = shown.get(&it.key);
             if !is_member[other] {
                 match shown {
-                    Some(_) => return Err(format!("n{host} shows {}, which is no member", it.name)),
+                    Some(_) => return Err(format!("n{host} shows {}, which is not a member", it.name)),
                     None => continue,
                 }
             }

@@ -26,7 +26,7 @@ impl Keeper {
     pub(super) fn check(&self, plan: LaunchPlan) {
         let command = plan.probe().filter(|probe| probe.is_logged);
         let hangs_for = command.map_or(Duration::ZERO, |probe| Duration::from_millis(probe.within_ms));
-        if plan.check.as_ref().is_some_and(|check| check.stand_in.is_none()) {
+        if plan.check.as_ref().is_some_and(|check| check.placeholder.is_none()) {
             self.0.trace.verdict(Check::OnlyVerifiedBytes, verified::check(&plan, &self.0.shelf));
         }
         self.respond(plan.run, (2, 40), hangs_for, move |state| match plan.probe() {

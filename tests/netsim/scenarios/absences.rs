@@ -122,7 +122,7 @@ fn one_who_was_away_catches_up_and_nobody_is_flooded() {
             CHANGED => Ok(()),
             count => Err(format!("{count} of them")),
         };
-        world.until(REST, "all deploys are taken", all_taken).await;
+        world.until(REST, "all deploys are accepted", all_taken).await;
         at_rest(&mut world, &[away]).await;
         let sizes = |table| world.hosts[0].platter().table(table).values().map(|row| row.len() as u64).sum::<u64>();
         let all = sizes(Table::Catalog) + sizes(Table::Roster);
@@ -149,7 +149,7 @@ fn one_who_was_away_catches_up_and_nobody_is_flooded() {
             taken = taken.max(from.bytes);
         }
         eprintln!("{CHANGED} documents and records, {all} bytes on disk: caught up in {took:?}, given {given} bytes");
-        assert!(given <= all * 3 / 2, "it was told more than it lacked, once: {given} of {all} bytes");
+        assert!(given <= all * 3 / 2, "it received more than it lacked, once: {given} of {all} bytes");
         assert!(taken <= all / 4, "it told another {taken} bytes, and had nothing to tell");
     });
 }

@@ -62,8 +62,8 @@ fn hosts_that_move_one_after_another_find_one_another() {
 }
 
 #[test]
-fn hosts_that_all_move_at_once_meet_again_once_one_is_told_where_the_others_are() {
-    let name = "hosts_that_all_move_at_once_meet_again_once_one_is_told_where_the_others_are";
+fn hosts_that_all_move_at_once_reconnect_once_one_gets_the_new_addresses() {
+    let name = "hosts_that_all_move_at_once_reconnect_once_one_gets_the_new_addresses";
     scenario(name, 4, async |mut world| {
         for host in 0..4 {
             moves(&world, host);

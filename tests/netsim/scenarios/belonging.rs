@@ -33,7 +33,7 @@ async fn gone(world: &mut World, hosts: &[usize]) {
                 if let Some(other) = world.up().into_iter().find(|other| shows(world, *other, it)) {
                     return Err(format!("n{other} shows {}", it.name));
                 }
-                assert!(it.keeper.living().is_empty(), "{} is no member and still runs something", it.name);
+                assert!(it.keeper.living().is_empty(), "{} is not a member and still runs something", it.name);
             }
             Ok(())
         })
@@ -45,8 +45,8 @@ fn shows(world: &World, host: usize, other: &Host) -> bool {
 }
 
 #[test]
-fn a_removed_node_is_cut_off_ends_and_its_work_goes_on_elsewhere() {
-    scenario("a_removed_node_is_cut_off_ends_and_its_work_goes_on_elsewhere", 5, async |mut world| {
+fn a_removed_node_is_cut_off_ends_and_its_work_continues_elsewhere() {
+    scenario("a_removed_node_is_cut_off_ends_and_its_work_continues_elsewhere", 5, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "a", anywhere(5))).await;
         at_rest(&mut world, &[]).await;
         // Remove the node that admitted the next host. The admitted host stays a member.

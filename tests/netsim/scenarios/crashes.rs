@@ -100,7 +100,7 @@ fn what_is_stopped_or_deleted_right_after_a_start_ends_at_once() {
         world.run_for(Duration::from_secs(2)).await;
         for service in ["stopped", "deleted"] {
             let here = living(&world, service).into_values().flatten().filter(|(host, _)| *host == 0).count();
-            assert_eq!(here, 0, "{service} goes on");
+            assert_eq!(here, 0, "{service} keeps running");
         }
         world.start(1).await;
         at_rest(&mut world, &[]).await;

@@ -66,14 +66,14 @@ fn a_revision_that_cannot_start_replaces_nothing() {
             assert_eq!(living(world, "web").len(), 3, "all instances go on as they were");
         })
         .await;
-        deployed(&mut world, 2, Deployment::new("web", "mended", anywhere(3))).await;
+        deployed(&mut world, 2, Deployment::new("web", "fixed", anywhere(3))).await;
         at_rest(&mut world, &[]).await;
     });
 }
 
 #[test]
-fn a_deploy_with_acks_stands_on_that_many_disks() {
-    scenario("a_deploy_with_acks_stands_on_that_many_disks", 3, async |mut world| {
+fn a_deploy_with_acks_is_stored_on_that_many_disks() {
+    scenario("a_deploy_with_acks_is_stored_on_that_many_disks", 3, async |mut world| {
         let operation = Operation::Deploy(Deployment::new("web", "m1", anywhere(1)));
         let answer = workload::demand(&mut world, 0, operation, 3).await;
         assert!(matches!(answer, Some(Ok(_))), "{answer:?}");

@@ -133,8 +133,8 @@ fn a_host_that_is_down_is_drained_at_once_and_stays_so_when_it_returns() {
 }
 
 #[test]
-fn a_drain_goes_on_through_crashes_and_outlasts_the_restart_of_all() {
-    scenario("a_drain_goes_on_through_crashes_and_outlasts_the_restart_of_all", 4, async |mut world| {
+fn a_drain_continues_through_crashes_and_outlasts_the_restart_of_all() {
+    scenario("a_drain_continues_through_crashes_and_outlasts_the_restart_of_all", 4, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(6)).size(4_000_000)).await;
         deployed(&mut world, 0, Deployment::new("pinned", "m2", on(&[1], 2))).await;
         at_rest(&mut world, &[]).await;

@@ -169,8 +169,8 @@ fn a_node_that_flaps_harms_nobody_else() {
 }
 
 #[test]
-fn at_one_percent_loss_nobody_is_taken_for_dead() {
-    once("at_one_percent_loss_nobody_is_taken_for_dead", 8, Mode::Datagrams, async |mut world| {
+fn at_one_percent_loss_no_member_is_declared_dead() {
+    once("at_one_percent_loss_no_member_is_declared_dead", 8, Mode::Datagrams, async |mut world| {
         world.fabric.set_weather(Weather { lost_per_mille: 10, ..Weather::FAIR });
         let mut deaths = FalseDeaths::default();
         watch(&mut world, Duration::from_secs(300), |world| deaths.look(world)).await;

@@ -156,7 +156,7 @@ fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
                 assert!(web.history.iter().any(|revision| revision.spec.tag == mark), "the history stays");
                 let view = world.view(host);
                 let told = view.problems.iter().find(|problem| problem.subject == "web");
-                let told = told.unwrap_or_else(|| panic!("n{host} does not tell of the deletion"));
+                let told = told.unwrap_or_else(|| panic!("n{host} does not report the deletion"));
                 assert!(told.message.starts_with("was deleted on `n0` at "), "{told:?}");
                 assert!(told.message.contains("created on `n3`"), "{told:?}");
             }

@@ -136,7 +136,7 @@ fn a_node_that_joins_late_learns_all_and_takes_part() {
 }
 
 #[test]
-fn who_was_let_in_by_a_node_that_is_lost_tells_of_it_itself() {
+fn a_member_admitted_by_a_lost_node_spreads_its_own_admission() {
     for seed in seeds(SEEDS) {
         let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim who_was_let_in_by");
         let plan = Plan { seed, hosts: 3, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };

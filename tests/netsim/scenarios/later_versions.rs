@@ -114,7 +114,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
             }
             let (epoch, bytes) = document(world, host, &future).ok_or_else(|| missing("the unknown document"))?;
             if body(&bytes, epoch, &future_id).as_deref() != Some(&b"in words to come"[..]) {
-                return Err(missing("what stands in it"));
+                return Err(missing("its content"));
             }
             let (epoch, bytes) = document(world, host, &web).ok_or_else(|| missing("web"))?;
             let coloured = AutoCommit::load(&bytes).expect("a document");

@@ -40,7 +40,7 @@ fn scaling_up_adds_indices_and_replaces_none() {
             assert_eq!(after[&index], runs, "index {index} is not touched");
         }
         let hosts: std::collections::BTreeSet<usize> = after.values().flatten().map(|(host, _)| *host).collect();
-        assert!(hosts.len() > 1, "six instances do not all stand on one of three hosts: {after:?}");
+        assert!(hosts.len() > 1, "six instances are not all on one of three hosts: {after:?}");
     });
 }
 

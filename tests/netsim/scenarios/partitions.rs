@@ -105,7 +105,7 @@ fn each_side_stays_usable_and_says_who_is_out_of_reach_and_they_meet_without_a_s
         let bytes = (world.fabric.bytes() - before) / 5;
         assert!(bytes <= MEETING_BYTES_PER_NODE_MAX, "{bytes} bytes a node");
         for host in 0..5 {
-            assert_eq!(*world.view(host).problems, [], "n{host} names somebody");
+            assert_eq!(*world.view(host).problems, [], "n{host} reports a problem");
             assert!(world.view(host).services.iter().filter(|it| it.name.as_str().starts_with("own")).count() == 2);
         }
         assert_eq!(living(&world, "web").len(), 3);

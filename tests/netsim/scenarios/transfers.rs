@@ -45,8 +45,8 @@ fn wrong_bytes_are_never_run_and_another_source_is_found() {
 }
 
 #[test]
-fn a_node_that_ends_in_the_middle_of_a_transfer_goes_on_with_it() {
-    scenario("a_node_that_ends_in_the_middle_of_a_transfer_goes_on_with_it", 3, async |mut world| {
+fn a_node_that_ends_in_the_middle_of_a_transfer_continues_with_it() {
+    scenario("a_node_that_ends_in_the_middle_of_a_transfer_continues_with_it", 3, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "m1", on(&[2], 1)).size(LARGE)).await;
         world.run_for(Duration::from_secs(1)).await;
         world.crash(2).await;

@@ -40,11 +40,11 @@ fn a_member_that_alters_what_others_say_is_refused_and_named() {
 
 /// An update that admits a non-member in the name of n0, signed by `signer`.
 fn admission_of_a_non_member(world: &World, signer: usize) -> Vec<u8> {
-    let (founder, outsider) = (&world.hosts[0], key_of("stranger"));
+    let (founder, outsider) = (&world.hosts[0], key_of("outsider"));
     let admission = Admission {
         cluster: world.view(0).me.cluster,
         key: outsider,
-        name: NodeName::new("stranger").expect("a good name"),
+        name: NodeName::new("outsider").expect("a good name"),
         by: founder.key,
         ticket: String::new(),
         at: founder.clock.wall(),
@@ -71,12 +71,12 @@ fn nobody_is_admitted_in_the_name_of_another_member() {
         at_rest(&mut world, &[]).await;
 
         // The same admission is accepted with the right signature, so the signature caused the rejection.
-        world.journal.admit(key_of("stranger"));
+        world.journal.admit(key_of("outsider"));
         let honest = admission_of_a_non_member(&world, 0);
         world.send_as(0, 2, honest);
         world
             .until(Duration::from_secs(30), "admitted", |world| {
-                let known = |host: &usize| world.view(*host).nodes.iter().any(|node| node.name.as_str() == "stranger");
+                let known = |host: &usize| world.view(*host).nodes.iter().any(|node| node.name.as_str() == "outsider");
                 if (0..3).all(|host| known(&host)) { Ok(()) } else { Err("not everywhere".into()) }
             })
             .await;

@@ -47,7 +47,7 @@ fn an_uploader_that_dies_costs_no_instance() {
         world.kill(0).await;
         watch(&mut world, LONG, |world| assert_eq!(living(world, "web"), old)).await;
         let first = instances(&world, 1, "web").remove(0);
-        assert!(first.pending.is_some_and(|pending| pending.revision == 2 && !pending.cannot_start), "it is told");
+        assert!(first.pending.is_some_and(|pending| pending.revision == 2 && !pending.cannot_start), "it is reported");
 
         // Instances that die in the meantime restart with the old revision, even after a host reboot.
         world.kill(2).await;
@@ -79,7 +79,7 @@ fn a_node_that_dies_during_a_bad_update_is_replaced_by_the_good_revision() {
                 if all.len() == 3 { Ok(()) } else { Err(format!("{all:?}")) }
             })
             .await;
-        deployed(&mut world, 1, Deployment::new("web", "mended", anywhere(3))).await;
+        deployed(&mut world, 1, Deployment::new("web", "fixed", anywhere(3))).await;
         at_rest(&mut world, &[2]).await;
         world.start(2).await;
         at_rest(&mut world, &[]).await;
@@ -138,9 +138,9 @@ fn an_update_that_is_never_healthy_costs_one_instance_and_is_undone() {
             assert!(current.reason.is_some_and(|reason| reason.contains("port 80: connection refused")));
         }
         // A fixed revision rolls out.
-        deployed(&mut world, 2, Deployment::new("web", "mended", anywhere(3)).healthy_within(10)).await;
+        deployed(&mut world, 2, Deployment::new("web", "fixed", anywhere(3)).healthy_within(10)).await;
         at_rest(&mut world, &[]).await;
-        assert_eq!(marks(&world, "web"), ["mark=mended"; 3]);
+        assert_eq!(marks(&world, "web"), ["mark=fixed"; 3]);
     });
 }
 
@@ -185,8 +185,8 @@ fn as_many_instances_are_replaced_at_once_as_may_be_missing() {
 }
 
 #[test]
-fn an_instance_goes_on_until_its_successor_is_ready() {
-    scenario("an_instance_goes_on_until_its_successor_is_ready", 3, async |mut world| {
+fn an_instance_continues_until_its_successor_is_ready() {
+    scenario("an_instance_continues_until_its_successor_is_ready", 3, async |mut world| {
         let deployment = |mark: &str| Deployment::new("web", mark, anywhere(3)).healthy_within(4).start_first();
         deployed(&mut world, 0, deployment("one")).await;
         at_rest(&mut world, &[]).await;

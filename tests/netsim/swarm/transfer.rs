@@ -131,7 +131,7 @@ impl Transfer {
             holders.into_iter().for_each(|holder| self.hosts[taker].hears(now, holder, Event::Holds));
         }
         let host = &mut self.hosts[taker];
-        let download = host.download.as_mut().expect("it has begun");
+        let download = host.download.as_mut().expect("it has started");
         let (actions, outcome) = (download.settle(now - host.begins_at), download.outcome(now - host.begins_at));
         host.settle_at = now + TICK;
         actions.into_iter().for_each(|(source, action)| self.act(taker, source.0[0].into(), action));

@@ -170,12 +170,12 @@ impl Trial {
         within(WAIT_MAX, || {
             self.books.read(&self.field.cluster[0], &series);
             let told = self.books.told();
-            let is_told = |series: &Series| {
+            let is_reported = |series: &Series| {
                 let rows = told.get(series)?;
                 let last = rows.iter().map(last_slot).max()?;
                 (last >= until && rows.iter().all(|row| first_slot(row) > until || is_over(row))).then_some(())
             };
-            series.iter().all(|one| is_told(one).is_some()).then_some(())
+            series.iter().all(|one| is_reported(one).is_some()).then_some(())
         });
         let evidence = Evidence {
             plans: self.specs.iter().map(|spec| spec.plan.clone()).collect(),

@@ -222,11 +222,14 @@ async fn signals_and_abstract_sockets_stay_inside_where_asked_for() {
 }
 
 #[tokio::test]
-async fn what_is_enforced_is_told_and_strictness_is_met_by_a_new_kernel() {
+async fn what_is_enforced_is_reported_and_strictness_is_met_by_a_new_kernel() {
     let mut host = Host::new();
     let mut node = host.node().await;
     let Some(abi) = landlock_abi() else {
-        return skip("what_is_enforced_is_told_and_strictness_is_met_by_a_new_kernel", "the kernel has no Landlock");
+        return skip(
+            "what_is_enforced_is_reported_and_strictness_is_met_by_a_new_kernel",
+            "the kernel has no Landlock",
+        );
     };
     let mut plan = probe(&mut host, "plain", &[]);
     node.run(&plan).await;
@@ -270,8 +273,8 @@ async fn listening_without_bind_is_reported_where_it_cannot_be_denied() {
 }
 
 #[tokio::test]
-async fn a_path_that_is_not_there_fails_the_start_or_is_told() {
-    if !has(1, "a_path_that_is_not_there_fails_the_start_or_is_told") {
+async fn a_path_that_is_not_there_fails_the_start_or_is_reported() {
+    if !has(1, "a_path_that_is_not_there_fails_the_start_or_is_reported") {
         return;
     }
     let mut host = Host::new();

@@ -47,7 +47,7 @@ fn pairs(steps: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn steps_hand_on_their_outputs_and_a_retry_goes_on_from_the_failure() {
+fn steps_hand_on_their_outputs_and_a_retry_continues_from_the_failure() {
     let cluster = Cluster::start(3);
     let [first, second, third] = [&cluster[0], &cluster[1], &cluster[2]];
     first.feed(&["secret", "set", "token"], "correct-horse").done();
@@ -145,7 +145,7 @@ fn an_answer_counts_after_all_nodes_were_restarted() {
 }
 
 #[test]
-fn a_run_goes_on_whichever_node_dies() {
+fn a_run_continues_whichever_node_dies() {
     let mut cluster = Cluster::start(4);
     let ran = cluster.file("ran", "");
     let steps: String =
@@ -863,7 +863,7 @@ fn no_run_of_a_workflow_leads_to_another_one_by_its_events() {
 }
 
 #[test]
-fn a_due_run_that_cannot_begin_is_told_of_once() {
+fn a_due_run_that_cannot_start_is_reported_once() {
     let cluster = Cluster::start(1);
     let file = cluster.file("workflow.yaml", "name: w\non: {cron: '* * * * * *'}\nsteps: [{uses: missing}]\n");
     let done = cluster[0].run(&["workflow", "deploy", &file]);

@@ -101,8 +101,8 @@ fn a_cancellation_during_cleanup_neither_ends_it_nor_changes_the_result() {
         let node = cluster.named("n1");
         let id = begun(node, &[]);
         gated.cancel(|| drop(node.ok(&["workflow", "cancel", &id])));
-        let is_told = |run: Value| (run["steps"][3]["state"] == "cancelled").then_some(());
-        eventually("the long step to end", || is_told(node.json(&["workflow", "info", &id])));
+        let is_reported = |run: Value| (run["steps"][3]["state"] == "cancelled").then_some(());
+        eventually("the long step to end", || is_reported(node.json(&["workflow", "info", &id])));
         if is_restarted {
             node.crash();
             node.start();

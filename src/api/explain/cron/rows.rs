@@ -25,7 +25,7 @@ pub(crate) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> V
 pub(crate) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
     let mut runs: Vec<&OwnRun> = runs.iter().collect();
     runs.sort_by_key(|own| std::cmp::Reverse((own.run.scheduled, own.run.fence)));
-    let row = |own: &OwnRun| match (row_of_run(&own.run, name_of), own.is_told) {
+    let row = |own: &OwnRun| match (row_of_run(&own.run, name_of), own.is_reported) {
         (row, true) => row,
         (row, false) => CronRow { trigger: String::new(), attempts_max: None, ..row },
     };
@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_run_that_the_keeper_alone_knows_says_no_more_than_that() {
-        let own = |second: u64, is_told| OwnRun { run: Run { scheduled: Wall(second * 1_000), ..run() }, is_told };
+        let own =
+            |second: u64, is_reported| OwnRun { run: Run { scheduled: Wall(second * 1_000), ..run() }, is_reported };
         let rows = own_rows(&[own(60, false), own(120, true)], &|_| "n1".to_owned());
         let told: Vec<_> = rows.iter().map(|row| (row.trigger.as_str(), row.attempts, row.attempts_max)).collect();
         assert_eq!(told, [("slot", Some(2), Some(4)), ("", Some(2), None)], "newest first");
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_and_gaps_stand_in_the_order_of_time() {
+    fn runs_and_gaps_are_sorted_by_time() {
         let at = |second: u64| Run { scheduled: Wall(second * 1_000), ..run() };
         let gap = |second| Gap { first: Slot(second), last: Slot(second), count: 1, reason: GapReason::Missed };
         let account = Account { runs: vec![at(240), at(60)], gaps: vec![gap(180), gap(120)], ..Account::default() };

@@ -55,7 +55,7 @@ mod tests {
     use crate::testing::{app, app_revision};
 
     #[test]
-    fn each_outcome_is_told_once() {
+    fn each_outcome_is_reported_once() {
         let name = ServiceName::new("web").unwrap();
         let failure = Failure { service: name.clone(), revision: 2, reason: "exited with code 3".into() };
         let view = |outcomes: &[AppOutcome]| {

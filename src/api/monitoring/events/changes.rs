@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_told_from_its_beginning_to_its_end() {
+    fn an_update_has_events_from_start_to_end() {
         let before = settled();
         let mut changes = Changes::since(&before);
         assert_eq!(changes.between(&before, &before), []);
@@ -366,7 +366,7 @@ mod tests {
         let mut whole = half.clone();
         Arc::make_mut(&mut whole.instances)[1].current = true;
         assert_eq!(kinds(&changes.between(&half, &whole)), [("revision-healthy", "web")]);
-        assert_eq!(kinds(&changes.between(&whole, &half)), [], "that it was healthy is told once");
+        assert_eq!(kinds(&changes.between(&whole, &half)), [], "the health is reported once");
         let gone = View { services: Arc::default(), instances: Arc::default(), ..whole.clone() };
         assert_eq!(
             kinds(&changes.between(&whole, &gone)),

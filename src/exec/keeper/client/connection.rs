@@ -364,7 +364,7 @@ impl Connection {
             Event::Notified { run, notified } => return vec![ProcessEvent::Notified { run, notified }],
             Event::Terminal { instance } => self.sessions.has_terminal(&instance, given.pop()),
             Event::Handed { run } => {
-                if !self.sessions.has_begun(&run, given) {
+                if !self.sessions.has_started(&run, given) {
                     self.send(Request::Kill { run });
                 }
             }

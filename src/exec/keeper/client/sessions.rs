@@ -38,7 +38,7 @@ impl Sessions {
     }
 
     /// Reports that a command has started. Returns false if no caller is waiting for it.
-    pub(super) fn has_begun(&mut self, run: &RunId, ends: Vec<OwnedFd>) -> bool {
+    pub(super) fn has_started(&mut self, run: &RunId, ends: Vec<OwnedFd>) -> bool {
         let Some(command) = self.commands.get_mut(run) else { return false };
         let (ended, told) = oneshot::channel();
         command.ended = Some(ended);

@@ -64,7 +64,7 @@ mod tests {
         let [a, b, c] = [1, 2, 3].map(|byte| NodeKey([byte; 32]));
         let others = BTreeSet::from([a, b, c]);
         let mut inquiry = Inquiry::default();
-        assert_eq!(inquiry.take(Mono(0), false, &others), None, "nothing has begun");
+        assert_eq!(inquiry.take(Mono(0), false, &others), None, "nothing has started");
         inquiry.begin(Mono(0));
         let mut asked = Vec::new();
         while let Some(due) = inquiry.next_deadline() {

@@ -313,7 +313,7 @@ fn a_member_with_a_flapping_link_stays_alive() {
 }
 
 #[test]
-fn at_one_percent_loss_nobody_is_taken_for_dead() {
+fn at_one_percent_loss_no_member_is_declared_dead() {
     let mut net = Net::settled(100, 10);
     net.lost = 0.01;
     net.run(Duration::from_secs(300));
@@ -459,7 +459,7 @@ fn bytes_that_make_no_sense_and_words_in_anothers_name_change_nothing() {
         Message::Swim(bytes) if to == key(0) => Some(bytes),
         _ => None,
     });
-    let packet = packet.expect("what has changed is told at once");
+    let packet = packet.expect("a change is sent at once");
     assert!(!net.nodes[0].receive(now, key(1), &packet), "node 2 speaks for itself alone");
     assert_eq!(*net.nodes[0].believed(), before);
 }
@@ -478,7 +478,7 @@ fn an_old_greeting_revives_nobody() {
 }
 
 #[test]
-fn who_is_no_member_is_not_spoken_of_and_who_no_longer_is_is_forgotten() {
+fn non_members_are_not_gossiped_and_former_members_are_forgotten() {
     let mut net = Net::settled(5, 23);
     let without: BTreeSet<NodeKey> = (0..4).map(key).collect();
     let now = net.now;

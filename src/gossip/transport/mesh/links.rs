@@ -201,7 +201,7 @@ impl Mesh {
             Done::Located { key, found } => self.dial_for_bulk(key, &found),
             Done::Greeted { key, connection, greeted, refused } => {
                 if refused == Some(Refused::Newer) {
-                    self.tell_of_newer(key);
+                    self.report_newer(key);
                 }
                 if refused == Some(Refused::NonMember) && self.members.contains_key(&key) {
                     self.news.push_back(NetworkEvent::ShutOut(key));
@@ -347,7 +347,7 @@ impl Mesh {
     }
 
     /// Reports a member that uses a newer protocol version to the operator, until a link to that member succeeds.
-    fn tell_of_newer(&mut self, key: NodeKey) {
+    fn report_newer(&mut self, key: NodeKey) {
         let known = self.members.contains_key(&key);
         if known && self.ends.notices.send_if_modified(|notices| notices.newer.insert(key)) {
             count(&self.ends.tally.members_newer);

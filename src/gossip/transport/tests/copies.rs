@@ -12,7 +12,7 @@ async fn connected_pair() -> (Node, Node) {
 }
 
 #[tokio::test]
-async fn a_copy_is_refused_and_told_so_and_the_first_goes_on() {
+async fn a_duplicate_node_is_refused_and_the_original_continues() {
     let (mut one, mut two) = connected_pair().await;
     let copy = Node::start_as(two.identity.clone(), "127.0.0.1:0").await;
     copy.transport.set_members(vec![one.peer()]);

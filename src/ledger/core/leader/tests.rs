@@ -121,7 +121,7 @@ impl Cluster {
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn time_goes_on_from_the_last_leader_s() {
+fn time_continues_from_that_of_the_last_leader() {
     let mut cluster = Cluster::of(1);
     cluster.machine.apply(9, &Stamped { at: LedgerTime(70_000), command: Command::Tick, wall: Wall(0) });
     let leader = Leader::begin(Mono(5), &cluster.machine);

@@ -58,8 +58,8 @@ impl Machine {
             return Err(CommandError::NoCronJob);
         }
         let is_waiting = cron_job.asked.iter().any(|asked| asked.request == request);
-        let is_taken = cron_job.runs().any(|run| run.trigger == Trigger::Asked(request));
-        if is_waiting || is_taken {
+        let is_known = cron_job.runs().any(|run| run.trigger == Trigger::Asked(request));
+        if is_waiting || is_known {
             return Ok(Reply::Done);
         }
         if cron_job.asked.len() >= ASKED_MAX {

@@ -31,11 +31,11 @@ impl Machine {
             if !was_in_use && self.is_in_use(&row) && in_use() >= STATES_MAX {
                 return Err(CommandError::Full);
             }
-            let is_taken = |step: &StepAttempt| {
+            let is_displaced = |step: &StepAttempt| {
                 let is_own = matches!(change, StateChange::Release { step: by, .. } if by == step);
                 !is_own && row.lock.as_ref().and_then(|lock| lock.step) != Some(*step)
             };
-            if let Some(step) = holder.filter(is_taken) {
+            if let Some(step) = holder.filter(is_displaced) {
                 self.supersede_job(entry, &step.job);
             }
             row.changed = entry.index;

@@ -58,7 +58,7 @@ pub(super) struct JobRunner {
     recorded: Vec<RunId>,
     /// Whether the renewal in flight requests jobs, and whether an earlier one returned the complete list.
     is_asked: bool,
-    is_told_all: bool,
+    knows_all: bool,
     /// The first session of this process.
     first_session: Option<SessionId>,
     /// When the last successful renewal was sent.
@@ -133,7 +133,7 @@ impl JobRunner {
     /// The offer for the next renewal, and the log index from which it requests changes.
     pub(super) fn ask(&mut self, known: u64) -> (Option<Offer>, u64) {
         self.is_asked = self.offer.is_some();
-        (self.offer.clone(), if self.is_asked && !self.is_told_all { 0 } else { known })
+        (self.offer.clone(), if self.is_asked && !self.knows_all { 0 } else { known })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -163,8 +163,8 @@ impl JobRunner {
         if !self.is_asked {
             return;
         }
-        self.is_told_all |= update.is_whole;
-        self.renewed = Some(asked).filter(|_| self.is_told_all);
+        self.knows_all |= update.is_whole;
+        self.renewed = Some(asked).filter(|_| self.knows_all);
         self.is_dirty |= update.is_whole || !update.changed.is_empty() || !update.gone.is_empty() || self.has_new();
         if update.is_whole {
             self.open.clear();

@@ -480,7 +480,7 @@ fn a_node_process_that_comes_back_finds_its_run_again() {
 }
 
 #[test]
-fn a_run_that_is_lost_with_its_host_is_told_or_made_again_elsewhere() {
+fn a_run_that_is_lost_with_its_host_is_reported_or_made_again_elsewhere() {
     let lost = |on_node_loss| {
         let mut world = World::new(1, 3, spec("0 * * * * *", CronPolicy { on_node_loss, ..CronPolicy::default() }));
         world.runs_for = 5_000;
@@ -494,7 +494,7 @@ fn a_run_that_is_lost_with_its_host_is_told_or_made_again_elsewhere() {
     };
     let (status, launches, holder) = lost(OnNodeLoss::Fail);
     assert_eq!((status, launches), (RunStatus::Lost, 1));
-    assert!(holder.is_some(), "somebody else holds the lease");
+    assert!(holder.is_some(), "another node holds the lease");
     let (status, launches, _) = lost(OnNodeLoss::Rerun);
     assert_eq!((status, launches), (RunStatus::Success, 2));
 }
@@ -514,7 +514,7 @@ fn a_run_that_was_asked_for_is_made_and_leaves_the_slots_alone() {
 }
 
 #[test]
-fn a_suspended_spec_is_not_run_and_its_slots_are_told() {
+fn a_suspended_spec_is_not_run_and_its_slots_are_reported() {
     let policy = CronPolicy { suspend: true, ..CronPolicy::default() };
     let mut world = World::new(1, 1, spec("0 * * * * *", policy));
     world.run_for(Duration::from_secs(1_500));
@@ -755,7 +755,7 @@ fn a_claim_that_shows_in_the_ledger_before_it_is_answered_is_carried_out_once() 
 
 /// The lease moves away and back while a claim is in flight. The claimed run still belongs to this process.
 #[test]
-fn a_claim_whose_lease_is_told_to_be_gone_before_it_is_answered_is_carried_out_once() {
+fn a_claim_whose_lease_is_lost_before_the_response_is_carried_out_once() {
     for answer in [Answer::Applied { index: 6, reply: Reply::Granted(Fence(6)) }, Answer::Unknown] {
         let (me, specs) = (NodeKey([1; 32]), One(Some(spec("* * * * * *", CronPolicy::default()))));
         let mut rng = ChaCha8Rng::seed_from_u64(1);

@@ -69,7 +69,7 @@ pub(in crate::raft) fn recover_in(
 ) -> Result<u64, StoreError> {
     let contents = rows::read(database, path)?;
     let is_rolled_back = contents.log.is_rolled_back;
-    let mut whole = Whole::of(contents).unwrap_or_else(|| Whole::anew(now));
+    let mut whole = Whole::of(contents).unwrap_or_else(|| Whole::empty(now));
     let last = whole.raised();
     // Either way, the state machine learns the new index, which it needs to serve queries for later changes.
     if is_rolled_back {
@@ -92,7 +92,7 @@ pub(in crate::raft) fn recover_in(
 /// with which Raft accepts it as if a leader had sent it. Decisions after the rolled-back state are lost, so slots up
 /// to `now` are skipped.
 pub(in crate::raft) fn alone(log: &Log, machines: &MachineStore, own: NodeKey, now: Wall) -> (Vote, Snapshot) {
-    let mut whole = Whole::running(log, machines).unwrap_or_else(|| Whole::anew(now));
+    let mut whole = Whole::running(log, machines).unwrap_or_else(|| Whole::empty(now));
     let last = whole.raised();
     whole.machine.pass_over(last.index, now);
     let leader = LeaderIdOf::<TypeConfig> { term: *last.leader_id, voted_for: NOBODY };
@@ -166,7 +166,7 @@ impl Whole {
     }
 
     /// An empty state. Term and index come from the clock, which exceeds any value reached by counting.
-    fn anew(now: Wall) -> Self {
+    fn empty(now: Wall) -> Self {
         let beyond = now.0 / 1_000;
         Self {
             machine: Machine::beginning_after(Slot::at(now)),

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_was_synced_is_there_or_its_damage_is_told() {
+    fn a_vote_that_was_synced_is_there_or_its_damage_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let (own, copy) = (dir.path().join("own.redb"), dir.path().join("copy.redb"));
         let mut store = Store::open(&own).unwrap();

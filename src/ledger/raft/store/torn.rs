@@ -213,7 +213,7 @@ fn a_cut_at_any_operation_loses_nothing_that_was_confirmed() {
 
 /// Cuts the power under the queue and the writer: every write acknowledged to Raft must survive.
 #[tokio::test(start_paused = true)]
-async fn what_raft_was_told_of_is_there_after_a_cut() {
+async fn acknowledged_writes_survive_a_power_cut() {
     let mut told_in_all = 0;
     for cut in 1..=150 {
         let disk = Disk::new(cut);

@@ -266,7 +266,7 @@ async fn a_voter_that_was_replaced_while_it_was_away_tells_nothing_old() {
 
         cluster.start(replaced).await;
         cluster.pass(5 * SECOND).await;
-        assert_eq!(cluster.status(replaced).leader, None, "nobody tells it who leads");
+        assert_eq!(cluster.status(replaced).leader, None, "it learns of no leader");
         let back = cluster.ledger(replaced);
         let Answer::History(Some(account)) = back.ask(Question::History { cron_job: cron_job(0) }).await else {
             panic!("no history");
@@ -287,7 +287,7 @@ async fn a_voter_that_was_replaced_while_it_was_away_tells_nothing_old() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_no_member_any_more_hands_over() {
+async fn a_removed_leader_hands_over() {
     seeded(12, async {
         let mut cluster = TestCluster::new(4, 12).await;
         let old = cluster.until_voters(3).await;

@@ -31,7 +31,7 @@ async fn recovered(cluster: &mut TestCluster) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_survivor_goes_on_alone_with_all_that_it_knew() {
+async fn a_survivor_continues_alone_with_all_that_it_knew() {
     seeded(11, async {
         let (mut cluster, before) = three(11).await;
         cluster.crash(1).await;

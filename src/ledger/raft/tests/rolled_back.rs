@@ -130,7 +130,7 @@ async fn claims_in_vain(cluster: &mut TestCluster, session: SessionId) {
 }
 
 /// Rolls these hosts back. Afterwards fences are greater than before, and no old slot can be claimed.
-async fn goes_on_after(nodes: usize, restored: &[usize], seed: u64) {
+async fn continues_after(nodes: usize, restored: &[usize], seed: u64) {
     seeded(seed, async {
         let (mut cluster, session) = claiming(nodes, seed).await;
         let copies: Vec<_> = restored.iter().map(|number| (*number, cluster.copy_of(*number))).collect();
@@ -170,15 +170,15 @@ async fn goes_on_after(nodes: usize, restored: &[usize], seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_goes_on_from_its_copy_without_repeating_a_slot() {
-    goes_on_after(1, &[0], 23).await;
-    goes_on_after(2, &[0], 24).await;
+async fn the_only_voter_continues_from_its_copy_without_repeating_a_slot() {
+    continues_after(1, &[0], 23).await;
+    continues_after(2, &[0], 24).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_is_restored_as_a_whole_goes_on_by_itself() {
-    goes_on_after(3, &[0, 1, 2], 25).await;
-    goes_on_after(3, &[1, 2], 26).await;
+async fn a_cluster_that_is_restored_as_a_whole_continues_by_itself() {
+    continues_after(3, &[0, 1, 2], 25).await;
+    continues_after(3, &[1, 2], 26).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -238,7 +238,7 @@ impl ClusterState {
         self.deploying_workflows().filter_map(|(_, deployer)| Some(&deployer?.token_id)).collect()
     }
 
-    /// The rights that whoever feeds the steps of this workflow would gain: its own, and those of the workflows that
+    /// The rights that a user who feeds the steps of this workflow would gain: its own, and those of the workflows that
     /// include it.
     pub(crate) fn deployers_behind(&self, name: &ServiceName, through: Option<&Object>) -> Vec<Affected> {
         let including = self.workflows_including(name);

@@ -15,16 +15,12 @@ use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
-use super::runs::back_up_now;
-use super::runs::record_backup;
+use super::runs::{back_up_now, record_backup};
 use crate::ClusterState;
 use crate::compat::Feature;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::secrets::Readability;
-use crate::secrets::change_secret;
-use crate::secrets::delete_secret;
-use crate::secrets::put_secret;
+use crate::secrets::{Readability, change_secret, delete_secret, put_secret};
 
 /// The maximum number of targets. Every node stores their keys.
 const TARGETS_MAX: usize = 16;

@@ -166,7 +166,7 @@ pub(crate) fn release_revisions(cluster: &ClusterState, which: &Release, dry_run
         }
     }
     for (key, revisions) in by_service {
-        out.edit_document(&key, Edit::Release((&revisions).to_vec()));
+        out.edit_document(&key, Edit::Release(revisions));
     }
     let freed = references.iter().filter(|(_, referred)| referred.references.is_subset(&released));
     Ok(Response::Released { blobs: freed.map(|(hash, _)| *hash).collect(), references: released })

@@ -113,7 +113,7 @@ impl ClusterState {
         self.needs_among(None)
     }
 
-    /// Like [`Engine::needs`], but only for the blobs of `scope`, which has to include those of waiting attempts.
+    /// Like [`Self::needs`], but only for the blobs of `scope`, which has to include those of waiting attempts.
     fn needs_among(&self, scope: Option<&BTreeSet<BlobHash>>) -> BTreeMap<BlobHash, Need> {
         let need = |(hash, uses): (&BlobHash, &Uses)| {
             let (parts, holders) = (uses.parts().to_vec(), uses.authors().copied().collect());

@@ -28,8 +28,7 @@ use crate::certificates::CertificateTable;
 use crate::cluster::Availability;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::secrets::Readability;
-use crate::secrets::put_secret;
+use crate::secrets::{Readability, put_secret};
 
 /// How many orders are open at once, apart from those in backoff, and how many tasks run. Each task sends a few
 /// requests a second, and Let's Encrypt accepts hundreds.

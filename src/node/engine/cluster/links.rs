@@ -75,9 +75,9 @@ impl LinkWatch {
             return;
         }
         record.broken_at = now;
-        let goes_on = std::mem::replace(&mut record.boot, boot) == boot;
+        let continues = std::mem::replace(&mut record.boot, boot) == boot;
         record.short_lived = match now.since(connected_at) < SHORT_LIVED {
-            true if goes_on => record.short_lived + 1,
+            true if continues => record.short_lived + 1,
             true => 1,
             false => 0,
         };

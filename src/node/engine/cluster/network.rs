@@ -133,7 +133,7 @@ impl Engine {
                 if self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from) {
                     // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });
-                } else if self.rounds.goes_on(self.cluster.now.mono, self.cluster.me, from) {
+                } else if self.rounds.continues(self.cluster.now.mono, self.cluster.me, from) {
                     answer(
                         from,
                         sync::compare_roots(&self.cluster.catalog, &self.cluster.roster, (&catalog, &roster)),
@@ -169,7 +169,7 @@ impl Engine {
             Message::Repair { documents, records, more } => self.receive_repair(from, &documents, &records, more, out),
             Message::Forgotten(tombstones) => self.receive_forgotten(from, tombstones, out),
             Message::Try { id, revision, first_lines } => {
-                self.components.dry_runs.receive_try(&self.cluster, from, id, &revision, &first_lines, out)
+                self.components.dry_runs.receive_try(&self.cluster, from, id, &revision, &first_lines, out);
             }
             Message::Tried { id, error } => self.components.dry_runs.receive_tried(&self.cluster, from, id, error),
         }

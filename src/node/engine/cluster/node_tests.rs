@@ -117,7 +117,7 @@ fn a_deploy_that_names_a_node_without_what_is_asked_is_refused() {
 }
 
 #[test]
-fn what_no_node_can_take_is_told_with_the_constraints_that_fail() {
+fn an_unplaceable_instance_is_reported_with_its_failing_constraints() {
     let (mut a, _) = two_nodes();
     a.request(label("n1", &[("zone", "a")], &[])).unwrap();
     a.deploy("{name: web, tag: v1, replicas: 2, constraints: {labels: {zone: a}, memoryMinMB: 9000}}").unwrap();

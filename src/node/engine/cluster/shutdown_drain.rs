@@ -50,6 +50,9 @@ mod tests {
         node.deploy("{name: web, tag: v1}").unwrap();
         node.obey();
         node.request(Request::DrainForShutdown).unwrap();
-        assert!(node.take(|effect| matches!(effect, Effect::Signal { .. }).then_some(())).is_empty(), "it goes on");
+        assert!(
+            node.take(|effect| matches!(effect, Effect::Signal { .. }).then_some(())).is_empty(),
+            "it keeps running"
+        );
     }
 }

@@ -83,7 +83,7 @@ impl Instances {
             |(index, one)| {
                 let instance = InstanceId { service: name.clone(), index: *index };
                 let leaving = self.leaving.get(&(instance.clone(), one.run()));
-                let is_draining = !one.is_ready() || leaving.is_some_and(|leaving| leaving.is_told_no_more);
+                let is_draining = !one.is_ready() || leaving.is_some_and(|leaving| leaving.is_unreported);
                 let (launch_hash, ports) = (one.target().launch_hash, one.ports().to_vec());
                 Some(LocalRun { instance, run: one.run()?, launch_hash, ports, address: one.address(), is_draining })
             },

@@ -292,21 +292,21 @@ impl Start<'_> {
     }
 
     /// The plan for checking whether the program could be started. It uses separate directories, because an instance
-    /// may be using the real ones. `stand_in` substitutes for a binary that has not been uploaded yet.
-    pub(crate) fn check(&self, config: &EngineConfig, stand_in: Option<String>) -> LaunchPlan {
+    /// may be using the real ones. `placeholder` substitutes for a binary that has not been uploaded yet.
+    pub(crate) fn check(&self, config: &EngineConfig, placeholder: Option<String>) -> LaunchPlan {
         let mut plan = self.plan(config);
-        if stand_in.is_some() && plan.root.is_some() {
+        if placeholder.is_some() && plan.root.is_some() {
             plan = without_image(plan);
         }
         let layout = Layout::new(&config.data_dir);
         let folder = format!("{CHECK_PREFIX}{}", self.name);
         let work_dir = layout.instances().join(&folder);
         LaunchPlan {
-            release: plan.release.filter(|_| stand_in.is_none()),
-            binary: if stand_in.is_some() { work_dir.join("program") } else { plan.binary },
+            release: plan.release.filter(|_| placeholder.is_none()),
+            binary: if placeholder.is_some() { work_dir.join("program") } else { plan.binary },
             log_dir: layout.scratch().join(&folder),
             work_dir,
-            check: Some(Check { stand_in, refresh: None, probe: None }),
+            check: Some(Check { placeholder, refresh: None, probe: None }),
             ..plan
         }
     }
@@ -329,7 +329,7 @@ impl Start<'_> {
             sockets: Vec::new(),
             notify: None,
             network: None,
-            check: Some(Check { stand_in: None, refresh: Some(refresh), probe: None }),
+            check: Some(Check { placeholder: None, refresh: Some(refresh), probe: None }),
             ..plan
         }
     }
@@ -443,7 +443,7 @@ pub(crate) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, port
         notify: None,
         terminal: None,
         network: None,
-        check: Some(Check { stand_in: None, refresh: None, probe: Some(probe) }),
+        check: Some(Check { placeholder: None, refresh: None, probe: Some(probe) }),
         ports,
         ..plan
     };

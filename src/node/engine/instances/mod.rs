@@ -48,7 +48,7 @@ use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 struct Leaving {
     until: Mono,
     /// The successor is ready, so this instance is no longer advertised to clients.
-    is_told_no_more: bool,
+    is_unreported: bool,
 }
 
 /// How long an instance with ports keeps running after its successor is ready: the DNS TTL plus the time for an update
@@ -357,8 +357,8 @@ impl Instances {
             let here = self.here.entry(service).or_default();
             let known = here.get(&index);
             // The exit was reported before the node restarted; only the acknowledgement to the keeper is missing.
-            let is_told = reported.is_some_and(|report| is_exit_counted(report, &kept));
-            if known.is_none() && is_told {
+            let is_reported = reported.is_some_and(|report| is_exit_counted(report, &kept));
+            if known.is_none() && is_reported {
                 out.act_when_durable(Effect::Acknowledge { run });
                 continue;
             }
@@ -376,7 +376,7 @@ impl Instances {
                     }
                     None => drain::retire_found(&mut self.outgoing, &kept, drain_times, now.mono, out),
                     // The node stopped after the next start but before it reported this exit.
-                    Some(ended) if reported.is_some() && !is_told => {
+                    Some(ended) if reported.is_some() && !is_reported => {
                         one.missed(ended, kept.plan.launch_hash);
                     }
                     Some(_) => {}
@@ -501,7 +501,7 @@ impl Instances {
                 _ => None,
             };
             if let (Some(asked), Some(choice)) = (&asked, &choice)
-                && start_first::goes_on(asked, one, &choice.desired)
+                && start_first::continues(asked, one, &choice.desired)
                 && !outgoing.contains_key(&index)
             {
                 let successor = one.successor(choice.desired.target);
@@ -518,7 +518,7 @@ impl Instances {
                 }
                 Some(choice) => Some(choice.desired),
                 None if !one.is_idle()
-                    && self.goes_on(&id, one, around.lingering.contains(&index), around.now.mono) =>
+                    && self.continues(&id, one, around.lingering.contains(&index), around.now.mono) =>
                 {
                     Some(as_it_is(one))
                 }
@@ -574,17 +574,17 @@ impl Instances {
 
     /// Whether an instance that is being replaced keeps running: while it is needed, and briefly longer if clients know
     /// its ports.
-    fn goes_on(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
+    fn continues(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
         let key = (id.clone(), one.run());
         if is_needed && !one.ports().is_empty() {
-            let leaving = Leaving { until: now + KNOWN_FOR, is_told_no_more: false };
+            let leaving = Leaving { until: now + KNOWN_FOR, is_unreported: false };
             self.leaving.insert(key.clone(), leaving);
         }
         let leaving = self.leaving.get_mut(&key).filter(|leaving| leaving.until > now);
         is_needed
             || leaving.is_some_and(|leaving| {
                 // The grace period starts when the instance is no longer needed.
-                if !std::mem::replace(&mut leaving.is_told_no_more, true) {
+                if !std::mem::replace(&mut leaving.is_unreported, true) {
                     leaving.until = now + KNOWN_FOR;
                 }
                 true
@@ -610,8 +610,8 @@ impl Instances {
             let successor = here.get(index);
             let is_needed = successor.is_some_and(|successor| !successor.is_ready());
             let id = InstanceId { service: name.clone(), index: *index };
-            let goes_on = successor.is_some() && self.goes_on(&id, one, is_needed, around.now.mono);
-            let desired = goes_on.then(|| as_it_is(one));
+            let continues = successor.is_some() && self.continues(&id, one, is_needed, around.now.mono);
+            let desired = continues.then(|| as_it_is(one));
             match around.drain.settle(&id, one, around.now, desired.as_ref(), rng) {
                 Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
                 Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
@@ -801,9 +801,9 @@ impl Instances {
             let run = one.run().filter(|_| one.is_running());
             let error = run.and_then(|run| self.refreshes.error(&run));
             let id = InstanceId { service: name.clone(), index: *index };
-            let is_told = !self.leaving.get(&(id, one.run())).is_some_and(|leaving| leaving.is_told_no_more);
+            let is_reported = !self.leaving.get(&(id, one.run())).is_some_and(|leaving| leaving.is_unreported);
             InstanceReport {
-                ready: report.ready && is_told,
+                ready: report.ready && is_reported,
                 pending: self.successors.pending(name, *index),
                 retiring: outgoing(index).and_then(Supervisor::stopping),
                 given: run.and_then(|run| self.refreshes.of(&run)),
@@ -824,7 +824,7 @@ impl Instances {
     /// When a service's instances next need attention without any input.
     pub(crate) fn next_deadline(&self, name: &ServiceName) -> Option<Mono> {
         let here = || self.all_of(name).map(|(_, one)| one);
-        let leaving = self.leaving.iter().filter(|((id, _), leaving)| id.service == *name && leaving.is_told_no_more);
+        let leaving = self.leaving.iter().filter(|((id, _), leaving)| id.service == *name && leaving.is_unreported);
         let leaving = leaving.map(|(_, leaving)| leaving.until);
         let refreshes = here().filter_map(|one| self.refreshes.next_deadline(&one.run()?));
         here()
@@ -952,8 +952,8 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Settle
 
 /// The instances that lost nodes last reported as running, for a service whose instances fail over.
 fn lost<'a>(service: &Service, around: &SettleContext<'a>) -> BTreeMap<u32, &'a InstanceReport> {
-    let is_taken_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
-    let reports = around.known.reports(&service.name).filter(|(node, _)| is_taken_over && (around.is_gone)(node));
+    let is_handed_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
+    let reports = around.known.reports(&service.name).filter(|(node, _)| is_handed_over && (around.is_gone)(node));
     let running = reports.flat_map(|(_, report)| &report.instances).filter(|one| one.state() == State::Running);
     running.map(|one| (one.index, one)).collect()
 }

@@ -19,7 +19,7 @@ use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service};
 
 /// Whether an instance should keep running until its replacement is ready.
-pub(super) fn goes_on(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
+pub(super) fn continues(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
     let is_replaced = desired.may_replace && desired.target.launch_hash != one.target().launch_hash;
     asked.starts_first && is_replaced && one.is_ready()
 }

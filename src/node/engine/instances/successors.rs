@@ -101,10 +101,10 @@ impl Successors {
         }
     }
 
-    /// Keeps only the successors of the indices that `goes_on` accepts.
-    pub(crate) fn retain(&mut self, service: &ServiceName, goes_on: impl Fn(&u32) -> bool) {
+    /// Keeps only the successors of the indices that `continues` accepts.
+    pub(crate) fn retain(&mut self, service: &ServiceName, continues: impl Fn(&u32) -> bool) {
         if let Some(of_service) = self.all.get_mut(service) {
-            of_service.retain(|index, _| goes_on(index));
+            of_service.retain(|index, _| continues(index));
             if of_service.is_empty() {
                 self.all.remove(service);
             }

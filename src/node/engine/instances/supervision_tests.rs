@@ -111,7 +111,7 @@ fn what_has_finished_is_started_by_its_user_alone() {
 }
 
 #[test]
-fn a_rollout_goes_on_over_what_has_finished_well_and_stops_at_what_has_failed() {
+fn a_rollout_passes_finished_instances_and_stops_at_failed_ones() {
     let mut node = Node::founder();
     node.deploy("{name: job, tag: v1, restart: never, replicas: 3}").unwrap();
     node.obey();
@@ -142,7 +142,7 @@ fn what_has_finished_stays_where_it_was() {
     a.request(Request::DrainNode { node: NodeName::new("n2").unwrap() }).unwrap();
     exchange(&mut a, &mut b);
     a.wait(Duration::from_secs(120));
-    assert!(a.obey().is_empty() && b.obey().is_empty(), "elsewhere it would run anew");
+    assert!(a.obey().is_empty() && b.obey().is_empty(), "elsewhere it would run again");
     let view = b.engine.view();
     assert_eq!(
         view.nodes[1].drain.as_ref().map(crate::view::DrainView::word),
@@ -197,7 +197,7 @@ fn a_launch_in_progress_is_adopted_and_not_repeated() {
 }
 
 #[test]
-fn an_exit_that_was_told_is_not_counted_again() {
+fn an_exit_that_was_reported_is_not_counted_again() {
     let mut node = Node::founder();
     node.deploy("{name: web, tag: v1}").unwrap();
     let plan = node.obey().remove(0);

@@ -17,8 +17,7 @@ use crate::input::SealedSecret;
 use crate::notifications::Notifications;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::secrets::delete_secret;
-use crate::secrets::put_secret;
+use crate::secrets::{delete_secret, put_secret};
 
 /// The maximum number of targets. The sender's record has a queue for each.
 pub(super) const TARGETS_MAX: usize = 16;

@@ -296,7 +296,7 @@ impl Engine {
                 self.dirty.services.extend(self.cluster.pre_deploys.answered(self.cluster.now.mono, id, &answer));
             }
             LedgerEvent::Answered { id: JOBS_QUESTION, answer } => {
-                self.components.leftovers.jobs_answered(&self.cluster, &answer, out)
+                self.components.leftovers.jobs_answered(&self.cluster, &answer, out);
             }
             LedgerEvent::Answered { id, answer } => {
                 self.cluster.runs.firing.heard(self.cluster.now, &answer);

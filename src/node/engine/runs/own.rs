@@ -43,7 +43,7 @@ struct Known {
 impl Own {
     /// Records a new attempt of a run.
     pub(super) fn begun(&mut self, cron: ServiceName, attempt: RunId, run: &Run) {
-        self.take(attempt, Known { cron, own: OwnRun { run: run.clone(), is_told: true } });
+        self.take(attempt, Known { cron, own: OwnRun { run: run.clone(), is_reported: true } });
     }
 
     /// Records an attempt that the keeper holds. Skips it if its run cannot be identified.
@@ -51,7 +51,7 @@ impl Own {
         let attempt = kept.plan.run;
         let is_known = self.open.contains_key(&attempt) || self.ended.iter().any(|(known, _)| *known == attempt);
         if let Some(run) = run_of(me, &kept.plan, kept.started_at).filter(|_| !is_known) {
-            let own = OwnRun { run, is_told: false };
+            let own = OwnRun { run, is_reported: false };
             self.take(attempt, Known { cron: kept.plan.instance.service.clone(), own });
         }
     }
@@ -128,26 +128,26 @@ impl Own {
 
 /// Merges a local run with the ledger's last report on it, if it was open there.
 fn shown(own: &OwnRun, told: Option<&Run>) -> OwnRun {
-    let OwnRun { mut run, mut is_told } = own.clone();
+    let OwnRun { mut run, mut is_reported } = own.clone();
     match told {
         // The next attempt was granted but has not started.
-        Some(told) if told.fence > run.fence => return OwnRun { run: told.clone(), is_told: true },
+        Some(told) if told.fence > run.fence => return OwnRun { run: told.clone(), is_reported: true },
         Some(told) => {
             run.is_replaced = told.is_replaced;
             (run.trigger, run.revision) = (told.trigger, told.revision);
             (run.attempts_max, run.reruns) = (told.attempts_max, told.reruns);
-            is_told = true;
+            is_reported = true;
         }
         // Any later attempt ran on another node.
         None => run.end = run.end.or(run.last_failure.take()),
     }
-    OwnRun { run, is_told }
+    OwnRun { run, is_reported }
 }
 
 /// A run that was assigned to this node but has no local attempt yet.
 fn not_begun(run: &Run, runner: &Runner) -> OwnRun {
     let end = runner.end_of_attempt(&attempt_of(run.id, run.fence)).cloned();
-    OwnRun { run: Run { end, ..run.clone() }, is_told: true }
+    OwnRun { run: Run { end, ..run.clone() }, is_reported: true }
 }
 
 const ATTEMPT: &str = "NARUN_JOB_ATTEMPT";

@@ -143,7 +143,7 @@ fn a_process_that_comes_back_finds_its_runs_at_the_keeper() {
 }
 
 #[test]
-fn a_ledger_that_is_silent_is_told_once_there_is_something_to_fire() {
+fn a_ledger_that_is_silent_is_reported_once_there_is_something_to_fire() {
     let mut solo = SoloCluster::new(Node::founder());
     solo.is_dark = true;
     solo.wait(Duration::from_secs(20));
@@ -306,7 +306,7 @@ fn in_1971() -> SoloCluster {
 }
 
 #[test]
-fn while_slots_have_run_already_that_is_told_and_runs_can_be_asked_for() {
+fn while_slots_have_run_already_that_is_reported_and_runs_can_be_asked_for() {
     let mut solo = in_1971();
     live(&mut solo, 40);
     solo.node.now.wall = Wall(solo.node.now.wall.0 - 30_000);
@@ -421,7 +421,7 @@ fn own_runs(solo: &mut SoloCluster) -> Vec<OwnRun> {
 }
 
 #[test]
-fn a_node_tells_of_its_own_runs_where_the_ledger_is_silent() {
+fn a_node_lists_its_own_runs_while_the_ledger_is_silent() {
     let mut solo = SoloCluster::with(&EACH_SECOND.replace("replicas", "jobMaxRetries: 1, replicas"));
     solo.wait(Duration::from_secs(2));
     let first = solo.launched[0].clone();
@@ -431,7 +431,7 @@ fn a_node_tells_of_its_own_runs_where_the_ledger_is_silent() {
     assert_ne!(second.run, first.run);
     solo.is_dark = true;
     let runs = own_runs(&mut solo);
-    assert_eq!(runs.iter().map(|own| (own.run.is_started, own.is_told)).collect::<Vec<_>>(), [(true, true); 2]);
+    assert_eq!(runs.iter().map(|own| (own.run.is_started, own.is_reported)).collect::<Vec<_>>(), [(true, true); 2]);
     assert_eq!(runs[1].run.end.as_ref().map(|end| end.status), Some(RunStatus::Success), "the ledger has it, too");
     assert_eq!((runs[0].run.end.as_ref(), runs[0].run.node), (None, Some(solo.node.engine.cluster.me)));
     // The attempt fails while the ledger cannot grant another.
@@ -450,7 +450,7 @@ fn a_node_tells_of_its_own_runs_where_the_ledger_is_silent() {
 }
 
 #[test]
-fn of_what_an_earlier_process_began_the_keeper_s_word_is_told() {
+fn restarted_node_reports_keeper_results() {
     let mut solo = SoloCluster::with(EACH_SECOND);
     solo.wait(Duration::from_secs(2));
     let plan = solo.launched[0].clone();
@@ -470,7 +470,7 @@ fn of_what_an_earlier_process_began_the_keeper_s_word_is_told() {
     solo.node = Node::start_with(1, None, solo.node.stored.clone(), mono, vec![kept]);
     solo.wait(Duration::from_secs(1));
     let told = own_runs(&mut solo);
-    assert_eq!(told.iter().map(|own| (own.run.id, own.is_told)).collect::<Vec<_>>(), [(run.id, false)]);
+    assert_eq!(told.iter().map(|own| (own.run.id, own.is_reported)).collect::<Vec<_>>(), [(run.id, false)]);
     let own = &told[0].run;
     assert_eq!((own.scheduled, own.fence, own.attempt), (run.scheduled, run.fence, 1));
     assert_eq!((own.started, own.end.as_ref()), (Some(started_at), None));

@@ -50,7 +50,7 @@ fn a_scaled_count_is_kept_until_a_deploy_specifies_another() {
 }
 
 #[test]
-fn a_creation_is_refused_while_the_name_is_taken() {
+fn a_creation_is_refused_while_the_name_is_in_use() {
     let mut node = Node::founder();
     deploy(&mut node, "tag: v1", true).unwrap();
     for fields in ["tag: v1", "tag: v2, cronSchedule: '@daily'"] {

@@ -203,7 +203,7 @@ fn check_here(
 ) -> Option<RunId> {
     let program = program_for(rev, &cluster.config).filter(|_| cluster.instances.is_known())?;
     let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
-    let stand_in = match program {
+    let placeholder = match program {
         Program::Image(image) if !image.executables().all(|(blob, _)| cluster.copies.is_executable(&blob.hash)) => {
             Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
         }
@@ -213,7 +213,7 @@ fn check_here(
     let id = InstanceId { service: rev.spec.name.clone(), index: 0 };
     let name = RunId(out.rng.random());
     let start = Start { rev, program, id: &id, name, run: None, lease: None, secrets: Vec::new() };
-    out.act(Effect::Check(Box::new(start.check(&cluster.config, stand_in))));
+    out.act(Effect::Check(Box::new(start.check(&cluster.config, placeholder))));
     Some(name)
 }
 
@@ -319,8 +319,8 @@ mod tests {
             _ => None,
         });
         let [plan] = &plans[..] else { panic!("{plans:?}") };
-        let stand_in = plan.check.as_ref().and_then(|check| check.stand_in.as_deref());
-        assert_eq!(stand_in, Some("#!/opt/python"), "its binary was not uploaded yet");
+        let placeholder = plan.check.as_ref().and_then(|check| check.placeholder.as_deref());
+        assert_eq!(placeholder, Some("#!/opt/python"), "its binary was not uploaded yet");
         assert_eq!(obstacles(&mut a, 900), None, "the answer waits for that node's");
         let error = Some("no such file".to_owned());
         b.input(Input::Process(ProcessEvent::Checked { run: plan.run, error }));

@@ -395,7 +395,7 @@ mod tests {
         ] {
             assert_eq!(unmet(asked), [told]);
         }
-        assert_eq!(unmet("{labels: {zone: b, disk: x}, coresMin: 64}").len(), 3, "every one of them is told");
+        assert_eq!(unmet("{labels: {zone: b, disk: x}, coresMin: 64}").len(), 3, "all of them are reported");
     }
 
     #[test]

@@ -21,11 +21,12 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::revision::Revision;
 use narun_ledger_core::question::{Answer, Question};
 
+use crate::ClusterState;
 use crate::components::Component;
 use crate::effect::{Effect, Table};
 use crate::input::Data;
 use crate::out::Out;
-use crate::{ClusterState, Proxies};
+use crate::traffic::proxy::Proxies;
 
 /// How long data outlives its service: long enough to notice an accidental deletion and restore the service.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);

@@ -30,8 +30,7 @@ use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::out::{Out, encode};
 use crate::requests::Answer;
-use crate::secrets::Readability;
-use crate::secrets::put_secret;
+use crate::secrets::{Readability, put_secret};
 use crate::{ClusterState, EngineConfig};
 
 pub(crate) use table::SECRET_AREA;

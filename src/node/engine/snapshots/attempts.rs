@@ -25,11 +25,9 @@ use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::{Attempt, Cause, Content, Order, Snapshot, SnapshotId, State};
 use narun_spec::backup::{Backup, Consistency, Targets};
 
-use super::holding::Copied;
-use super::holding::await_holders;
+use super::holding::{Copied, await_holders};
 use super::task::{Event, FailedUpload, Part, Step, Task};
-use super::write_snapshot;
-use super::{Snapshots, Source};
+use super::{Snapshots, Source, write_snapshot};
 use crate::ClusterState;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
@@ -295,7 +293,7 @@ impl Snapshots {
             (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => fail(cluster, &mut run, &error, out),
             (Event::Read(..), Stage::FirstPass) => pause(cluster, &mut run, out),
             (Event::Read(..), Stage::LastPass) if run.consistency == Consistency::Stop => {
-                resume(cluster, &mut run, out)
+                resume(cluster, &mut run, out);
             }
             (Event::Read(..), Stage::LastPass) => {
                 run.enter(Stage::Thawing);

@@ -14,9 +14,8 @@ use narun_crdt::snapshot::{Cause, Order, Snapshot, SnapshotId};
 use narun_spec::backup::{Consistency, Targets};
 use narun_spec::{RunMode, ServiceSpec};
 
-use super::Stage;
 use super::tidy::release_snapshot;
-use super::write_snapshot;
+use super::{Stage, write_snapshot};
 use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;

@@ -136,7 +136,7 @@ pub(super) fn release_snapshot(cluster: &ClusterState, key: &DocKey, out: &mut O
     let has_buckets = cluster.snapshots.documents.get(key).is_some_and(|it| !it.snapshot.buckets.is_empty());
     match cluster.catalog.get(key).and_then(|entry| entry.content().current).filter(|_| has_buckets) {
         Some(revision) => {
-            out.edit_document(key, Edit::Release((&[revision]).to_vec()));
+            out.edit_document(key, Edit::Release(vec![revision]));
         }
         None => out.delete_document(key),
     }

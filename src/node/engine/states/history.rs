@@ -131,7 +131,7 @@ pub(super) fn learn_of_state(cluster: &ClusterState, name: &ServiceName, row: &S
         None => {
             // A deleted document keeps its revisions, which the next write would otherwise bring back.
             let deleted = cluster.revisions_of_state(&key, |record| record.version.number <= row.number);
-            out.edit_document(&key, Edit::Release((&Vec::from_iter(deleted)).to_vec()));
+            out.edit_document(&key, Edit::Release(Vec::from_iter(deleted)));
             out.delete_document(&key);
         }
     }
@@ -178,7 +178,7 @@ fn release_versions(cluster: &ClusterState, name: &ServiceName, blobs: &BTreeSet
     let key = DocKey::state(name);
     let revisions = cluster.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
     if !revisions.is_empty() {
-        out.edit_document(&key, Edit::Release((&Vec::from_iter(revisions)).to_vec()));
+        out.edit_document(&key, Edit::Release(Vec::from_iter(revisions)));
     }
 }
 

@@ -18,8 +18,7 @@ use super::writes::respond_when_stored;
 use crate::ClusterState;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
-use crate::secrets::Readability;
-use crate::secrets::put_secret;
+use crate::secrets::{Readability, put_secret};
 
 pub(super) fn key_for_writing(cluster: &ClusterState, out: &mut Out) -> Result<StateResponse, Refusal> {
     cluster.check_carries_states()?;

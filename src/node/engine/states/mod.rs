@@ -27,10 +27,8 @@ use narun_ledger_core::machine::STATES_MAX;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::states::{StateChange, StateConflict, StateLock, StateRow, StepAttempt};
 
-use self::history::learn_of_state;
-use self::history::unstage;
-use self::keys::key_for_writing;
-use self::keys::put_state_key;
+use self::history::{learn_of_state, unstage};
+use self::keys::{key_for_writing, put_state_key};
 use crate::ClusterState;
 use crate::compat::Feature;
 use crate::components::Component;
@@ -308,7 +306,7 @@ impl StateRequests {
     pub(crate) fn record_decisions(&self, cluster: &ClusterState, id: u64, answer: &Answer, out: &mut Out) {
         match (self.asking.get(&id), answer) {
             (Some(_), Answer::States(rows)) => {
-                rows.iter().for_each(|(name, row)| learn_of_state(cluster, name, row, out))
+                rows.iter().for_each(|(name, row)| learn_of_state(cluster, name, row, out));
             }
             (Some(Asking::Change { name, .. }), Answer::Applied { reply: Reply::State(row, _), .. }) => {
                 learn_of_state(cluster, name, row, out);
@@ -351,7 +349,7 @@ impl StateRequests {
                     StateChange::Write { version: Some(version), .. } if is_final => Some(version.content.blob),
                     _ => None,
                 };
-                let outcome = self.state_changed_in_ledger(cluster, id, &name, change, discards, answer, out);
+                let outcome = self.state_changed_in_ledger(cluster, id, &name, (change, discards), answer, out);
                 staged.into_iter().for_each(|blob| unstage(cluster, &name, blob, out));
                 outcome
             }
@@ -366,8 +364,7 @@ impl StateRequests {
         cluster: &ClusterState,
         id: u64,
         name: &ServiceName,
-        change: StateChange,
-        discards: BTreeSet<BlobHash>,
+        (change, discards): (StateChange, BTreeSet<BlobHash>),
         answer: Answer,
         out: &mut Out,
     ) -> Result<Option<StateResponse>, Refusal> {

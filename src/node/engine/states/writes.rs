@@ -17,9 +17,7 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::state::{Standing, StateContent, Version};
 use narun_ledger_core::states::{StateChange, StateRow, StepAttempt};
 
-use super::history::discard_unsaved;
-use super::history::record_version;
-use super::history::unstage;
+use super::history::{discard_unsaved, record_version, unstage};
 use super::{Asking, StateResponse, Write, in_conflict, no_such_state, unavailable};
 use crate::ClusterState;
 use crate::effect::Response;

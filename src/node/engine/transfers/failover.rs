@@ -17,11 +17,9 @@ use narun_ledger_core::question::Answer;
 use narun_ledger_core::run::Fence;
 use narun_spec::backup::Consistency;
 
-use super::GenerationCall;
-use super::call_generation;
 use super::holds::excludes;
 use super::requests::new_transfer_id;
-use super::write_transfer;
+use super::{GenerationCall, call_generation, write_transfer};
 use crate::ClusterState;
 use crate::out::Out;
 use crate::services::Service;

@@ -176,7 +176,7 @@ impl Transfers {
                 out.reply(id, response);
             }
             GenerationCall::Issue(None, instance, transfer) => {
-                self.start_failover(cluster, &instance, *transfer, &answer, out)
+                self.start_failover(cluster, &instance, *transfer, &answer, out);
             }
             GenerationCall::Start(name, asked) => self.start_permit_answered(cluster, name, asked, &answer, out),
         }

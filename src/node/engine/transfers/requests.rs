@@ -13,10 +13,8 @@ use narun_ledger_core::generation::Purpose;
 use narun_ledger_core::question::Answer as LedgerAnswer;
 use narun_spec::{NamedPlace, Place, Placement, RunMode};
 
-use super::GenerationCall;
-use super::call_generation;
 use super::holds::{excludes, is_unique};
-use super::write_transfer;
+use super::{GenerationCall, call_generation, write_transfer};
 use crate::ClusterState;
 use crate::compat::Feature;
 use crate::effect::Response;

@@ -12,8 +12,7 @@ use narun_spec::backup::Consistency;
 use narun_spec::{Place, Placement};
 
 use super::holds::excludes;
-use super::write_transfer;
-use super::{Staged, StagedVolume, StagingTask};
+use super::{Staged, StagedVolume, StagingTask, write_transfer};
 use crate::ClusterState;
 use crate::effect::{Effect, VolumeChange};
 use crate::mutation::Mutation;
@@ -341,7 +340,7 @@ impl ClusterState {
         volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
     }
 
-    /// Whether a node is known to be down, or is no member.
+    /// Whether a node is known to be down, or is not a member.
     pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
         self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down
     }

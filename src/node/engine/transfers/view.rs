@@ -228,7 +228,7 @@ impl ClusterState {
         Some(Problem { subject: instance.to_string(), code: ProblemCode::TransferFailed, message, hint })
     }
 
-    /// Whether an instance waits for its volumes or its predecessor. [`Engine::volume_problems`] reports what is not
+    /// Whether an instance waits for its volumes or its predecessor. [`Self::volume_problems`] reports what is not
     /// routine.
     pub(crate) fn is_waiting_to_start(&self, one: &InstanceView) -> bool {
         let mut assignments = self.assignments.get(&one.service).into_iter().flatten();

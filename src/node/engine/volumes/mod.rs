@@ -291,8 +291,7 @@ mod tests {
 
     use super::*;
     use crate::effect::Response;
-    use crate::input::WhichVolumes;
-    use crate::input::{FilesEvent, Input, Request};
+    use crate::input::{FilesEvent, Input, Request, WhichVolumes};
     use crate::requests::Answer;
     use crate::tests::{BINARY, Node, exchange, two_nodes};
 
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_lives_until_somebody_deletes_it() {
+    fn a_volume_is_kept_until_a_user_deletes_it() {
         let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
         node.deploy(DB).unwrap();
         assert_eq!(obey(&mut node, &mut disk), 1);

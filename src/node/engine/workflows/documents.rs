@@ -8,8 +8,7 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::document::Content;
-use narun_crdt::document::{REVISIONS_MAX, RevisionId};
+use narun_crdt::document::{Content, REVISIONS_MAX, RevisionId};
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_ledger_core::runner::CronPlan;
 use narun_ledger_core::time::Slot;
@@ -61,7 +60,7 @@ impl Engine {
         let is_paused = is_paused.or_else(|| known.map(|known| known.is_paused)).unwrap_or_default();
         // An administrator gives a token's workflow all rights by deploying it again.
         let deploys = before.and_then(|before| before.outline.as_ref()).is_some_and(|outline| outline.deploys);
-        let is_taken_over = match (known.and_then(|known| known.deployer.as_ref()), &deployer) {
+        let is_handed_over = match (known.and_then(|known| known.deployer.as_ref()), &deployer) {
             (Some(_), None) => true,
             // Another token resumes suspended `deploy` steps in the same way, or gives them its own rights.
             (Some(old), Some(new)) => deploys && old != new && (self.cluster.is_revoked(old) || old.grant != new.grant),
@@ -69,7 +68,7 @@ impl Engine {
         };
         let is_same = known.is_some_and(|known| known.text == text && known.images == images);
         match known {
-            Some(known) if is_same && known.is_paused == is_paused && !is_taken_over => {
+            Some(known) if is_same && known.is_paused == is_paused && !is_handed_over => {
                 return Ok(Response::Revised { revision: known.number, changed: false });
             }
             None if self.cluster.workflows.len() >= WORKFLOWS_MAX => {

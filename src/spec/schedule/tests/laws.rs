@@ -149,7 +149,7 @@ proptest! {
 
     /// Texts made of valid characters, which reach more code than arbitrary text.
     #[test]
-    fn what_is_taken_always_has_later_slots(
+    fn an_accepted_schedule_always_has_later_slots(
         text in "[@*0-9,/#LWHh?A-Z-]{1,6}( [*0-9,/#LWH?A-Z()-]{1,4}){4,5}",
         (zone, time) in zone_and_time(),
     ) {

@@ -52,8 +52,8 @@ fn a_clock_that_jumps_to_and_fro_fires_no_slot_twice() {
 }
 
 #[test]
-fn clocks_that_were_ahead_together_and_are_set_right_are_told_of_until_they_have_caught_up() {
-    let name = "clocks_that_were_ahead_together_and_are_set_right_are_told_of_until_they_have_caught_up";
+fn corrected_clocks_are_reported_until_they_have_caught_up() {
+    let name = "corrected_clocks_are_reported_until_they_have_caught_up";
     scenario_with_ledger(name, 3, async |mut world| {
         let spec = deployed_cron(&mut world, 0, 1, each_second("tick")).await;
         world.run_for(Duration::from_secs(5)).await;
@@ -66,10 +66,10 @@ fn clocks_that_were_ahead_together_and_are_set_right_are_told_of_until_they_have
                 |host: usize| world.view(host).problems.iter().any(|it| it.message.contains("the clock was set back"));
             (0..3).any(told)
         };
-        let is_told =
+        let is_reported =
             |wanted| move |world: &World| if says(world) == wanted { Ok(()) } else { Err("not yet".to_owned()) };
-        world.until(Duration::from_secs(15), "it is told", is_told(true)).await;
-        world.until(Duration::from_secs(90), "the clocks have caught up", is_told(false)).await;
+        world.until(Duration::from_secs(15), "it is reported", is_reported(true)).await;
+        world.until(Duration::from_secs(90), "the clocks have caught up", is_reported(false)).await;
         let from = world.stamps.now();
         world.run_for(Duration::from_secs(12)).await;
         let (worst, none) = lateness(&world, "tick", from, from + Duration::from_secs(10));
@@ -87,14 +87,14 @@ fn a_clock_that_is_off_is_named_on_every_node() {
             let problems = &world.view(host).problems;
             problems.iter().any(|it| it.subject == "n2" && it.message.contains("its clock is 10m ahead of the voters"))
         };
-        let is_told = |wanted: bool| {
+        let is_reported = |wanted: bool| {
             move |world: &World| match (0..3).find(|host| says(world, *host) != wanted) {
                 None => Ok(()),
                 Some(host) => Err(format!("n{host}: {:?}", world.view(host).problems)),
             }
         };
-        world.until(Duration::from_secs(10), "its clock is named", is_told(true)).await;
+        world.until(Duration::from_secs(10), "its clock is named", is_reported(true)).await;
         world.hosts[2].clock.set_skew(0);
-        world.until(Duration::from_secs(10), "it is right again", is_told(false)).await;
+        world.until(Duration::from_secs(10), "it is right again", is_reported(false)).await;
     });
 }

@@ -47,7 +47,7 @@ pub(super) async fn submit_program(
     };
     loop {
         // The submission is idempotent, on any node.
-        let asked = *world.up().first().expect("somebody runs");
+        let asked = *world.up().first().expect("a node runs");
         let ledger = world.hosts[asked].running.as_ref().and_then(|running| running.ledger.clone());
         let ledger = ledger.expect("it runs, with a ledger");
         let question = Question::Propose(Command::Submit { jobs: vec![job.clone()] });
@@ -64,7 +64,7 @@ pub(super) async fn submit_program(
 pub(super) async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> {
     let end = tokio::time::Instant::now() + END_WITHIN;
     loop {
-        let ledger = world.hosts[*world.up().first().expect("somebody runs")].running.as_ref();
+        let ledger = world.hosts[*world.up().first().expect("a node runs")].running.as_ref();
         let ledger = ledger.and_then(|running| running.ledger.clone()).expect("it has a ledger");
         let query = JobQuery { limit: 200, ..JobQuery::default() };
         let asked = tokio::spawn(async move { ledger.ask(Question::Jobs(query)).await });
@@ -103,7 +103,7 @@ pub(super) async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobSta
 async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<JobState, usize> {
     let mut ids = Vec::new();
     for number in 0..JOBS {
-        let ends = [0, *world.up().last().expect("somebody runs")];
+        let ends = [0, *world.up().last().expect("a node runs")];
         let host = ends[usize::from(number % 2 == 1)];
         ids.push(submit(&mut world, host, number, on_node_loss).await);
         world.run_for(SUBMIT_EVERY).await;
@@ -121,8 +121,8 @@ async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<
 }
 
 #[test]
-fn jobs_run_once_through_faults_and_lost_ones_are_told() {
-    let name = "jobs_run_once_through_faults_and_lost_ones_are_told";
+fn jobs_run_once_through_faults_and_lost_ones_are_reported() {
+    let name = "jobs_run_once_through_faults_and_lost_ones_are_reported";
     scenario_with_ledger(name, 5, async |world| {
         let states = through_faults(world, OnNodeLoss::Fail).await;
         let known = [JobState::Succeeded, JobState::Lost].map(|state| states.get(&state).copied().unwrap_or_default());

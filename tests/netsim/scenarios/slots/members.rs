@@ -69,7 +69,7 @@ async fn depart(world: &mut World, host: usize, by: usize) {
 }
 
 /// Asserts that every slot fires again soon after a departure.
-async fn goes_on(world: &mut World, name: &str) {
+async fn continues(world: &mut World, name: &str) {
     let from = world.stamps.now() + Duration::from_secs(5);
     world.run_for(Duration::from_secs(15)).await;
     let (worst, none) = lateness(world, name, from, from + Duration::from_secs(8));
@@ -83,7 +83,7 @@ fn two_of_three_voters_leave_one_after_the_other() {
         world.run_for(Duration::from_secs(4)).await;
         depart(&mut world, 0, 0).await;
         depart(&mut world, 1, 1).await;
-        goes_on(&mut world, "tick").await;
+        continues(&mut world, "tick").await;
         assert_eq!(standing(&world, 2).voters, [world.hosts[2].key]);
     });
 }
@@ -94,7 +94,7 @@ fn the_only_voter_is_removed_by_the_other_member() {
         deployed_cron(&mut world, 1, 1, each_second("tick")).await;
         world.run_for(Duration::from_secs(4)).await;
         depart(&mut world, 0, 1).await;
-        goes_on(&mut world, "tick").await;
+        continues(&mut world, "tick").await;
         assert_eq!(standing(&world, 1).voters, [world.hosts[1].key]);
     });
 }
@@ -108,7 +108,7 @@ fn a_dead_voter_is_removed_and_then_a_living_one() {
         world.run_for(Duration::from_secs(8)).await;
         depart(&mut world, 2, 0).await;
         depart(&mut world, 0, 1).await;
-        goes_on(&mut world, "tick").await;
+        continues(&mut world, "tick").await;
     });
 }
 
@@ -127,6 +127,6 @@ fn a_vote_that_nobody_can_take_over_keeps_its_node_in_the_cluster() {
         world.heal(&[]).await;
         // Two voters have just started. Before they vote, they ask the others what state they last saw of them.
         world.run_for(Duration::from_secs(10)).await;
-        goes_on(&mut world, "tick").await;
+        continues(&mut world, "tick").await;
     });
 }

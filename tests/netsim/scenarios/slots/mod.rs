@@ -103,13 +103,13 @@ fn leader(world: &World) -> Option<usize> {
 /// The ledger's history of a cron job.
 async fn told(world: &mut World, name: &str) -> Account {
     let job = CronKey { is_workflow: false, name: service_name(name), node: None };
-    let host = *world.up().first().expect("somebody runs");
+    let host = *world.up().first().expect("a node runs");
     account(world, host, job).await.expect("the ledger knows it")
 }
 
 /// The host that holds a spec's lease.
 async fn holder(world: &mut World, name: &str) -> usize {
-    let holder = told(world, name).await.holder.expect("somebody holds it");
+    let holder = told(world, name).await.holder.expect("a node holds it");
     host_of(world, holder)
 }
 

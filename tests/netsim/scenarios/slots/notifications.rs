@@ -53,11 +53,11 @@ fn states(world: &World, name: &str, code: &str) -> Vec<State> {
 }
 
 async fn until_told(world: &mut World, limit: Duration, (name, code): (&str, &str), expected: &[State]) {
-    let is_told = |world: &World| match states(world, name, code) == expected {
+    let is_reported = |world: &World| match states(world, name, code) == expected {
         true => Ok(()),
         false => Err(format!("{:?}", messages(world))),
     };
-    world.until(limit, &format!("{expected:?} for {code} of {name}"), is_told).await;
+    world.until(limit, &format!("{expected:?} for {code} of {name}"), is_reported).await;
 }
 
 #[test]

@@ -50,8 +50,8 @@ fn a_voter_restored_from_a_copy_helps_nobody_to_run_a_slot_again() {
 }
 
 #[test]
-fn members_tell_a_machine_that_its_disk_was_set_back() {
-    scenario_with_ledger("members_tell_a_machine_that_its_disk_was_set_back", 3, async |mut world| {
+fn members_detect_a_disk_that_was_restored_from_a_copy() {
+    scenario_with_ledger("members_detect_a_disk_that_was_restored_from_a_copy", 3, async |mut world| {
         deployed_cron(&mut world, 0, 1, each_second("tick")).await;
         world.run_for(Duration::from_secs(5)).await;
         let snapshots: Vec<Picture> = world.hosts.iter().map(|host| host.picture()).collect();
@@ -67,8 +67,8 @@ fn members_tell_a_machine_that_its_disk_was_set_back() {
 }
 
 #[test]
-fn a_cluster_of_one_goes_on_from_its_copy_with_greater_fences() {
-    scenario_with_ledger("a_cluster_of_one_goes_on_from_its_copy_with_greater_fences", 1, async |mut world| {
+fn a_cluster_of_one_continues_from_its_copy_with_greater_fences() {
+    scenario_with_ledger("a_cluster_of_one_continues_from_its_copy_with_greater_fences", 1, async |mut world| {
         deployed_cron(&mut world, 0, 1, each_second("tick")).await;
         world.run_for(Duration::from_secs(5)).await;
         let copy = world.hosts[0].picture();

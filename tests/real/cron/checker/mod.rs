@@ -318,10 +318,10 @@ impl<'a> Case<'a> {
             return;
         };
         if id != run {
-            verdict.untrue.push(format!("{of} is told as run {id}"));
+            verdict.untrue.push(format!("{of} is recorded as run {id}"));
         }
         if let Some(gap) = self.gap_told_of(slot) {
-            verdict.untrue.push(format!("{of} is told to have been `{}` as well", gap.0));
+            verdict.untrue.push(format!("{of} is recorded to have been `{}` as well", gap.0));
         }
         let is_whole =
             attempts.len() == self.plan.attempts as usize && attempts.last().is_some_and(|last| last.end.is_some());
@@ -331,12 +331,12 @@ impl<'a> Case<'a> {
             && node.zip(ended).is_some_and(|(node, ended)| self.faults.touched(node, slot * 1_000, ended, 0));
         match status {
             "success" if attempts.iter().all(|stamp| stamp.end.is_none()) => {
-                verdict.untrue.push(format!("{of} is told to have ended well, and never came to its end"));
+                verdict.untrue.push(format!("{of} is recorded to have ended well, and never came to its end"));
             }
             "success" => {}
             "lost" if is_retry_faulted => {}
             _ if is_faulted => {}
-            _ if is_whole => verdict.untrue.push(format!("{of} has ended well, and is told as `{status}`")),
+            _ if is_whole => verdict.untrue.push(format!("{of} has ended well, and is recorded as `{status}`")),
             _ => verdict.missing.push(format!(
                 "{of} was not brought to its end, `{status}` ({why}), and nothing was wrong with its node"
             )),
@@ -354,7 +354,7 @@ impl<'a> Case<'a> {
             match status {
                 "lost" | "failure-to-start" | "failure" | "aborted" if is_faulted => {}
                 "success" => {
-                    verdict.untrue.push(format!("{of} is told to have been run by {id}, which has left no trace"));
+                    verdict.untrue.push(format!("{of} is recorded to have been run by {id}, which has left no trace"));
                 }
                 _ => verdict.missing.push(format!("{of} is `{status}` ({why}), and nothing was wrong with {node:?}")),
             }

@@ -66,7 +66,7 @@ fn well() -> Evidence {
 
 impl Evidence {
     fn records(&mut self) -> &mut Vec<Told> {
-        self.told.get_mut(&series()).expect("it is told of")
+        self.told.get_mut(&series()).expect("it is recorded")
     }
 
     /// Removes a slot's run and replaces its record with `instead`.
@@ -328,7 +328,7 @@ fn attempts_come_one_after_the_other() {
 }
 
 #[test]
-fn what_is_told_of_a_run_has_to_be_so() {
+fn the_record_of_a_run_must_match_the_evidence() {
     // A run is reported but left no stamp.
     is_caught(&well().without(1_004, Some(told(1_004, "success"))), Untrue, "has left no trace");
     // A run is reported as successful but never finished.
@@ -338,11 +338,11 @@ fn what_is_told_of_a_run_has_to_be_so() {
     // A run finished but is reported as failed.
     let mut evidence = well();
     evidence.records()[4] = told(1_004, "failure");
-    is_caught(&evidence, Untrue, "has ended well, and is told as `failure`");
+    is_caught(&evidence, Untrue, "has ended well, and is recorded as `failure`");
     // A run is reported under another ID, not at all, and also as missed.
     let mut evidence = well();
     evidence.stamps[4].run = "other".to_owned();
-    is_caught(&evidence, Untrue, "is told as run run-1004-");
+    is_caught(&evidence, Untrue, "is recorded as run run-1004-");
     let mut evidence = well();
     evidence.records().remove(4);
     is_caught(&evidence, Untrue, "has 0 records");

@@ -55,7 +55,7 @@ fn a_failed_attempt_is_followed_by_another_under_a_new_fence() {
 }
 
 #[test]
-fn a_run_that_was_over_before_its_start_was_told_has_a_start() {
+fn a_run_that_was_over_before_its_start_was_reported_has_a_start() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let session = log.holder(1, &cron_job);
     let fence = log.claim(&cron_job, session, Claim { attempts_max: 2, ..claim(101, 1) });
@@ -91,7 +91,7 @@ fn success_is_followed_by_nothing() {
 }
 
 #[test]
-fn a_start_that_is_told_after_the_end_changes_little() {
+fn a_start_that_is_reported_after_the_end_changes_little() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let session = log.holder(1, &cron_job);
     let fence = log.claim(&cron_job, session, Claim { attempts_max: 2, ..claim(101, 1) });

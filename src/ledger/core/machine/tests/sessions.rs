@@ -110,7 +110,7 @@ fn a_lost_node_that_comes_back_before_the_rerun_is_believed() {
     log.close(session);
     log.pass(ORPHAN_GRACE);
     let again = log.started(&cron_job, run_id(1), fence);
-    assert_eq!(again, Reply::Refused(CommandError::PassedOver), "what it starts now is somebody else's");
+    assert_eq!(again, Reply::Refused(CommandError::PassedOver), "the slot belongs to another node");
     assert_eq!(log.ended(&cron_job, run_id(1), fence, RunStatus::Success, false), Reply::Done);
     assert_eq!(log.status(&cron_job, run_id(1)), Some(RunStatus::Success));
 }

@@ -113,7 +113,7 @@ fn a_slot_is_skipped_while_a_run_is_open() {
 }
 
 #[test]
-fn under_allow_runs_stand_beside_each_other_up_to_a_limit() {
+fn under_allow_runs_overlap_up_to_a_limit() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let session = log.holder(1, &cron_job);
     for number in 1..=64 {
@@ -124,7 +124,7 @@ fn under_allow_runs_stand_beside_each_other_up_to_a_limit() {
 }
 
 #[test]
-fn under_replace_the_earlier_run_is_told_to_end() {
+fn under_replace_the_earlier_run_is_stopped() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let session = log.holder(1, &cron_job);
     let fence = log.start(&cron_job, session, Claim { attempts_max: 3, ..claim(101, 1) });
@@ -147,7 +147,7 @@ fn under_replace_what_only_waits_ends_at_once() {
 }
 
 #[test]
-fn a_request_is_taken_once_and_leaves_the_cursor() {
+fn a_request_is_accepted_once_and_leaves_the_cursor() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     assert_eq!(log.ask(&cron_job, 9), Reply::Refused(CommandError::NoCronJob));
     let session = log.holder(1, &cron_job);

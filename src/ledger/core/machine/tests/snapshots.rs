@@ -46,7 +46,7 @@ fn bytes_that_are_no_snapshot_are_refused_with_a_reason() {
 fn a_snapshot_that_contradicts_itself_is_refused() {
     type Damage = fn(&mut State);
     let damages: [(&str, Damage); 5] = [
-        ("a lease of nobody's", |state| state.sessions.clear()),
+        ("a lease without a session", |state| state.sessions.clear()),
         ("a fence of later", |state| state.applied = 1),
         ("one node twice", |state| {
             let session = state.sessions.values().next().unwrap().clone();

@@ -30,7 +30,7 @@ impl Listener {
 }
 
 #[test]
-fn a_holder_is_told_of_its_job_once() {
+fn a_holder_receives_its_cron_job_once() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     log.holder(1, &cron_job);
     let first = log.machine.update_for(&node(1), 0);
@@ -70,7 +70,7 @@ fn singletons_come_and_go() {
 }
 
 #[test]
-fn who_lost_too_much_is_told_the_whole() {
+fn a_node_that_lags_too_far_gets_the_whole_state() {
     let mut log = Log::default();
     let session = log.open(1);
     let cron_jobs: Vec<CronKey> = (0..1_100).map(|number| cron_job(&format!("job-{number}"))).collect();
@@ -91,7 +91,7 @@ fn who_lost_too_much_is_told_the_whole() {
 }
 
 #[test]
-fn who_knows_more_than_this_machine_is_told_nothing() {
+fn a_node_that_is_ahead_of_the_machine_gets_no_update() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     log.holder(1, &cron_job);
     let update = log.machine.update_for(&node(1), 999);

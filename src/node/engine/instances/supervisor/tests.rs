@@ -327,7 +327,7 @@ fn memory_that_was_used_up_is_named_as_the_cause() {
 }
 
 #[test]
-fn a_program_that_goes_into_the_background_is_told_from_one_that_has_done_its_work() {
+fn a_daemonizing_program_is_distinguished_from_a_finished_one() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for restart in Restart::ALL {
         let mut one = running(1, &mut rng);

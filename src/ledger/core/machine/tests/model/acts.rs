@@ -11,7 +11,7 @@ use crate::run::{OnNodeLoss, Overlap, RunStatus};
 pub(super) enum Act {
     Open { who: u8, is_new_boot: bool },
     Close { who: u8 },
-    Grant { cron_job: usize, who: u8, is_taken: bool },
+    Grant { cron_job: usize, who: u8, is_revoked: bool },
     Release { who: u8, cron_job: usize },
     GrantSingleton { who: u8 },
     ReleaseSingleton { who: u8 },
@@ -40,7 +40,7 @@ pub(super) fn act() -> impl Strategy<Value = Act> {
             .prop_map(|(who, is_new_boot)| Act::Open { who, is_new_boot }),
         2 => who.clone().prop_map(|who| Act::Close { who }),
         8 => (cron_job.clone(), who.clone(), proptest::bool::weighted(0.1))
-            .prop_map(|(cron_job, who, is_taken)| Act::Grant { cron_job, who, is_taken }),
+            .prop_map(|(cron_job, who, is_revoked)| Act::Grant { cron_job, who, is_revoked }),
         1 => (who.clone(), cron_job.clone()).prop_map(|(who, cron_job)| Act::Release { who, cron_job }),
         2 => who.clone().prop_map(|who| Act::GrantSingleton { who }),
         1 => who.clone().prop_map(|who| Act::ReleaseSingleton { who }),

@@ -64,7 +64,7 @@ impl World {
         match act.clone() {
             Act::Open { who, is_new_boot } => self.open(who, is_new_boot),
             Act::Close { who } => self.close(who),
-            Act::Grant { cron_job, who, is_taken } => self.grant(&cron_job_of(cron_job), who, is_taken),
+            Act::Grant { cron_job, who, is_revoked } => self.grant(&cron_job_of(cron_job), who, is_revoked),
             Act::Release { who, cron_job } => self.release(who, &cron_job_of(cron_job)),
             Act::GrantSingleton { who } => self.grant_singleton(who),
             Act::ReleaseSingleton { who } => self.release_singleton(who),
@@ -115,13 +115,13 @@ impl World {
         self.record.close(session);
     }
 
-    fn grant(&mut self, cron_job: &CronKey, who: u8, is_taken: bool) {
+    fn grant(&mut self, cron_job: &CronKey, who: u8, is_revoked: bool) {
         let session = self.actor(who).session;
         let is_known = self.record.cursors.contains_key(cron_job);
         // The deploy time: after all decided slots if the ledger has forgotten the cron job, otherwise arbitrary.
         let decided = self.record.slots.get(cron_job).and_then(|slots| slots.keys().last()).copied();
         let begin = if is_known { Slot(103) } else { Slot(decided.unwrap_or(BEGIN.0)) };
-        let to = (!is_taken).then_some(session);
+        let to = (!is_revoked).then_some(session);
         let reply = self.give(Command::Grant { lease: LeaseKey::Cron(cron_job.clone()), to, begin });
         let expected = match to {
             None if is_known => Reply::Done,
@@ -351,7 +351,7 @@ impl World {
         self.record.fence(later);
         let known = self.record.runs.get_mut(&run).unwrap();
         let is_over = known.ended.contains(&fence);
-        assert!(is_over || known.on_node_loss == OnNodeLoss::Rerun, "attempts overlap on nobody's word");
+        assert!(is_over || known.on_node_loss == OnNodeLoss::Rerun, "attempts overlap without permission");
         known.fences.push(later);
         let reruns = if known.on_node_loss == OnNodeLoss::Rerun { 3 } else { 0 };
         assert!(known.fences.len() as u32 <= known.attempts_max + reruns);
@@ -436,7 +436,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_slot_is_decided_twice_whoever_says_what_and_when(acts in proptest::collection::vec(act(), 1..160)) {
+    fn no_sequence_of_commands_decides_a_slot_twice(acts in proptest::collection::vec(act(), 1..160)) {
         let mut world = World::default();
         for who in 1..=NODES {
             world.act(&Act::Open { who, is_new_boot: true });
