@@ -27,6 +27,9 @@ const POLL_EVERY = 4_000;
 const PAUSE_MIN = 100;
 const PAUSE_FACTOR = 4;
 
+/** The longest such pause. A response also seems slow if the browser was busy or suspended. */
+const PAUSE_MAX = EVERY;
+
 /** The shortest pause after an error. */
 const AGAIN_AFTER = 2_000;
 
@@ -48,6 +51,7 @@ class Live {
     this.isSeen = true;
     this.isAsking = false;
     this.isStale = false;
+    this.isUrgent = false;
     this.pause = PAUSE_MIN;
     /** @type {number | undefined} */
     this.timer = undefined;
@@ -61,7 +65,7 @@ class Live {
       this.isStale = true;
       return;
     }
-    [this.isAsking, this.isStale] = [true, false];
+    [this.isAsking, this.isStale, this.isUrgent] = [true, false, false];
     const began = performance.now();
     this.abort = new AbortController();
     const path = (this.value && this.interest.next?.(this.value)) ?? this.path;
@@ -76,7 +80,8 @@ class Live {
     }
     this.isAsking = false;
     // A node that waits for a change is not busy.
-    if (path === this.path) this.pause = Math.max(PAUSE_MIN, PAUSE_FACTOR * (performance.now() - began));
+    const elapsed = performance.now() - began;
+    if (path === this.path) this.pause = Math.min(PAUSE_MAX, Math.max(PAUSE_MIN, PAUSE_FACTOR * elapsed));
     if (!this.isSeen) return;
     const { every = EVERY, when } = this.interest;
     let pause = typeof every === "function" ? every(this.value) : every;
@@ -85,7 +90,9 @@ class Live {
       link.isOpen = this.error?.status !== 0;
       link.wasOpen ||= link.isOpen;
     }
-    if (!this.isForbidden()) this.later(this.isStale ? this.pause : this.error ? Math.max(pause, AGAIN_AFTER) : pause);
+    if (this.isStale) pause = this.isUrgent ? 0 : this.pause;
+    else if (this.error) pause = Math.max(pause, AGAIN_AFTER);
+    if (!this.isForbidden()) this.later(pause);
     changed();
   }
 
@@ -107,6 +114,13 @@ class Live {
       this.isStale = true;
       this.later(this.pause === PAUSE_MIN ? 0 : this.pause);
     }
+  }
+
+  /** Requests the value without a pause, because the user is waiting for it. */
+  hurry() {
+    if (this.isForbidden()) return;
+    [this.isStale, this.isUrgent] = [true, true];
+    if (!this.isAsking) this.later(0);
   }
 
   rest() {
@@ -194,7 +208,7 @@ export function settle() {
 
 /** Asks anew for everything that is looked at. */
 export function refresh() {
-  for (const live of all.values()) if (live.isSeen) live.touch();
+  for (const live of all.values()) if (live.isSeen) live.hurry();
 }
 
 /** Whether the session has to poll, because it may not read events. */

@@ -34,6 +34,20 @@ await button("New target").click();
 await dialog.getByLabel("Name", { exact: true }).fill("ops");
 await dialog.getByLabel("URL").fill(`http://127.0.0.1:${port}/hunter2`);
 await accessible(page, "new target");
+// A response seems to take an hour, as if the laptop had been suspended. The new target must still appear.
+const list = "**/v1/notification-targets";
+await page.route(
+  list,
+  async (route) => {
+    await page.evaluate(() => {
+      const now = performance.now.bind(performance);
+      performance.now = () => now() + 3_600_000;
+    });
+    await route.continue();
+  },
+  { times: 1 },
+);
+await page.waitForResponse(list);
 await button("Add", dialog).click();
 await page.getByRole("dialog", { name: "Signing secret of ops" }).waitFor();
 await page.keyboard.press("Escape");
