@@ -11,6 +11,7 @@ use instant_acme::{
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use zeroize::Zeroizing;
 
+use narun_core::backoff::doubled;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::certificate::task::{Outcome, TaskError, covers};
 use narun_crdt::certificate::{Cause, Challenge, Method, Order, Settings};
@@ -68,8 +69,8 @@ async fn connect(settings: &Settings) -> Result<Http, TaskError> {
     let unavailable = |message| failure(Cause::Unavailable, message);
     // The library panics on a URL that it cannot parse.
     let uri = settings.directory().parse().map_err(|error| unavailable(format!("invalid directory: {error}")))?;
-    check_url(&uri, false).map_err(unavailable)?;
-    Http::new(settings).await.map_err(unavailable)
+    check_url(&uri, false).map_err(|error| unavailable(error.to_string()))?;
+    Http::new(settings).await.map_err(|error| unavailable(error.to_string()))
 }
 
 /// An account whose CA has returned its directory.
@@ -150,7 +151,7 @@ impl Session {
                 return Err(TaskError { retry_after: asked, ..error });
             }
             tokio::time::sleep(asked.unwrap_or_default().max(interval)).await;
-            interval = POLL_LONGEST.min(interval * 2);
+            interval = doubled(interval, 1, POLL_LONGEST);
             order.refresh().await.map_err(failed)?;
         }
         issued(host, &order.certificate().await.map_err(failed)?.unwrap_or_default(), key)

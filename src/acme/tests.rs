@@ -1,9 +1,10 @@
 //! Tests against a scripted CA, for responses that Pebble does not give.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
@@ -51,7 +52,7 @@ async fn fixture(script: Script) -> Fixture {
             let payload = BASE64URL_NOPAD.decode(signed["payload"].as_str().unwrap_or_default().as_bytes()).unwrap();
             let payload: Value = serde_json::from_slice(&payload).unwrap_or_default();
             let path = head.split(' ').nth(1).unwrap();
-            seen.lock().unwrap().extend((path == "/order").then(|| payload.clone()));
+            seen.lock().extend((path == "/order").then(|| payload.clone()));
             let directory = json!({
                 "newNonce": "BASE/nonce", "newAccount": "BASE/account", "newOrder": "BASE/order",
                 "renewalInfo": "BASE/window",
@@ -126,7 +127,7 @@ async fn an_order_that_cannot_replace_a_certificate_is_placed_as_a_new_one() {
     let outcome = fixture.place(Some(chain())).await;
     let Outcome::Placed { challenge: Some(challenge), .. } = outcome else { panic!("{outcome:?}") };
     assert_eq!(challenge.method, Method::TlsAlpn01, "the only type on offer");
-    let orders = fixture.orders.lock().unwrap();
+    let orders = fixture.orders.lock();
     assert!(orders.len() == 2 && orders[0]["replaces"].as_str().unwrap().ends_with(".AIc"), "{orders:?}");
 }
 

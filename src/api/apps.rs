@@ -10,14 +10,12 @@ use narun_client::wire::apps::{self as wire, App, AppDeleted, AppDeletion, AppRe
 use narun_client::wire::{Hidden, NewSecret, states};
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::access::Action;
 use narun_describe::words::nearest;
 use narun_engine::access::{Affected, authorize};
 use narun_engine::apps::view::{AppOutcome, AppView};
 use narun_engine::apps::{AppRevised, AppRollback, NewPart, PartChange, PartRevised, Up};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::view::View;
 use narun_spec::app::is_secret_of;
 use narun_spec::inherit::Given;
@@ -25,9 +23,9 @@ use narun_spec::{ENV_MAX, ServiceSpec};
 
 use crate::access::{Detail, State, Subject};
 use crate::explain::apps::{app_of, revision_of};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::services::images::expect_image;
-use crate::services::{WAIT_MAX, given_of, program_of, service_name, unexpected};
+use crate::services::{WAIT_MAX, given_of, program_of, service_name};
 use crate::{ApiState, secrets};
 
 type Revised = (Extension<Subject>, Extension<Detail>, Json<wire::AppRevised>);
@@ -71,12 +69,12 @@ pub(crate) async fn wait(
     };
     let ended = state.node.when(|view| (!is_rolling_out(view)).then_some(()));
     if let Ok(None) = tokio::time::timeout(Duration::from_millis(timeout_ms).min(WAIT_MAX), ended).await {
-        return Err(Refusal::new(RefusalCode::Unavailable, "this node is stopping").into());
+        return Err(Refusal::unavailable("this node is stopping").into());
     }
     let view = state.node.view();
     let app = find(&view, &name)?;
     let revision = app.history.iter().find(|revision| revision.id.to_string() == id);
-    let missing = || Refusal::new(RefusalCode::NotFound, format!("`{name}` has no revision `{id}` on this node"));
+    let missing = || Refusal::not_found(format!("`{name}` has no revision `{id}` on this node"));
     Ok(Json(app_of(&view, app, revision.ok_or_else(missing)?)))
 }
 
@@ -97,7 +95,7 @@ pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up
         commit: asked.commit.clone(),
         dry_run: true,
     };
-    let mut revised = request(&state, Request::Up(Box::new(check.clone()))).await?;
+    let mut revised = state.node.up(check.clone()).await?;
     let images = check.parts.iter().flat_map(|part| &part.images);
     if asked.dry_run {
         let files = check.parts.iter().flat_map(|part| &part.files).map(|file| (file.hash, file.size));
@@ -110,7 +108,7 @@ pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up
         }
         store_secrets(&state, &check, &asked.secrets).await?;
         let up = Up { secrets: BTreeMap::new(), dry_run: false, ..check.clone() };
-        revised = request(&state, Request::Up(Box::new(up))).await?;
+        revised = state.node.up(up).await?;
     }
     let secrets = check.secrets.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.to_string());
     Ok(respond(&check.app, revised, secrets.collect()))
@@ -124,7 +122,7 @@ pub(crate) async fn roll_back(
 ) -> Result<Revised, ApiError> {
     let app = service_name(&name)?;
     let rollback = AppRollback { app: app.clone(), revision, remove: names(&remove)?, dry_run };
-    Ok(respond(&app, request(&state, Request::RollBackApp(Box::new(rollback))).await?, Vec::new()))
+    Ok(respond(&app, state.node.roll_back_app(rollback).await?, Vec::new()))
 }
 
 /// `DELETE /v1/apps/{name}`
@@ -134,17 +132,14 @@ pub(crate) async fn delete(
     Params(AppDeletion { keep_data, volumes }): Params<AppDeletion>,
 ) -> Result<Json<AppDeleted>, ApiError> {
     let keep_data = (keep_data || volumes).then_some(keep_data);
-    let request = Request::DeleteApp { app: service_name(&name)?, keep_data };
-    match state.node.request(request).await? {
-        Response::AppDeleted { existed, kept_data } => Ok(Json(AppDeleted { app: name, existed, kept_data })),
-        other => Err(unexpected(&other).into()),
-    }
+    let (existed, kept_data) = state.node.delete_app(service_name(&name)?, keep_data).await?;
+    Ok(Json(AppDeleted { app: name, existed, kept_data }))
 }
 
 fn find<'a>(view: &'a View, name: &str) -> Result<&'a AppView, Refusal> {
     let found = ServiceName::new(name).ok().and_then(|name| view.apps.all.get(&name));
     found.map(|app| &**app).ok_or_else(|| {
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("no app `{name}`"));
+        let refusal = Refusal::not_found(format!("no app `{name}`"));
         match nearest(name, view.apps.all.keys().map(ServiceName::as_str)) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
             None => refusal.hint("`narun app list` shows all apps"),
@@ -158,8 +153,8 @@ fn names<T: FromIterator<ServiceName>>(texts: &[String]) -> Result<T, Refusal> {
 
 fn new_part(asked: &wire::NewPart) -> Result<NewPart, Refusal> {
     let name = service_name(&asked.name)?;
-    let mut spec =
-        ServiceSpec::parse(&asked.spec).map_err(|mistakes| invalid(format!("service `{name}`: {mistakes}")))?;
+    let mut spec = ServiceSpec::parse(&asked.spec)
+        .map_err(|mistakes| Refusal::invalid(format!("service `{name}`: {mistakes}")))?;
     let (images, files) = program_of(&mut spec, &asked.images, &asked.files)?;
     Ok(NewPart {
         images,
@@ -185,16 +180,16 @@ async fn compared(
     values: &BTreeMap<String, Hidden>,
 ) -> Result<BTreeMap<SecretName, bool>, Refusal> {
     if values.len() > ENV_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {ENV_MAX}")));
+        return Err(Refusal::limit(format!("too many secrets: the limit is {ENV_MAX}")));
     }
     if let Some(grant) = state.access.grant().filter(|_| !values.is_empty()) {
         authorize(grant, [Affected::Action(Action::SecretWrite)])?;
     }
     let mut compared = BTreeMap::new();
     for (name, value) in values {
-        let secret = SecretName::new(name).map_err(invalid)?;
+        let secret = SecretName::new(name).map_err(Refusal::invalid)?;
         if !is_secret_of(app, &secret) {
-            return Err(invalid(format!("the name of the secret `{name}` must start with `{app}.`")));
+            return Err(Refusal::invalid(format!("the name of the secret `{name}` must start with `{app}.`")));
         }
         compared.insert(secret, !secrets::has_value(state, &new_secret(name, Some(value), None)).await?);
     }
@@ -215,13 +210,6 @@ async fn store_secrets(state: &ApiState, up: &Up, values: &BTreeMap<String, Hidd
         }
     }
     Ok(())
-}
-
-async fn request(state: &ApiState, request: Request) -> Result<AppRevised, Refusal> {
-    match state.node.request(request).await? {
-        Response::AppRevised(revised) => Ok(*revised),
-        other => Err(unexpected(&other)),
-    }
 }
 
 fn respond(app: &ServiceName, revised: AppRevised, secrets: Vec<String>) -> Revised {

@@ -19,6 +19,7 @@ use narun_blobs::part::Part;
 use narun_client::Content;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::shell_error::ShellError;
 use narun_core::traffic::RouteStatistics;
 use narun_exec::usage::Usage;
 use narun_gossip::transport::{AddressFailure, ReachabilityHint, Transport};
@@ -45,7 +46,7 @@ pub trait BlobBackend: Send + Sync {
     /// Turns a part that has all its pieces into a blob.
     fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>>;
     /// Makes a node remove blobs and report the remaining ones. The error is a message for users.
-    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>>;
+    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, ShellError>>;
     /// This node's blob traffic with other members.
     fn traffic(&self) -> Traffic;
     /// The size of a blob in bytes, or `None` if it is not complete on this node.
@@ -101,7 +102,7 @@ impl LogBackend for Gather {
     }
 }
 
-type Hosts = Vec<(narun_core::ids::NodeName, Result<HostUsage, String>)>;
+type Hosts = Vec<(narun_core::ids::NodeName, Result<HostUsage, ShellError>)>;
 
 /// The resource usage of instances on all nodes.
 pub trait UsageBackend: Send + Sync {

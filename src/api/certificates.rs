@@ -6,20 +6,17 @@ use axum::extract::Path;
 use narun_acme::pem::{self, Bundle};
 use narun_client::wire::certificates::{AcmeSettings, Certificate, RenewalRequested};
 use narun_core::ids::SecretName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_core::time::Wall;
 use narun_crdt::certificate::Settings;
 use narun_engine::certificates::SettingsChange;
 use narun_engine::certificates::view::CertificateView;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::view::View;
 
 use crate::ApiState;
 use crate::access::{Access, State};
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body};
 
 /// `GET /v1/certificates`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Certificate>> {
@@ -35,10 +32,8 @@ pub(crate) async fn renew(
     Path(host): Path<String>,
 ) -> Result<Json<RenewalRequested>, ApiError> {
     let host = host.trim().trim_end_matches('.').to_ascii_lowercase();
-    match state.node.request(Request::RenewCertificate { host: host.clone() }).await? {
-        Response::RenewalRequested => Ok(Json(RenewalRequested { host })),
-        other => Err(unexpected(&other).into()),
-    }
+    state.node.renew_certificate(host.clone()).await?;
+    Ok(Json(RenewalRequested { host }))
 }
 
 /// `GET /v1/acme`
@@ -56,15 +51,12 @@ pub(crate) async fn change_settings(
         // Every reader sees the setting, so a key in the same file must not be stored.
         Some(root) if !root.is_empty() => {
             let found = pem::only_certificates(root.as_bytes());
-            Some(found.map_err(|error| invalid(format!("invalid root certificate: {error}")))?)
+            Some(found.map_err(|error| Refusal::invalid(format!("invalid root certificate: {error}")))?)
         }
         other => other,
     };
     let change = SettingsChange { directory, email, root, profile, external_id: eab_id, external_secret: eab_secret };
-    match state.node.request(Request::ChangeAcme(Box::new(change))).await? {
-        Response::AcmeSettings(settings) => Ok(Json(told_settings(*settings))),
-        other => Err(unexpected(&other).into()),
-    }
+    Ok(Json(told_settings(state.node.change_acme(change).await?)))
 }
 
 /// The hosts whose certificate is in a secret.
@@ -77,7 +69,7 @@ pub(super) fn check_value(view: &View, secret: &SecretName, value: &SecretValue)
     match using(view, secret).next().and_then(|_| Bundle::read(value.expose()).err()) {
         Some(error) => {
             let text = format!("a route uses `{secret}` as its certificate, but in the new value {error}");
-            Err(Refusal::new(RefusalCode::Invalid, text).hint("`cat fullchain.pem privkey.pem` joins the two files"))
+            Err(Refusal::invalid(text).hint("`cat fullchain.pem privkey.pem` joins the two files"))
         }
         None => Ok(()),
     }

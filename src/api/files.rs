@@ -8,16 +8,14 @@ use axum::{Extension, Json};
 
 use narun_client::wire::{FileDeleted, FileDeletion, FileStored, NewFile, Part, SharedFile};
 use narun_core::ids::{FileName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_describe::words::nearest;
-use narun_engine::effect;
-use narun_engine::input::{self, Request};
+use narun_engine::input::{self};
 use narun_engine::view::{FileView, ServiceView, View};
 
 use crate::access::{Access, State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
-use crate::services::unexpected;
 use crate::{ApiState, blobs};
 
 /// `GET /v1/files`
@@ -33,12 +31,8 @@ pub(crate) async fn add(
     Body(asked): Body<NewFile>,
 ) -> Result<(Extension<Subject>, Json<FileStored>), ApiError> {
     let new = new_file(&asked)?;
-    match state.node.request(Request::PutFile(Box::new(new))).await? {
-        effect::Response::FileStored { changed } => {
-            Ok((Extension(Subject(Some(asked.name.clone()))), Json(FileStored { name: asked.name, changed })))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let changed = state.node.put_file(new).await?;
+    Ok((Extension(Subject(Some(asked.name.clone()))), Json(FileStored { name: asked.name, changed })))
 }
 
 /// `DELETE /v1/files/{name}`
@@ -47,18 +41,16 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(FileDeletion { force }): Params<FileDeletion>,
 ) -> Result<Json<FileDeleted>, ApiError> {
-    let file = FileName::new(&name).map_err(invalid)?;
-    match state.node.request(Request::DeleteFile { name: file, force }).await? {
-        effect::Response::Deleted { existed } => Ok(Json(FileDeleted { name, existed })),
-        other => Err(unexpected(&other).into()),
-    }
+    let file = FileName::new(&name).map_err(Refusal::invalid)?;
+    let existed = state.node.delete_file(file, force).await?;
+    Ok(Json(FileDeleted { name, existed }))
 }
 
 /// `GET /v1/files/{name}/content`: the file's content, or a folder's archive
 pub(crate) async fn content(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Response, ApiError> {
     let view = state.node.view();
     let file = view.files.iter().find(|file| file.name.as_str() == name).ok_or_else(|| {
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("no shared file `{name}`"));
+        let refusal = Refusal::not_found(format!("no shared file `{name}`"));
         match nearest(&name, view.files.iter().map(|file| file.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
             None => refusal.hint("`narun files list` lists the shared files"),
@@ -71,15 +63,15 @@ pub(crate) async fn content(State(state): State<ApiState>, Path(name): Path<Stri
 pub(crate) fn new_file(asked: &NewFile) -> Result<input::NewFile, Refusal> {
     let services = |names: &Vec<String>| names.iter().map(|name| ServiceName::new(name)).collect::<Result<_, _>>();
     Ok(input::NewFile {
-        name: FileName::new(&asked.name).map_err(invalid)?,
-        hash: asked.hash.parse().map_err(invalid)?,
+        name: FileName::new(&asked.name).map_err(Refusal::invalid)?,
+        hash: asked.hash.parse().map_err(Refusal::invalid)?,
         size: asked.size,
         is_folder: asked.directory,
         is_executable: asked.executable,
         has_links: asked.links,
         original: asked.original_filename.clone(),
         service: None,
-        services: asked.services.as_ref().map(services).transpose().map_err(invalid)?,
+        services: asked.services.as_ref().map(services).transpose().map_err(Refusal::invalid)?,
     })
 }
 

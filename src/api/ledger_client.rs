@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_ledger::command::{Command, CommandError, Reply};
 use narun_ledger::question::{Answer, Question};
 
@@ -81,19 +81,17 @@ pub(crate) async fn propose_run_request(ledger: &dyn LedgerBackend, command: Com
 /// Converts an unexpected response to a refusal. `failed` starts its message.
 pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
     match answer {
-        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached a limit on jobs or queues"))
-                .hint(match state.node.view().is_ledger_upgraded {
-                    true => "`narun status` names the limit; wait for queued jobs to finish, or cancel some",
-                    false => "`narun queue set --keep` sets how many finished jobs are kept",
-                })
-        }
-        Answer::Applied { reply: Reply::Refused(error), .. } => {
-            Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))
-        }
+        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => Refusal::limit(format!(
+            "{failed}: the ledger has reached a limit on jobs or queues"
+        ))
+        .hint(match state.node.view().is_ledger_upgraded {
+            true => "`narun status` names the limit; wait for queued jobs to finish, or cancel some",
+            false => "`narun queue set --keep` sets how many finished jobs are kept",
+        }),
+        Answer::Applied { reply: Reply::Refused(error), .. } => Refusal::conflict(format!("{failed}: {error}")),
         answer => {
             let why = unanswered(state, answer).await;
-            Refusal::new(RefusalCode::Unavailable, format!("{failed}: {why}")).hint(LEDGER_HINT)
+            Refusal::unavailable(format!("{failed}: {why}")).hint(LEDGER_HINT)
         }
     }
 }
@@ -119,12 +117,13 @@ pub(crate) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
 pub(crate) fn random(what: &str) -> Result<[u8; 16], Refusal> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
-        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random {what}: {error}")))?;
+        .map_err(|error| Refusal::unavailable(format!("cannot generate a random {what}: {error}")))?;
     Ok(bytes)
 }
 
 #[cfg(test)]
 mod tests {
+    use narun_core::refusal::RefusalCode;
     use std::sync::Arc;
 
     use futures::future::BoxFuture;

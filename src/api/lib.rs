@@ -49,7 +49,7 @@ use axum::{Extension, Router, middleware};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_node::audit::AuditLog;
 use narun_node::handle::NodeHandle;
 use narun_node::sessions::SessionBackend;
@@ -164,12 +164,12 @@ fn router(state: ApiState, ending: &Ending) -> Router {
 }
 
 async fn no_such_resource(request: Request) -> ApiError {
-    Refusal::new(RefusalCode::NotFound, format!("no resource `{}`", request.uri().path())).into()
+    Refusal::not_found(format!("no resource `{}`", request.uri().path())).into()
 }
 
 async fn no_such_method(request: Request) -> Response {
     let (method, path) = (request.method(), request.uri().path());
-    let refusal = Refusal::new(RefusalCode::Invalid, format!("`{method}` cannot be used on `{path}`"));
+    let refusal = Refusal::invalid(format!("`{method}` cannot be used on `{path}`"));
     let mut response = ApiError::from(refusal).into_response();
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     response

@@ -10,20 +10,18 @@ use narun_client::wire::snapshots::{
     CheckedSnapshot, NewSnapshots, Snapshot, SnapshotAttempt, SnapshotsDeleted, SnapshotsWanted, WhichSnapshot,
 };
 use narun_core::ids::{NodeName, ServiceName, VolumeName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Attempt, Cause, SnapshotId, State as AttemptState};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::snapshots::view::SnapshotView;
-use narun_engine::snapshots::{self, Ordered, Source, Take};
-use narun_node::snapshots::{Reader, blocking};
+use narun_engine::snapshots::{Ordered, Source, Take};
+use narun_node::snapshots::Reader;
 use narun_snapshots::Progress;
 use narun_spec::backup::Consistency;
+use narun_sys::blocking;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body, Params};
 use crate::volumes::which;
 
 /// Reads snapshots.
@@ -82,10 +80,10 @@ pub(crate) async fn take(
     Path(service): Path<String>,
     Body(NewSnapshots { index, volume, node, to, consistency, full }): Body<NewSnapshots>,
 ) -> Result<Json<Vec<SnapshotAttempt>>, ApiError> {
-    let unknown = || invalid("invalid `consistency`: expected `freeze`, `stop` or `none`");
+    let unknown = || Refusal::invalid("invalid `consistency`: expected `freeze`, `stop` or `none`");
     let take = Take {
         which: which(&service, index, (volume, node), false)?,
-        to: to.iter().map(|name| ServiceName::new(name).map_err(invalid)).collect::<Result<_, _>>()?,
+        to: to.iter().map(|name| ServiceName::new(name).map_err(Refusal::invalid)).collect::<Result<_, _>>()?,
         consistency: consistency.map(|word| Consistency::from_word(&word).ok_or_else(unknown)).transpose()?,
         is_full: full,
         cause: Cause::Request,
@@ -101,10 +99,8 @@ pub(crate) async fn take(
         bytes: 0,
         error: None,
     };
-    match state.node.request(Request::Snapshots(snapshots::Request::Take(Box::new(take)))).await? {
-        Response::SnapshotsOrdered(ordered) => Ok(Json(ordered.into_iter().map(waiting).collect())),
-        other => Err(unexpected(&other).into()),
-    }
+    let ordered = state.node.take_snapshots(take).await?;
+    Ok(Json(ordered.into_iter().map(waiting).collect()))
 }
 
 /// `DELETE /v1/snapshots/{id}`
@@ -114,11 +110,9 @@ pub(crate) async fn delete(
     Params(WhichSnapshot { volume }): Params<WhichSnapshot>,
 ) -> Result<Json<SnapshotsDeleted>, ApiError> {
     let id = matching(&state, &id, volume.as_deref())?[0].source.snapshot.id;
-    let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?;
-    match state.node.request(Request::Snapshots(snapshots::Request::Delete { id, volume })).await? {
-        Response::SnapshotsChanged(deleted) => Ok(Json(SnapshotsDeleted { deleted })),
-        other => Err(unexpected(&other).into()),
-    }
+    let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(Refusal::invalid)?;
+    let deleted = state.node.delete_snapshots(id, volume).await?;
+    Ok(Json(SnapshotsDeleted { deleted }))
 }
 
 /// `POST /v1/snapshots/{id}/check`
@@ -168,7 +162,7 @@ async fn read_back(state: &ApiState, source: &Source) -> Result<(), Refusal> {
 
     let (snapshot, guard) = (state.snapshots.open_exactly(source).await?, Cancels(Arc::default()));
     let progress = guard.0.clone();
-    blocking(move || snapshot.check(&progress)).await
+    Ok(blocking(move || snapshot.check(&progress)).await?)
 }
 
 /// The one snapshot that an ID and, if the ID covers several volumes, a volume's name select.
@@ -177,21 +171,21 @@ pub(crate) fn find(state: &ApiState, id: &str, volume: Option<&str>) -> Result<S
         [only] => Ok(only.source.clone()),
         several => {
             let names: Vec<String> = several.iter().map(|it| format!("`{}`", it.source.snapshot.volume.name)).collect();
-            Err(invalid(format!("snapshot `{id}` has the volumes {}; name one of them", names.join(", "))))
+            Err(Refusal::invalid(format!("snapshot `{id}` has the volumes {}; name one of them", names.join(", "))))
         }
     }
 }
 
 /// The snapshots that the caller may see. There is at least one.
 fn matching(state: &ApiState, id: &str, volume: Option<&str>) -> Result<Vec<SnapshotView>, Refusal> {
-    let (id, view) = (id.parse::<SnapshotId>().map_err(invalid)?, state.node.view());
+    let (id, view) = (id.parse::<SnapshotId>().map_err(Refusal::invalid)?, state.node.view());
     let is_meant = |it: &&SnapshotView| volume.is_none_or(|name| name == it.source.snapshot.volume.name.as_str());
     let found: Vec<SnapshotView> = view.snapshots.with_id(id).filter(is_meant).cloned().collect();
     if found.is_empty() { Err(not_found(id)) } else { Ok(found) }
 }
 
 fn not_found(id: SnapshotId) -> Refusal {
-    Refusal::new(RefusalCode::NotFound, format!("snapshot `{id}` was not found"))
+    Refusal::not_found(format!("snapshot `{id}` was not found"))
         .hint("`narun volume snapshots list` lists the snapshots")
 }
 

@@ -1,13 +1,14 @@
 //! Tests of the API over a real socket, with a fake engine.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use narun_client::wire::states::WaitOutcome;
@@ -214,7 +215,7 @@ async fn every_refusal_of_the_engine_arrives_whole() {
         let status = crate::server::error::status(code);
         assert!(status.is_client_error() || status.is_server_error(), "{status}");
     }
-    let api = Api::start(view(), |_| Err(Refusal::new(RefusalCode::Conflict, "no").hint("try `x`"))).await;
+    let api = Api::start(view(), |_| Err(Refusal::conflict("no").hint("try `x`"))).await;
     let words = refused(api.client.restart_service("web").await.unwrap_err());
     assert_eq!(
         (words.code.as_str(), words.message.as_str(), words.hint.as_deref()),
@@ -375,7 +376,7 @@ async fn a_ticket_is_made_with_a_fresh_secret_each_time() {
             return Ok(Response::Revoked);
         };
         if *ttl > Duration::from_secs(60) || *uses == 0 {
-            return Err(Refusal::new(RefusalCode::Limit, "that is the engine's to say"));
+            return Err(Refusal::limit("that is the engine's to say"));
         }
         let (cluster, maker, addresses) = (ClusterId([1; 32]), NodeKey([2; 32]), vec!["127.0.0.1:7470".to_owned()]);
         Ok(Response::Ticket(Ticket { cluster, maker, addresses, secret: *secret, expires: Wall(5_000), uses: *uses }))
@@ -501,12 +502,12 @@ async fn a_slow_answer_is_reported_once_with_what_it_waits_for() {
         }
     }
     let api = Api::start_with(view(), revised, Arc::new(Slow)).await;
-    let client = api.client.clone().telling(|text| TOLD.lock().unwrap().push(text.to_owned()));
+    let client = api.client.clone().telling(|text| TOLD.lock().push(text.to_owned()));
     client.services().await.unwrap();
-    assert!(TOLD.lock().unwrap().is_empty(), "it was fast");
+    assert!(TOLD.lock().is_empty(), "it was fast");
     client.ledger().await.unwrap();
     client.ledger().await.unwrap();
-    assert_eq!(*TOLD.lock().unwrap(), ["waiting for the ledger's voters"]);
+    assert_eq!(*TOLD.lock(), ["waiting for the ledger's voters"]);
 }
 
 #[tokio::test]
@@ -529,7 +530,7 @@ async fn lines_arrive_as_they_were_written() {
     assert_eq!((text.instance_id.as_str(), text.app_name.as_str(), text.node_id.as_str()), ("web-0", "web", "n1"));
     assert_eq!(text.message_base64, None);
     assert_eq!(bytes.message_base64.as_deref(), Some("//4="));
-    let queries = api.queries.lock().unwrap();
+    let queries = api.queries.lock();
     assert_eq!(queries[0].grep.as_deref(), Some("a&b=c ü"));
     assert_eq!(queries[0].tail, Some(9));
 }

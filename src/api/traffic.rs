@@ -9,19 +9,18 @@ use axum::extract::Path;
 use narun_client::wire::Silent;
 use narun_client::wire::routes::{self as wire, RouteFailure, RouteTraffic, RoutesSet, ServiceTraffic};
 use narun_core::ids::{NodeName, SecretName};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_core::traffic::{Failure, FailureCause, LATENCY_BOUNDS_MS, RouteStatistics};
 use narun_crdt::traffic::{ApiRoute, DEFAULT_PAGE};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::traffic::view::RouteView;
 use narun_engine::view::{InstanceState, View};
 use narun_spec::traffic::Tls;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::{find, service_name, unexpected};
+use crate::server::error::{ApiError, Body};
+use crate::services::{find, service_name};
 
 /// `GET /v1/routes`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::Route>> {
@@ -49,13 +48,13 @@ pub(crate) async fn set_api_route(
     State(state): State<ApiState>,
     Body(wire::ApiRoute { host, plain, secret }): Body<wire::ApiRoute>,
 ) -> Result<Json<RoutesSet>, ApiError> {
-    let secret = secret.as_deref().map(SecretName::new).transpose().map_err(invalid)?;
-    set(&state, Request::SetApiRoute(Some(ApiRoute { host, is_plain: plain, secret }))).await
+    let secret = secret.as_deref().map(SecretName::new).transpose().map_err(Refusal::invalid)?;
+    Ok(Json(RoutesSet { changed: state.node.set_api_route(Some(ApiRoute { host, is_plain: plain, secret })).await? }))
 }
 
 /// `DELETE /v1/routes/api`
 pub(crate) async fn delete_api_route(State(state): State<ApiState>) -> Result<Json<RoutesSet>, ApiError> {
-    set(&state, Request::SetApiRoute(None)).await
+    Ok(Json(RoutesSet { changed: state.node.set_api_route(None).await? }))
 }
 
 /// `POST /v1/services/{name}/maintenance`
@@ -65,17 +64,10 @@ pub(crate) async fn set_maintenance(
     Body(wire::Maintenance { on, page }): Body<wire::Maintenance>,
 ) -> Result<Json<RoutesSet>, ApiError> {
     if page.is_some() && !on {
-        return Err(invalid("a page is shown only while maintenance mode is on").into());
+        return Err(Refusal::invalid("a page is shown only while maintenance mode is on").into());
     }
     let page = on.then(|| page.unwrap_or_else(|| DEFAULT_PAGE.to_owned()));
-    set(&state, Request::SetMaintenance { service: service_name(&name)?, page }).await
-}
-
-async fn set(state: &ApiState, request: Request) -> Result<Json<RoutesSet>, ApiError> {
-    match state.node.request(request).await? {
-        Response::TrafficSet { changed } => Ok(Json(RoutesSet { changed })),
-        other => Err(unexpected(&other).into()),
-    }
+    Ok(Json(RoutesSet { changed: state.node.set_maintenance(service_name(&name)?, page).await? }))
 }
 
 /// `GET /v1/services/{name}/traffic`

@@ -6,21 +6,19 @@ use axum::{Extension, Json};
 use narun_client::wire::transfers::{Transfer, TransferCancelled, TransferredVolume, VolumeMove, VolumeRestore};
 use narun_core::ids::{InstanceId, NodeName, VolumeName};
 use narun_core::refusal::Refusal;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::transfers::{Places, SourceView, TransferRequest, TransferView};
 
 use crate::ApiState;
 use crate::access::{Detail, State, Subject};
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::{service_name, unexpected};
+use crate::server::error::{ApiError, Body};
+use crate::services::service_name;
 
 /// A transfer with its audit entry.
 type Started = (Extension<Subject>, Extension<Detail>, Json<Transfer>);
 
 /// `GET /v1/volume-transfers`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Transfer>>, ApiError> {
-    let mut all = request(&state, TransferRequest::List).await?;
+    let mut all = state.node.transfer(TransferRequest::List).await?;
     all.retain(|one| state.access.covers(one.instance.service.as_str()));
     Ok(Json(all.into_iter().map(transfer).collect()))
 }
@@ -31,8 +29,8 @@ pub(crate) async fn restore(
     Path(instance): Path<String>,
     Body(VolumeRestore { volume, snapshot, node, from, dry_run }): Body<VolumeRestore>,
 ) -> Result<Started, ApiError> {
-    let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?;
-    let snapshot = snapshot.as_deref().map(str::parse).transpose().map_err(invalid)?;
+    let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(Refusal::invalid)?;
+    let snapshot = snapshot.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     start(&state, TransferRequest::Restore { places: places(&instance, from, node)?, volume, snapshot, dry_run }).await
 }
 
@@ -50,33 +48,28 @@ pub(crate) async fn cancel(
     State(state): State<ApiState>,
     Path(instance): Path<String>,
 ) -> Result<Json<TransferCancelled>, ApiError> {
-    let cancelled = request(&state, TransferRequest::Cancel(instance_id(&instance)?)).await?;
+    let cancelled = state.node.transfer(TransferRequest::Cancel(instance_id(&instance)?)).await?;
     Ok(Json(TransferCancelled { cancelled: !cancelled.is_empty() }))
 }
 
 pub(super) fn instance_id(name: &str) -> Result<InstanceId, Refusal> {
     let parts = name.rsplit_once('-').and_then(|(service, index)| Some((service, index.parse().ok()?)));
-    let expected =
-        || invalid(format!("invalid instance `{}`: expected SERVICE-INDEX, such as `db-0`", name.escape_debug()));
+    let expected = || {
+        Refusal::invalid(format!("invalid instance `{}`: expected SERVICE-INDEX, such as `db-0`", name.escape_debug()))
+    };
     let (service, index) = parts.ok_or_else(expected)?;
     Ok(InstanceId { service: service_name(service)?, index })
 }
 
 fn places(instance: &str, from: Option<String>, to: Option<String>) -> Result<Places, Refusal> {
-    let node = |name: Option<String>| name.as_deref().map(NodeName::new).transpose().map_err(invalid);
+    let node = |name: Option<String>| name.as_deref().map(NodeName::new).transpose().map_err(Refusal::invalid);
     Ok(Places { instance: instance_id(instance)?, from: node(from)?, to: node(to)? })
-}
-
-pub(super) async fn request(state: &ApiState, request: TransferRequest) -> Result<Vec<TransferView>, Refusal> {
-    match state.node.request(Request::Transfer(Box::new(request))).await? {
-        Response::Transfers(transfers) => Ok(transfers),
-        other => Err(unexpected(&other)),
-    }
 }
 
 async fn start(state: &ApiState, wanted: TransferRequest) -> Result<Started, ApiError> {
     let is_dry_run = wanted.is_reading();
-    let started = request(state, wanted).await?.pop().ok_or_else(|| unexpected(&Response::Transfers(Vec::new())))?;
+    let started =
+        state.node.transfer(wanted).await?.pop().ok_or_else(|| Refusal::unavailable("the transfer has not started"))?;
     let started = transfer(started);
     let snapshots =
         started.volumes.iter().filter_map(|it| Some(format!(", {} from {}", it.volume, it.snapshot.as_ref()?)));

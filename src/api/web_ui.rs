@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use crate::server::error::ApiError;
 
@@ -145,7 +145,7 @@ pub(crate) async fn page(asked: HeaderMap) -> Response {
 pub(crate) async fn file(Path(name): Path<String>, asked: HeaderMap) -> Result<Response, ApiError> {
     match FILES.iter().find(|file| file.name == name) {
         Some(file) => Ok(file.answer(&asked)),
-        None => Err(Refusal::new(RefusalCode::NotFound, format!("the web UI has no file `{name}`")).into()),
+        None => Err(Refusal::not_found(format!("the web UI has no file `{name}`")).into()),
     }
 }
 

@@ -1,10 +1,11 @@
 //! State shared by all blob transfers between this node and other members, in both directions. Shell.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
@@ -18,7 +19,7 @@ use crate::limits::Limits;
 use crate::manifest::PIECE_LEN_MAX;
 use crate::part::{PART_KEPT_FOR, Part};
 use crate::plan::Urgency;
-use crate::store::{BlobStore, MANIFESTS, locked};
+use crate::store::{BlobStore, MANIFESTS};
 use crate::swarm::Seeding;
 use crate::throttle::Throttle;
 use crate::{provide, streaming};
@@ -117,7 +118,7 @@ impl Exchange {
     /// Returns the blobs being fetched, each with the percentage received.
     pub fn fetching(&self) -> BTreeMap<BlobHash, u32> {
         let percent = |fetch: &UnderWay| fetch.part.as_deref().map_or(0, Part::percent).max(fetch.streamed);
-        locked(&self.under_way).iter().map(|(hash, fetch)| (*hash, percent(fetch))).collect()
+        self.under_way.lock().iter().map(|(hash, fetch)| (*hash, percent(fetch))).collect()
     }
 
     /// Fetches a blob, or adds holders and raises the urgency of a fetch in progress. The engine receives the result
@@ -129,7 +130,7 @@ impl Exchange {
         holders: Vec<NodeKey>,
         urgency: Urgency,
     ) -> impl Future<Output = Result<(), Arc<FetchError>>> + use<> {
-        let mut under_way = locked(&self.under_way);
+        let mut under_way = self.under_way.lock();
         let entry = under_way.entry(hash).or_insert_with(|| {
             let order = Order {
                 holders: holders.iter().copied().collect(),
@@ -156,7 +157,7 @@ impl Exchange {
 
     /// Cancels a fetch, unless the blob is requested again before the fetch stops.
     pub fn cancel(&self, hash: &BlobHash) {
-        if let Some(fetch) = locked(&self.under_way).get(hash) {
+        if let Some(fetch) = self.under_way.lock().get(hash) {
             fetch.order.send_modify(|order| order.is_cancelled = true);
         }
     }
@@ -252,21 +253,21 @@ impl Exchange {
 
     /// Records how much of a blob has been received from 0.4.0 nodes.
     pub(crate) fn note_streamed(&self, hash: &BlobHash, len: u64, size: u64) {
-        if let Some(fetch) = locked(&self.under_way).get_mut(hash) {
+        if let Some(fetch) = self.under_way.lock().get_mut(hash) {
             fetch.streamed = u32::try_from(100 * len / size.max(1)).unwrap_or(100);
         }
     }
 
     /// Lets members fetch from a part while its fetch is running.
     pub(crate) fn share(&self, part: &Arc<Part>) {
-        if let Some(fetch) = locked(&self.under_way).get_mut(&part.manifest().hash()) {
+        if let Some(fetch) = self.under_way.lock().get_mut(&part.manifest().hash()) {
             fetch.part = Some(part.clone());
         }
     }
 
     /// Returns the part that a peer may fetch from, and adds the peer as a source for this node.
     pub(crate) fn trade_with(&self, peer: NodeKey, hash: &BlobHash) -> Option<Arc<Part>> {
-        let under_way = locked(&self.under_way);
+        let under_way = self.under_way.lock();
         let fetch = under_way.get(hash)?;
         // Notify the fetch even of a known peer, which may have restarted.
         fetch.order.send_modify(|order| order.peers.extend([peer]));
@@ -285,7 +286,7 @@ impl Exchange {
             fetch(&self, hash, size, orders).await
         };
         // Remove before reporting: the receiver of a failure may retry immediately.
-        locked(&self.under_way).remove(&hash);
+        self.under_way.lock().remove(&hash);
         self.report(match &fetched {
             Ok(()) => BlobEvent::Stored(hash, size),
             Err(error) => BlobEvent::FetchFailed(hash, error.to_string()),

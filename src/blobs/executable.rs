@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 
 use narun_core::ids::BlobHash;
 use narun_folders::layers::Pool;
+use narun_sys::blocking;
 
-use crate::disk::{self, blocking, remove};
+use crate::disk::{self, remove};
 use crate::release::POOL;
 use crate::store::{BlobError, BlobStore, file};
 use crate::write_back::{TRICKLED_LEN_MAX, Trickle};

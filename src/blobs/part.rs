@@ -9,19 +9,21 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use narun_core::ids::BlobHash;
+use narun_sys::blocking;
 
-use crate::disk::{self, blocking};
+use crate::disk::{self};
 use crate::early_copy::EarlyCopy;
 use crate::manifest::{Manifest, piece_count, piece_range};
 use crate::reuse::Reusable;
-use crate::store::{BlobError, BlobStore, PARTS, file, locked};
+use crate::store::{BlobError, BlobStore, PARTS, file};
 use crate::swarm::{PieceSet, Portion};
 use crate::write_back::WriteBack;
 
@@ -79,7 +81,7 @@ impl BlobStore {
         self.in_thread(|store| {
             let path = store.path(PARTS, &manifest.hash(), manifest.size());
             let claim = store.claim(&path);
-            let mut open = locked(&claim);
+            let mut open = claim.lock();
             if let Some(part) = open.upgrade() {
                 return Ok(part);
             }
@@ -98,7 +100,7 @@ impl BlobStore {
     /// Returns the bytes used by all parts, and by the parts that are not in use.
     pub async fn parts_len(&self) -> (u64, u64) {
         self.in_thread(|store| {
-            let (files, open) = (disk::newest_first(&store.folder(PARTS)), locked(store.open_parts()));
+            let (files, open) = (disk::newest_first(&store.folder(PARTS)), store.open_parts().lock());
             let idle = files.iter().filter(|(path, _)| !is_claimed(&open, path));
             (files.iter().map(|(_, file)| on_disk(file)).sum(), idle.map(|(_, file)| on_disk(file)).sum())
         })
@@ -106,7 +108,7 @@ impl BlobStore {
     }
 
     pub(crate) fn claim(&self, path: &Path) -> Arc<Claim> {
-        let mut open = locked(self.open_parts());
+        let mut open = self.open_parts().lock();
         open.retain(|_, claim| claim.strong_count() > 0);
         let claim: Arc<Claim> = open.get(path).and_then(Weak::upgrade).unwrap_or_default();
         open.insert(path.to_owned(), Arc::downgrade(&claim));
@@ -114,7 +116,7 @@ impl BlobStore {
     }
 
     fn remove_idle_parts(&self, idle_for: Duration) -> u64 {
-        let open = locked(self.open_parts());
+        let open = self.open_parts().lock();
         let idle = disk::newest_first(&self.folder(PARTS)).into_iter().filter(|(path, _)| !is_claimed(&open, path));
         let mut freed = 0;
         for (rank, (path, metadata)) in idle.enumerate() {
@@ -166,13 +168,13 @@ impl Part {
         }
         let part = self.clone();
         blocking(move || {
-            let mut open = locked(&part.claim);
+            let mut open = part.claim.lock();
             // Another transfer may have finished it.
             if open.ptr_eq(&Arc::downgrade(&part)) {
                 *open = Weak::new();
                 part.store.commit(&part.file, &part.path, &part.manifest)?;
             }
-            if let Some(copy) = locked(&part.early_copy).take() {
+            if let Some(copy) = part.early_copy.lock().take() {
                 copy.finish(&part.store, &part.manifest);
             }
             let hash = part.manifest.hash();
@@ -184,7 +186,7 @@ impl Part {
     /// Also writes the blob's executable from now on, if that is worthwhile.
     pub(crate) async fn copy_early(self: &Arc<Self>) {
         let part = self.clone();
-        blocking(move || *locked(&part.early_copy) = EarlyCopy::begin(&part.store, part.manifest.size())).await;
+        blocking(move || *part.early_copy.lock() = EarlyCopy::begin(&part.store, part.manifest.size())).await;
     }
 
     pub(crate) fn missing_len(&self) -> usize {
@@ -208,7 +210,7 @@ impl Part {
 
     /// The portion to request to complete a piece.
     pub(crate) fn wanted(&self, piece: u32) -> Portion {
-        Portion { piece, ranges: locked(&self.gaps).get(&piece).cloned().unwrap_or_else(|| vec![self.range(piece)]) }
+        Portion { piece, ranges: self.gaps.lock().get(&piece).cloned().unwrap_or_else(|| vec![self.range(piece)]) }
     }
 
     fn open(store: &BlobStore, manifest: Manifest, path: PathBuf, claim: Arc<Claim>) -> Result<Self, BlobError> {
@@ -233,7 +235,7 @@ impl Part {
                     part.store_reused(piece, &bytes)?;
                 } else {
                     part.write(piece, &bytes)?;
-                    locked(&part.gaps).insert(piece, gaps);
+                    part.gaps.lock().insert(piece, gaps);
                 }
             }
         }
@@ -258,7 +260,7 @@ impl Part {
             whole[(gap.start - range.start) as usize..][..head.len()].copy_from_slice(head);
             bytes = rest;
         }
-        locked(&self.gaps).remove(&piece);
+        self.gaps.lock().remove(&piece);
         self.store_reused(piece, &whole)
     }
 
@@ -277,7 +279,7 @@ impl Part {
         if is_right {
             self.write(piece, bytes)?;
             self.here.send_modify(|here| here.insert(piece));
-            locked(&self.early_copy).take_if(|copy| copy.write(piece, self.range(piece).start, bytes).is_err());
+            self.early_copy.lock().take_if(|copy| copy.write(piece, self.range(piece).start, bytes).is_err());
         }
         Ok(is_right)
     }

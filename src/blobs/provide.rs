@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use narun_core::ids::{BlobHash, NodeKey};
+use narun_sys::blocking;
 
-use crate::disk::blocking;
 use crate::exchange::Exchange;
 use crate::frames::{self, frame, invalid};
 use crate::manifest::piece_range;
 use crate::part::read_onto;
-use crate::store::{BlobStore, locked};
+use crate::store::BlobStore;
 use crate::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome, is_offer_urgent};
 use crate::throttle::TAKER_STALL_MAX;
 
@@ -153,13 +153,13 @@ impl<'a> Provider<'a> {
     }
 
     fn seeding<T>(&self, work: impl FnOnce(&mut Seeding) -> T) -> T {
-        work(locked(&self.exchange.seedings).entry(self.hash).or_insert_with(|| Seeding::new(self.size)))
+        work(self.exchange.seedings.lock().entry(self.hash).or_insert_with(|| Seeding::new(self.size)))
     }
 }
 
 impl Drop for Provider<'_> {
     fn drop(&mut self) {
-        let mut seedings = locked(&self.exchange.seedings);
+        let mut seedings = self.exchange.seedings.lock();
         if matches!(self.role, Role::Seed) && seedings.get_mut(&self.hash).is_some_and(|one| one.leave(self.taker)) {
             seedings.remove(&self.hash);
         }

@@ -14,8 +14,8 @@ use narun_core::ids::BlobHash;
 use narun_core::release::Blob;
 use narun_folders::beneath::Folder;
 use narun_folders::release::{self, INDEX_LEN_MAX, Index, MAGIC};
+use narun_sys::blocking;
 
-use crate::disk::blocking;
 use crate::limits::BLOB_LEN_MAX;
 use crate::pipe::written_by;
 use crate::store::{BlobError, BlobStore, file};

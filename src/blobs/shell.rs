@@ -1,14 +1,16 @@
 //! The runtime's interface to the node's blobs. Shell: each request spawns a task that reports when it is done.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId};
+use narun_core::temporary;
 use narun_folders::open_left;
 use narun_spec::workflow::recipe::{ARCHIVE_LEN_MAX, places};
 
@@ -16,7 +18,7 @@ use crate::event::BlobEvent;
 use crate::exchange::Exchange;
 use crate::limits::BLOB_LEN_MAX;
 use crate::plan::{Sweep, Urgency};
-use crate::store::{BlobError, locked};
+use crate::store::BlobError;
 
 const _: () = assert!(ARCHIVE_LEN_MAX == BLOB_LEN_MAX);
 
@@ -59,7 +61,7 @@ impl BlobShell {
 
     /// Waits until all requested removals are done.
     pub fn swept(&self) -> impl Future<Output = ()> + use<> {
-        locked(&self.removals).clone()
+        self.removals.lock().clone()
     }
 
     fn spawn<F: Future<Output = ()> + Send>(&self, work: impl FnOnce(Self) -> F + Send + 'static) -> JoinHandle<()> {
@@ -129,7 +131,7 @@ impl Blobs for BlobShell {
                 Err(error) => Err(error.to_string()),
             };
             let what = if path == places::ARCHIVE { "`artifacts`" } else { "plan" };
-            let stored = stored.map_err(|error| format!("cannot store its {what}: {error}"));
+            let stored = stored.map_err(|error| temporary!("cannot store its {what}: {error}"));
             exchange.report(BlobEvent::ArchiveStored(attempt, stored)).await;
         });
     }
@@ -138,7 +140,7 @@ impl Blobs for BlobShell {
         self.spawn(move |Self { exchange, making, .. }| async move {
             let _turn = making.acquire().await;
             let stored = exchange.store.import_release(folder).await;
-            let stored = stored.map_err(|error| format!("cannot store its result: {error}"));
+            let stored = stored.map_err(|error| temporary!("cannot store its result: {error}"));
             exchange.report(BlobEvent::BuildStored(attempt, stored)).await;
         });
     }
@@ -159,6 +161,6 @@ impl Blobs for BlobShell {
                 exchange.report(BlobEvent::Lost(hash)).await;
             }
         });
-        *locked(&self.removals) = task.map(drop).boxed().shared();
+        *self.removals.lock() = task.map(drop).boxed().shared();
     }
 }

@@ -14,15 +14,17 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nix::sys::statvfs::statvfs;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::{NamedTempFile, TempPath};
 
 use narun_core::ids::BlobHash;
 use narun_core::layout::Layout;
+use narun_sys::blocking;
 
-use crate::disk::{self, blocking};
+use crate::disk::{self};
 use crate::manifest::{Manifest, piece_count};
 use crate::part::OpenParts;
 
@@ -125,12 +127,12 @@ impl BlobStore {
 
     /// The size of a complete blob, in bytes.
     pub fn size(&self, hash: &BlobHash) -> Option<u64> {
-        locked(&self.inner.whole).get(hash).copied()
+        self.inner.whole.lock().get(hash).copied()
     }
 
     /// Lists the complete blobs with their sizes in bytes.
     pub fn list(&self) -> Vec<(BlobHash, u64)> {
-        locked(&self.inner.whole).iter().map(|(hash, size)| (*hash, *size)).collect()
+        self.inner.whole.lock().iter().map(|(hash, size)| (*hash, *size)).collect()
     }
 
     /// Lists the complete blobs in the order in which they were stored.
@@ -148,8 +150,8 @@ impl BlobStore {
     pub async fn remove(&self, hash: BlobHash) -> Result<(), BlobError> {
         self.remove_executable(hash).await?;
         self.in_thread(move |store| {
-            let _changing = locked(&store.inner.changing);
-            let Some(size) = locked(&store.inner.whole).remove(&hash) else { return Ok(()) };
+            let _changing = store.inner.changing.lock();
+            let Some(size) = store.inner.whole.lock().remove(&hash) else { return Ok(()) };
             [WHOLE, MANIFESTS, TREES].iter().try_for_each(|folder| disk::remove(&store.path(folder, &hash, size)))
         })
         .await
@@ -157,7 +159,7 @@ impl BlobStore {
 
     /// Creates missing directories. Blocks.
     pub(crate) fn make_folders(&self) -> Result<(), BlobError> {
-        let _changing = locked(&self.inner.changing);
+        let _changing = self.inner.changing.lock();
         let is_new = !self.folder(WHOLE).exists();
         let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
         let shared = [self.layout().blobs(), self.layout().executables(), self.layout().scratch()];
@@ -183,7 +185,7 @@ impl BlobStore {
         self.migrate()?;
         for (path, metadata) in disk::newest_first(&self.folder(WHOLE)) {
             match parse_name(&path) {
-                Some((hash, size)) if metadata.len() == size => drop(locked(&self.inner.whole).insert(hash, size)),
+                Some((hash, size)) if metadata.len() == size => drop(self.inner.whole.lock().insert(hash, size)),
                 Some((hash, size)) => self.demote(&hash, size),
                 None => tracing::warn!(path = %path.display(), "ignoring a file that narun did not create"),
             }
@@ -245,12 +247,12 @@ impl BlobStore {
         let (hash, size) = (manifest.hash(), manifest.size());
         // Sync before taking the lock, so that the slow sync blocks no other task.
         open.sync_data().map_err(|cause| file("sync", path, cause))?;
-        let _changing = locked(&self.inner.changing);
+        let _changing = self.inner.changing.lock();
         if piece_count(size) > 1 {
             self.cache(&self.path(MANIFESTS, &hash, size), &manifest.encode());
         }
         disk::rename_durably(path, &self.path(WHOLE, &hash, size))?;
-        locked(&self.inner.whole).insert(hash, size);
+        self.inner.whole.lock().insert(hash, size);
         Ok(())
     }
 
@@ -278,17 +280,17 @@ impl BlobStore {
 
     /// The executables that were reported as ready.
     pub(crate) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
-        locked(&self.inner.executables)
+        self.inner.executables.lock()
     }
 
     /// The finished early copies that are not installed yet. Removing an entry removes its file.
     pub(crate) fn early_copies(&self) -> MutexGuard<'_, BTreeMap<BlobHash, TempPath>> {
-        locked(&self.inner.early_copies)
+        self.inner.early_copies.lock()
     }
 
     /// Blobs that may have supplied corrupt data to a similar blob and have not been hashed since.
     pub(crate) fn suspects(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
-        locked(&self.inner.suspects)
+        self.inner.suspects.lock()
     }
 
     /// Hashes a complete blob, and demotes it if it is damaged.
@@ -310,8 +312,8 @@ impl BlobStore {
     /// Turns a damaged blob into a part, so that only the damaged pieces are fetched again.
     fn demote(&self, hash: &BlobHash, size: u64) {
         tracing::error!(blob = %hash, "blob file is damaged or missing; it will be fetched again if needed");
-        let _changing = locked(&self.inner.changing);
-        locked(&self.inner.whole).remove(hash);
+        let _changing = self.inner.changing.lock();
+        self.inner.whole.lock().remove(hash);
         let path = self.path(WHOLE, hash, size);
         // Unlike a rename, a link never replaces a part that is being written. The file may be missing.
         let _ = fs::hard_link(&path, self.path(PARTS, hash, size));
@@ -341,7 +343,7 @@ impl BlobStore {
     }
 
     pub(crate) fn deriving(&self) -> MutexGuard<'_, ()> {
-        locked(&self.inner.deriving)
+        self.inner.deriving.lock()
     }
 
     /// Stores derived data without syncing it. The reader verifies it.
@@ -382,11 +384,6 @@ pub(crate) fn parse_name(path: &Path) -> Option<(BlobHash, u64)> {
 
 pub(crate) fn file(what: &'static str, path: &Path, cause: io::Error) -> BlobError {
     BlobError::File { what, path: path.to_owned(), cause }
-}
-
-/// Ignores poisoning: no blob lock guards state that a panic could leave inconsistent.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! CLI tests: argument parsing, and whole commands against an API with a fake engine.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clap::CommandFactory;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use narun_api::testing::{Answer, Api, revised, settled, view};
@@ -24,7 +25,7 @@ struct Written(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Written {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -49,7 +50,7 @@ async fn run_words(words: &[&str]) -> (Result<(), Failure>, String) {
         Err(failure) => Err(failure),
     };
     let done = done.and_then(|()| output.flush());
-    let text = String::from_utf8_lossy(&written.0.lock().unwrap()).into_owned();
+    let text = String::from_utf8_lossy(&written.0.lock()).into_owned();
     (done, text)
 }
 
@@ -203,7 +204,7 @@ async fn without_a_node_the_exit_code_is_three() {
 
 #[tokio::test]
 async fn refusals_have_exit_code_one() {
-    let refuse: Answer = |_| Err(Refusal::new(RefusalCode::NotFound, "no service `wbe`").hint("did you mean `web`?"));
+    let refuse: Answer = |_| Err(Refusal::not_found("no service `wbe`").hint("did you mean `web`?"));
     for line in
         ["service restart wbe", "service stop wbe", "service start wbe", "service scale wbe 2", "service info wbe"]
     {
@@ -444,7 +445,7 @@ mod deploying {
 
     #[tokio::test]
     async fn what_the_node_refuses_is_refused_before_the_upload() {
-        let refuse: Answer = |_| Err(Refusal::new(RefusalCode::NotFound, "no node `n7`"));
+        let refuse: Answer = |_| Err(Refusal::not_found("no node `n7`"));
         let words = ["--name", "web", "--tag", "v1", "--node", "n7"];
         let (done, _, asked) = deploy(view(), refuse, &words).await;
         let failure = done.unwrap_err();

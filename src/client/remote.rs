@@ -5,12 +5,13 @@
 //! host trusts.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Uri};
+use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
@@ -149,14 +150,14 @@ impl Remote {
                     why: format!("{why}, and its certificate is not signed by a trusted CA ({error})"),
                 })?;
             }
-            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(hash);
+            *self.known.lock() = Some(hash);
             sender.ready().await.map_err(|error| broken(chain(&error)))?;
         }
         Ok(sender)
     }
 
     fn known(&self) -> Option<[u8; 32]> {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.known.lock()
     }
 
     /// Checks that the server is a member, and that the certificate with this hash is that member's own.

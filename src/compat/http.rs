@@ -27,6 +27,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+
 use crate::listener::{self, Permit, REQUEST_LEN_MAX, REQUEST_WITHIN};
 
 /// The first byte of a TLS connection (RFC 8446, 5.1).
@@ -81,25 +84,25 @@ pub struct Tls(TlsAcceptor);
 
 impl Tls {
     /// Reads PEM files.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let wrong = |path: &Path, error| format!("cannot read `{}`: {error}", path.display());
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, ShellError> {
+        let wrong = |path: &Path, error| permanent!("cannot read `{}`: {error}", path.display());
         let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
         let chain = chain.map_err(|error| wrong(certificate, error))?;
         Self::new(chain, PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, error))?)
     }
 
     /// Generates a self-signed certificate for this host's loopback.
-    pub fn generate() -> Result<Self, String> {
+    pub fn generate() -> Result<Self, ShellError> {
         let made = rcgen::generate_simple_self_signed(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-        let made = made.map_err(|error| format!("cannot generate a certificate: {error}"))?;
+        let made = made.map_err(|error| permanent!("cannot generate a certificate: {error}"))?;
         Self::new(vec![made.cert.der().clone()], PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into()))
     }
 
-    fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, String> {
+    fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, ShellError> {
         let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| format!("cannot use the certificate: {error}"))?;
+            .map_err(|error| permanent!("cannot use the certificate: {error}"))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self(Arc::new(config).into()))
     }

@@ -1,6 +1,7 @@
-//! Restart backoff. Pure.
+//! Growing delays between attempts. Pure.
 //!
-//! There is no retry limit: a failing operation is retried for as long as it is wanted, at most a minute apart.
+//! [`Backoff`] has no retry limit: a failing operation is retried for as long as it is wanted, at most a minute
+//! apart.
 
 use std::time::Duration;
 
@@ -24,6 +25,11 @@ const HEALTHY: Duration = Duration::from_secs(300);
 
 /// The number of consecutive failures that make a crash loop. They span three seconds, which rules out chance.
 const LOOP_AFTER: u32 = 6;
+
+/// A delay that is doubled `times` times, up to `longest`.
+pub fn doubled(delay: Duration, times: u32, longest: Duration) -> Duration {
+    delay.saturating_mul(2_u32.saturating_pow(times)).min(longest)
+}
 
 /// The backoff state of one operation that may fail repeatedly.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -54,9 +60,9 @@ impl Backoff {
 
     /// Records another failure and returns the delay.
     pub fn next_delay(&mut self, rng: &mut impl Rng) -> Duration {
-        let doubled = FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(LONGEST);
+        let delay = doubled(FIRST, self.failures, LONGEST);
         self.failures = self.failures.saturating_add(1);
-        doubled.mul_f64(rng.random_range(1.0 - SPREAD..=1.0))
+        delay.mul_f64(rng.random_range(1.0 - SPREAD..=1.0))
     }
 
     /// The number of consecutive failures.

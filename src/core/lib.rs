@@ -21,6 +21,7 @@ pub mod refusal;
 pub mod release;
 pub mod root;
 pub mod secret_value;
+pub mod shell_error;
 pub mod terminal;
 pub mod time;
 pub mod trace;

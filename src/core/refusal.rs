@@ -20,6 +20,30 @@ impl Refusal {
         Self { code, message: message.to_string(), hint: None }
     }
 
+    pub fn not_found(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::NotFound, message)
+    }
+
+    pub fn conflict(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::Conflict, message)
+    }
+
+    pub fn invalid(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::Invalid, message)
+    }
+
+    pub fn limit(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::Limit, message)
+    }
+
+    pub fn not_allowed(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::NotAllowed, message)
+    }
+
+    pub fn unavailable(message: impl fmt::Display) -> Self {
+        Self::new(RefusalCode::Unavailable, message)
+    }
+
     /// Adds a hint.
     #[must_use]
     pub fn hint(mut self, hint: impl fmt::Display) -> Self {

@@ -1,7 +1,6 @@
 //! The API's backend for this node's blobs. Wiring.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
@@ -20,7 +19,8 @@ use narun_blobs::plan::Urgency;
 use narun_blobs::store::BlobError;
 use narun_client::Content;
 use narun_core::ids::{BlobHash, NodeKey};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
 use narun_describe::words;
 use narun_node::stores::{StoreReport, Stores};
 
@@ -51,7 +51,7 @@ impl Blobs {
     async fn space(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
         let Some(limit) = self.store_max() else { return Ok(BLOB_LEN_MAX) };
         let mut arriving: Vec<Arc<Part>> = arriving.values().filter_map(Weak::upgrade).collect();
-        let inventory = self.stores.own(Cleanup::default()).await.map_err(unavailable)?.inventory;
+        let inventory = self.stores.own(Cleanup::default()).await.map_err(Refusal::unavailable)?.inventory;
         arriving.retain(|part| inventory.items.iter().all(|item| item.hash != part.manifest().hash()));
         let taken = inventory.size() - inventory.reclaimable()
             + arriving.iter().map(|part| part.manifest().size()).sum::<u64>();
@@ -59,12 +59,13 @@ impl Blobs {
     }
 
     fn refusal(&self, error: BlobError) -> Refusal {
-        let (BlobError::TooLong(space), Some(limit)) = (&error, self.store_max()) else { return unavailable(error) };
+        let (BlobError::TooLong(space), Some(limit)) = (&error, self.store_max()) else {
+            return Refusal::unavailable(error);
+        };
         let (space, limit) = (words::size(*space), words::size(limit));
-        Refusal::new(
-            RefusalCode::Limit,
-            format!("the upload is larger than the {space} available on this node: its `--store-limit` is {limit}"),
-        )
+        Refusal::limit(format!(
+            "the upload is larger than the {space} available on this node: its `--store-limit` is {limit}"
+        ))
         .hint("`narun image list --all` shows what is kept; raise the limit, or try `narun image gc --keep N`")
     }
 
@@ -106,7 +107,7 @@ impl BlobBackend for Blobs {
                 return Ok(None);
             }
             if self.store_max().is_none() {
-                return store.open_part(manifest).await.map(Some).map_err(unavailable);
+                return store.open_part(manifest).await.map(Some).map_err(Refusal::unavailable);
             }
             let mut arriving = self.arriving.lock().await;
             arriving.retain(|other, part| *other != hash && part.strong_count() > 0);
@@ -114,7 +115,7 @@ impl BlobBackend for Blobs {
             if manifest.size() > space {
                 return Err(self.refusal(BlobError::TooLong(space)));
             }
-            let part = store.open_part(manifest).await.map_err(unavailable)?;
+            let part = store.open_part(manifest).await.map_err(Refusal::unavailable)?;
             arriving.insert(hash, Arc::downgrade(&part));
             Ok(Some(part))
         })
@@ -124,12 +125,12 @@ impl BlobBackend for Blobs {
         let exchange = self.exchange().clone();
         // Use a separate task, so that the engine is notified even if the client disconnects.
         let finished = tokio::spawn(async move {
-            if part.finish().await.map_err(unavailable)? {
+            if part.finish().await.map_err(Refusal::unavailable)? {
                 exchange.report(BlobEvent::Uploaded(part.manifest().hash(), part.manifest().size())).await;
             }
             Ok(())
         });
-        Box::pin(async { finished.await.map_err(unavailable)? })
+        Box::pin(async { finished.await.map_err(Refusal::unavailable)? })
     }
 
     fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>> {
@@ -139,22 +140,18 @@ impl BlobBackend for Blobs {
     fn read(&self, hash: BlobHash, size: u64, from: Vec<NodeKey>) -> BoxFuture<'_, Result<Content, Refusal>> {
         Box::pin(async move {
             if !self.exchange().is_sound(hash).await {
-                self.exchange().fetch(hash, size, from, Urgency::Awaited).await.map_err(unavailable)?;
+                self.exchange().fetch(hash, size, from, Urgency::Awaited).await.map_err(Refusal::unavailable)?;
             }
-            let file = self.exchange().store().read(hash).await.map_err(unavailable)?;
+            let file = self.exchange().store().read(hash).await.map_err(Refusal::unavailable)?;
             Ok(ReaderStream::with_capacity(file, BUFFER_LEN).boxed())
         })
     }
 
-    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>> {
+    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, ShellError>> {
         Box::pin(self.stores.ask(node, cleanup))
     }
 
     fn traffic(&self) -> Traffic {
         self.exchange().traffic()
     }
-}
-
-fn unavailable(error: impl Display) -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, error)
 }

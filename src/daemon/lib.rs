@@ -39,15 +39,13 @@ mod triggers;
 mod wind_down;
 
 use narun_core::layout::Layout;
-use narun_core::time::Wall;
 use narun_crdt::admission::Founding;
 use narun_engine::first_rows;
 use narun_engine::input::Input;
 use narun_gossip::event::NetworkEvent;
 use narun_gossip::join;
-use narun_node::clock::SystemClock;
 use narun_node::config::{JoinOptions, StartOptions};
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use binary::{Process, Successor};
 pub use error::RunError;
@@ -75,8 +73,12 @@ pub async fn start(options: StartOptions, process: &Process) -> Result<Option<Su
         Some((founding, welcome)) => (founding, welcome, false),
         None => {
             let name = options.name.clone().unwrap_or_else(|| options.name_default.clone());
-            let founding =
-                Founding { founder: prepared.identity.key(), name, at: now_wall(), nonce: Founding::nonce(random()?) };
+            let founding = Founding {
+                founder: prepared.identity.key(),
+                name,
+                at: clock::now(),
+                nonce: Founding::nonce(random()?),
+            };
             prepared.store.write(&first_rows(&founding, None))?;
             (founding, None, true)
         }
@@ -117,10 +119,6 @@ pub async fn join(options: JoinOptions, process: &Process) -> Result<Option<Succ
     // This fails only if the queue is full, and the queue is still empty.
     let _ = prepared.inputs.0.try_send(Input::Network(reached));
     run(prepared, founding, Some(welcome), options, Beginning::Joined, process).await
-}
-
-fn now_wall() -> Wall {
-    SystemClock.now().wall
 }
 
 fn random<const N: usize>() -> Result<[u8; N], RunError> {

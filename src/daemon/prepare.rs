@@ -16,11 +16,12 @@ use narun_node::config::StartOptions;
 use narun_node::lock::DataDirLock;
 use narun_node::runtime::INPUTS_MAX;
 use narun_node::store::Store;
+use narun_sys::clock;
 use narun_sys::inet;
 
 use crate::address::{self, Place};
 use crate::options::Options;
-use crate::{RunError, former, modes, now_wall, random};
+use crate::{RunError, former, modes, random};
 
 /// The resources that a node acquires before it belongs to a cluster.
 pub(crate) struct Prepared {
@@ -72,7 +73,7 @@ impl Prepared {
         let Self { layout, lock, store, transport, .. } = self;
         transport.stop().await;
         drop(store);
-        former::put_aside(&layout, now_wall())
+        former::put_aside(&layout, clock::now())
             .map_err(|cause| RunError::Former { dir: layout.root().to_owned(), cause })?;
         drop(lock);
         Self::prepare(options).await
@@ -84,7 +85,7 @@ impl Prepared {
         let failed = |cause| RunError::Former { dir: layout.root().to_owned(), cause };
         transport.stop().await;
         drop(store);
-        former::put_aside(&layout, now_wall()).map_err(failed)?;
+        former::put_aside(&layout, clock::now()).map_err(failed)?;
         Store::open(&layout.database())?.write(&[kept.row()])?;
         std::fs::rename(layout.next_identity(), layout.identity()).map_err(failed)?;
         std::fs::File::open(layout.root()).and_then(|dir| dir.sync_all()).map_err(failed)?;

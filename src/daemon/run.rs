@@ -14,13 +14,13 @@ use narun_core::ids::{ClusterId, NodeKey, NodeName};
 use narun_core::layout::Layout;
 use narun_crdt::admission::{Founding, Role, Welcome};
 use narun_crdt::ticket::Ticket;
-use narun_engine::effect::Response;
-use narun_engine::input::{Input, Request};
+use narun_engine::input::Input;
 use narun_engine::next_boot;
 use narun_gossip::transport::Transport;
 use narun_node::config::{Origin, Ready, StartOptions};
 use narun_node::handle::NodeHandle;
 use narun_secrets::vault::Vault;
+use narun_sys::clock;
 
 use crate::binary::{Process, Successor, UpgradeTasks};
 use crate::open::{self, Core, Listeners, Opened, Started};
@@ -28,7 +28,7 @@ use crate::options::Options;
 use crate::prepare::Prepared;
 use crate::serve::{self, Served};
 use crate::signals::Signals;
-use crate::{RunError, marker_file, now_wall, random, wind_down};
+use crate::{RunError, marker_file, random, wind_down};
 
 /// The lifetime of the ticket that a new cluster's first node prints.
 const FIRST_TICKET_TTL: Duration = Duration::from_secs(3600);
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     if let Some(asked) = options.name.filter(|asked| *asked != name) {
         return Err(RunError::OtherName { is: name, asked });
     }
-    let mut rows = next_boot(&mut stored, now_wall()).map_err(|error| store.damaged(error))?;
+    let mut rows = next_boot(&mut stored, clock::now()).map_err(|error| store.damaged(error))?;
     rows.push(kept.row());
     store.write(&rows)?;
 
@@ -129,9 +129,5 @@ pub(crate) async fn run(
 
 async fn first_ticket(node: &NodeHandle) -> Result<Ticket, RunError> {
     let (ttl, uses, role) = (FIRST_TICKET_TTL, FIRST_TICKET_USES, Role::MEMBER);
-    let request = Request::CreateTicket { ttl, uses, role, secret: random()? };
-    match node.request(request).await.map_err(RunError::FirstTicket)? {
-        Response::Ticket(ticket) => Ok(ticket),
-        other => unreachable!("expected a ticket, got {other:?}"),
-    }
+    node.create_ticket(ttl, uses, role, random()?).await.map_err(RunError::FirstTicket)
 }

@@ -15,6 +15,7 @@ use narun_api::server::peer::SocketListener;
 use narun_blobs::exchange::Exchange;
 use narun_blobs::shell::BlobShell;
 use narun_exec::logs::growth::Growth;
+use narun_gossip::transport::Protocol;
 use narun_ledger::raft::streams;
 use narun_node::alerts;
 use narun_node::audit::AuditLog;
@@ -26,6 +27,7 @@ use narun_node::logs::copies::Copies;
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::gather::Gather;
 use narun_node::logs::serve::LogServer;
+use narun_node::peers;
 use narun_node::proxy_shell::ProxyShell;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Clock;
@@ -34,6 +36,7 @@ use narun_node::usage::Known;
 use narun_node::usage::disk::DiskUse;
 use narun_node::usage::gather::UsageGather;
 use narun_node::usage::past::Past;
+use narun_node::usage::serve::UsageServer;
 use narun_secrets::vault::Vault;
 
 use crate::address::Place;
@@ -71,9 +74,9 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     let Parts { keeper, ledger, .. } = parts;
     let Running { node, tasks, .. } = running;
     let logs = Arc::new(DiskLogs::new(layout.clone()));
-    let log_streams = Arc::new(adapters::LogStreams(transport.clone()));
-    let log_copies = Copies::new(node.views(), layout.clone(), log_streams.clone());
-    let gather = Gather::new(node.clone(), logs.clone(), log_streams, log_copies.clone());
+    let members = Arc::new(transport.clone());
+    let log_copies = Copies::new(node.views(), layout.clone(), members.clone());
+    let gather = Gather::new(node.clone(), logs.clone(), members.clone(), log_copies.clone());
     let meter = narun_node::usage::host::HostMeter::new(layout.root().to_owned());
     let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), host: meter.clone(), proxy };
     let growth = Growth::start();
@@ -95,11 +98,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         backup: Arc::new(backup),
         snapshots: Arc::new(snapshots),
         logs: Arc::new(gather),
-        usage: Arc::new(UsageGather::new(
-            node.clone(),
-            Arc::new(adapters::UsageStreams(transport.clone())),
-            known.clone(),
-        )),
+        usage: Arc::new(UsageGather::new(node.clone(), members, known.clone())),
         ledger: Arc::new(ledger.clone()),
         network: Arc::new(transport.clone()),
         sessions: Arc::new(adapters::SessionStreams { me, server: sessions.clone(), transport: transport.clone() }),
@@ -125,8 +124,8 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     tasks.spawn(statuses);
     tasks.spawn(journal.keep(node.clone(), metrics));
     tasks.spawn(audit.clone().keep_reporting());
-    tasks.spawn(audit.clone().keep_complete(adapters::AuditStreams(transport.clone())));
-    tasks.spawn(adapters::serve_audit(transport.clone(), audit));
+    tasks.spawn(audit.clone().keep_complete(transport.clone()));
+    tasks.spawn(peers::serve(transport.clone(), Protocol::Audit, Arc::new(audit), AuditLog::answer));
     tasks.spawn(adapters::serve_joiners(transport.clone(), cluster, node.clone()));
     if let Some(socket) = listeners.dns {
         tasks.spawn(dns::serve(socket, node.clone()));
@@ -135,12 +134,26 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     tasks.spawn(crate::settings::watch_default_user(node.clone(), host.problems().slot()));
     tasks.spawn(meter.keep());
     tasks.spawn(exchange.tidy());
-    tasks.spawn(stores.serve());
-    tasks.spawn(adapters::serve_logs(transport.clone(), LogServer::new(logs, log_copies.clone(), name.clone())));
+    tasks.spawn(peers::serve(transport.clone(), Protocol::Stores, stores, Stores::answer));
+    let logs = Arc::new(LogServer::new(logs, log_copies.clone(), name.clone()));
+    tasks.spawn(peers::serve(
+        transport.clone(),
+        Protocol::Logs,
+        logs,
+        |it, stream| async move { it.serve(stream).await },
+    ));
     tasks.spawn(log_copies.keep(host.problems()));
-    tasks.spawn(adapters::serve_usage(transport.clone(), node.clone(), known.clone()));
+    let usage = Arc::new(UsageServer::new(node.clone(), known.clone()));
+    tasks.spawn(peers::serve(
+        transport.clone(),
+        Protocol::Usage,
+        usage,
+        |it, stream| async move { it.serve(stream).await },
+    ));
     tasks.spawn(known.past.keep(node.clone()));
-    tasks.spawn(adapters::serve_sessions(transport.clone(), sessions));
+    tasks.spawn(peers::serve(transport.clone(), Protocol::Sessions, sessions, |it, stream| async move {
+        it.serve(stream).await
+    }));
     tasks.spawn(streams::serve(transport.clone(), ledger.clone()));
     tasks.spawn(watch_ledger(me, ledger.clone(), inputs.clone()));
     tasks.spawn(place.follow(transport.clone(), inputs.clone()));

@@ -16,12 +16,11 @@ use narun_api::monitoring::events;
 use narun_api::workflows::runs;
 use narun_client::wire::events::Event;
 use narun_core::time::Wall;
-use narun_engine::input::{Cause, Request, StartWorkflow, Starter};
+use narun_engine::input::{Cause, StartWorkflow, Starter};
 use narun_ledger::job::Job;
 use narun_ledger::runner::triggers::{self, Causes, Triggered, Triggers};
 use narun_ledger::workflow_run::{Origin, WorkflowRunQuery};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 use narun_sys::polling::next_poll;
 
 /// How often leadership and due slots are checked.
@@ -33,7 +32,7 @@ pub(crate) async fn keep(state: ApiState) {
     let mut known = Triggers::default();
     let mut feed: Option<(String, BoxStream<'static, Event>)> = None;
     // The last processed event, and when this node started processing events.
-    let (mut last, mut since): (Option<String>, Option<Wall>) = (None, Some(SystemClock.now().wall));
+    let (mut last, mut since): (Option<String>, Option<Wall>) = (None, Some(clock::now()));
     let mut poll = pin!(next_poll(LOOK_EVERY));
     loop {
         let event = tokio::select! {
@@ -46,7 +45,7 @@ pub(crate) async fn keep(state: ApiState) {
         let leader = state.ledger.standing().leader;
         if leader != Some(me) {
             // Without a leader, no node processes events. If this node wins, it starts from here.
-            (feed, last, since) = (None, None, leader.is_none().then(|| SystemClock.now().wall));
+            (feed, last, since) = (None, None, leader.is_none().then(|| clock::now()));
             continue;
         }
         if let Some(event) = event {
@@ -63,12 +62,12 @@ pub(crate) async fn keep(state: ApiState) {
         let wanted = known.event_kinds();
         if feed.as_ref().map_or("", |(kinds, _)| kinds) != wanted {
             // Events since the workflow was deployed count too.
-            let since = since.unwrap_or_else(|| SystemClock.now().wall);
+            let since = since.unwrap_or_else(|| clock::now());
             let follow = || events::follow(state.clone(), &wanted, last.as_deref(), since).ok();
             feed = if wanted.is_empty() { None } else { follow().map(|events| (wanted.clone(), events)) };
         }
         if feed.is_none() || since.is_none() {
-            (last, since) = (None, Some(SystemClock.now().wall));
+            (last, since) = (None, Some(clock::now()));
         }
         if !view.is_ledger_upgraded && !view.awaits_upgrade {
             fire(&state, &known).await;
@@ -85,7 +84,7 @@ async fn next_of(feed: &mut Option<(String, BoxStream<'static, Event>)>) -> Opti
 
 /// Starts the runs that are due.
 async fn fire(state: &ApiState, known: &Triggers) {
-    let now = SystemClock.now().wall;
+    let now = clock::now();
     let due = known.due(now);
     if due.is_empty() {
         return;
@@ -124,7 +123,7 @@ async fn start(
     cause: Cause,
 ) {
     let start = StartWorkflow { name: triggered.name.clone(), inputs, key: None, by: Starter::trigger(owner), cause };
-    if let Err(error) = state.node.request(Request::StartWorkflow(Box::new(start))).await {
+    if let Err(error) = state.node.start_workflow(start).await {
         tracing::warn!(workflow = %triggered.name, owner, %error, "cannot start a workflow run");
     }
 }

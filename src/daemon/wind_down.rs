@@ -6,7 +6,6 @@ use narun_core::ids::NodeName;
 use narun_core::layout::Layout;
 use narun_core::proxy::DRAIN_MAX;
 use narun_crdt::trust::{Gone, GoneCause};
-use narun_engine::input::Request;
 use narun_exec::keeper::SHUTDOWN_GRACE_MAX;
 use narun_gossip::transport::{Displaced, Transport};
 use narun_node::shells::DiskError;
@@ -111,10 +110,10 @@ pub(crate) async fn wind_down(
         service_manager::extend_timeout(EVERYTHING_STOPS_WITHIN);
         if matches!(stop, Stop::Requested(_)) {
             // Instances that have not been taken over by then are briefly unavailable.
-            let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::DrainForShutdown)).await;
+            let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.drain_for_shutdown()).await;
         }
         // This waits for open requests, and fails if the engine has already stopped.
-        let _ = node.request(Request::End).await;
+        let _ = node.end().await;
         keeper.shutdown(SHUTDOWN_GRACE_MAX).await;
     }
     if matches!(stop, Stop::Requested(_)) {

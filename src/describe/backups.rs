@@ -2,7 +2,7 @@
 
 use narun_client::wire::Hidden;
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::Snapshot;
 use narun_crdt::target::Backup;
 use narun_snapshots::bucket::{Credentials, Label};
@@ -23,10 +23,9 @@ pub fn credentials(access_key: &Hidden, secret_key: &Hidden) -> Result<Credentia
         key if (1..=KEY_LEN_MAX).contains(&key.len()) && key.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => {
             Ok(key.to_owned().into())
         }
-        _ => Err(Refusal::new(
-            RefusalCode::Invalid,
-            format!("invalid {what}: expected between 1 and {KEY_LEN_MAX} printable ASCII characters"),
-        )),
+        _ => Err(Refusal::invalid(format!(
+            "invalid {what}: expected between 1 and {KEY_LEN_MAX} printable ASCII characters"
+        ))),
     };
     Ok(Credentials { access_key: checked("access key", access_key)?, secret_key: checked("secret key", secret_key)? })
 }

@@ -30,6 +30,7 @@ use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Modes, Pat
 use narun_core::plan::{Identity, LaunchPlan, Probe};
 use narun_core::reason::{self, Reason};
 use narun_core::root::{OWN_DIR, WORK_DIR, default_capabilities};
+use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 
 use crate::cgroup::{Group, GroupError};
@@ -150,7 +151,7 @@ pub(crate) enum LaunchError {
     #[error("cannot join the network namespace `{}`: {cause}", path.display())]
     JoinNetwork { path: PathBuf, cause: Cause },
     #[error("{0}")]
-    OwnNetwork(String),
+    OwnNetwork(ShellError),
     #[error("cannot bring up the loopback interface: {0}")]
     Loopback(Cause),
     #[error("cannot listen on {protocol} `{address}` to forward the host's port: {cause}")]

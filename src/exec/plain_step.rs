@@ -72,7 +72,7 @@ pub(crate) fn conclude(plan: &LaunchPlan, ended: Ended, was_stopped: bool, took:
     if code == Some(0) {
         report.phases.push(phase("outputs", outputs.is_ok()));
         if let Err(error) = &outputs {
-            (code, report.error) = (Some(FAILED.into()), Some(error.clone()));
+            (code, report.error) = (Some(FAILED.into()), Some(error.to_string()));
         }
     }
     report.outputs = outputs.unwrap_or_default();

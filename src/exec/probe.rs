@@ -19,6 +19,8 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use narun_core::plan::PortProbe;
 use narun_core::reason::Reason;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_sys::cause::{Cause, why};
 
 /// The addresses on which local servers listen.
@@ -27,7 +29,7 @@ const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6A
 /// Runs the probe, and returns the error if it fails.
 pub(crate) async fn run(probe: &PortProbe) -> Option<String> {
     match tokio::time::timeout(probe.within, try_run(probe)).await {
-        Ok(answer) => answer.err(),
+        Ok(answer) => answer.err().map(|error| error.to_string()),
         Err(_) => Some(failed(probe, format!(" did not respond within {} s", probe.within.as_secs()))),
     }
 }
@@ -40,17 +42,18 @@ fn failed(probe: &PortProbe, detail: String) -> String {
     }
 }
 
-async fn try_run(probe: &PortProbe) -> Result<(), String> {
+async fn try_run(probe: &PortProbe) -> Result<(), ShellError> {
     let stream = connect(probe).await?;
     let Some(path) = &probe.path else { return Ok(()) };
-    let status = get(probe, stream, path).await.map_err(|error| failed(probe, format!(": {error}")))?;
+    let status =
+        get(probe, stream, path).await.map_err(|error| ShellError::Temporary(failed(probe, format!(": {error}"))))?;
     match status.as_u16() {
         200..400 => Ok(()),
-        _ => Err(failed(probe, format!(" returned {status}"))),
+        _ => Err(ShellError::Temporary(failed(probe, format!(" returned {status}")))),
     }
 }
 
-async fn connect(probe: &PortProbe) -> Result<TcpStream, String> {
+async fn connect(probe: &PortProbe) -> Result<TcpStream, ShellError> {
     let mut refused = None;
     for address in probe.address.map_or(LOOPBACK.to_vec(), |address| vec![address]) {
         let socket = socket(probe.pid, address).await?;
@@ -61,7 +64,7 @@ async fn connect(probe: &PortProbe) -> Result<TcpStream, String> {
         }
     }
     let cause = refused.map(|error| why(&error)).unwrap_or_default();
-    Err(Reason::PortProbeFailed { port: probe.port, detail: format!(": {cause}") }.to_string())
+    Err(ShellError::temporary(Reason::PortProbeFailed { port: probe.port, detail: format!(": {cause}") }))
 }
 
 async fn get(
@@ -103,10 +106,10 @@ fn escaped(path: &str) -> String {
 }
 
 /// Creates a socket in the network namespace of a process.
-async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, String> {
+async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, ShellError> {
     let new = move || if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net"));
-    let failed = |error: io::Error| format!("cannot create a socket: {}", why(&error));
+    let failed = |error: io::Error| temporary!("cannot create a socket: {}", why(&error));
     match network(&pid.to_string()) {
         Ok(other) if network("self").is_ok_and(|own| own != other) => {}
         // If the process is gone, its exit will be reported soon.
@@ -116,7 +119,7 @@ async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, String> {
         let entered = File::open(format!("/proc/{pid}/ns/net")).map_err(Cause::from);
         match entered.and_then(|network| Ok(setns(network, CloneFlags::CLONE_NEWNET)?)) {
             Ok(()) => new().map_err(failed),
-            Err(cause) => Err(format!(
+            Err(cause) => Err(temporary!(
                 "cannot enter the instance's network namespace: {cause}; run the node as root, or use an `exec` probe"
             )),
         }
@@ -124,7 +127,7 @@ async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, String> {
     // Use a dedicated thread, so that no other work runs in this namespace.
     let (answer, answered) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || drop(answer.send(enter())));
-    answered.await.unwrap_or_else(|_| Err("the thread that enters the network namespace failed".to_owned()))
+    answered.await.unwrap_or_else(|_| Err(temporary!("the thread that enters the network namespace failed")))
 }
 
 #[cfg(test)]

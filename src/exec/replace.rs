@@ -7,13 +7,14 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, alarm, getpid};
+use parking_lot::Mutex;
 
 use crate::open_files;
 
@@ -67,7 +68,7 @@ pub fn guard(fallback: impl Fn(Signal) -> Command) -> io::Result<()> {
     // A blocked signal would stay blocked in the next program. A stack overflow needs the alternate stack.
     let flags = SaFlags::SA_NODEFER | SaFlags::SA_ONSTACK | SaFlags::SA_RESETHAND;
     let action = SigAction::new(SigHandler::Handler(fall_back), flags, SigSet::empty());
-    let mut replaced = REPLACED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut replaced = REPLACED.lock();
     for signal in GUARDED {
         // SAFETY: the handler makes only async-signal-safe calls (signal-safety(7)).
         replaced.push((signal, unsafe { sigaction(signal, &action) }?));
@@ -84,7 +85,7 @@ pub fn is_guarded() -> bool {
 pub fn release() {
     alarm::cancel();
     GUARDED_PID.store(0, Ordering::SeqCst);
-    for (signal, action) in REPLACED.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+    for (signal, action) in REPLACED.lock().drain(..) {
         // SAFETY: this action was installed before.
         let _ = unsafe { sigaction(signal, &action) };
     }

@@ -8,10 +8,13 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use narun_core::ids::BlobHash;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_sys::cause::why;
+use narun_sys::clock;
 
 /// The age at which a file's change time is sure to differ from that of a later change. The kernel's timestamps advance
 /// in steps of at most 10 ms.
@@ -41,7 +44,7 @@ impl Mark {
 
     /// Whether the next change is sure to be detected.
     fn is_settled(&self) -> bool {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = clock::since_epoch();
         let changed = Duration::new(self.changed.0.try_into().unwrap_or(0), self.changed.1.try_into().unwrap_or(0));
         now > changed + SETTLED_AFTER
     }
@@ -73,7 +76,7 @@ impl Verified {
 }
 
 /// Hashes a binary, which may be slow. Returns an error if it does not match its name.
-pub(crate) fn verify(binary: &Path) -> Result<Sound, String> {
+pub(crate) fn verify(binary: &Path) -> Result<Sound, ShellError> {
     let look = || -> io::Result<(Mark, BlobHash)> {
         let mark = Mark::of(binary)?;
         let mut hasher = blake3::Hasher::new();
@@ -82,8 +85,8 @@ pub(crate) fn verify(binary: &Path) -> Result<Sound, String> {
     };
     match look() {
         Ok((mark, found)) if hash_of(binary) == Some(found) => Ok(Sound(binary.to_owned(), mark)),
-        Ok(_) => Err(format!("the binary `{}` was altered and will be restored", binary.display())),
-        Err(error) => Err(format!("cannot read the binary `{}`: {}", binary.display(), why(&error))),
+        Ok(_) => Err(temporary!("the binary `{}` was altered and will be restored", binary.display())),
+        Err(error) => Err(temporary!("cannot read the binary `{}`: {}", binary.display(), why(&error))),
     }
 }
 
@@ -107,7 +110,7 @@ mod tests {
         }
         std::fs::write(&path, b"evil").unwrap();
         assert!(verified.wants(&path));
-        assert!(verify(&path).unwrap_err().contains("altered"));
+        assert!(verify(&path).unwrap_err().to_string().contains("altered"));
         assert!(!verified.wants(Path::new("/bin/sh")));
     }
 }

@@ -114,13 +114,16 @@ impl From<Refusal> for Refused {
 
 impl Request {
     /// Validates the name and the number and length of the addresses. Returns the name.
-    fn checked(&self) -> Result<NodeName, String> {
-        let name = NodeName::new(&self.name).map_err(|error| error.to_string())?;
+    fn checked(&self) -> Result<NodeName, Refusal> {
+        let name = NodeName::new(&self.name).map_err(Refusal::invalid)?;
         if self.addresses.len() > ADDRESSES_MAX {
-            return Err(format!("too many addresses: {}; the limit is {ADDRESSES_MAX}", self.addresses.len()));
+            return Err(Refusal::invalid(format!(
+                "too many addresses: {}; the limit is {ADDRESSES_MAX}",
+                self.addresses.len()
+            )));
         }
         match self.addresses.iter().find(|address| address.len() > ADDRESS_LEN_MAX) {
-            Some(long) => Err(format!("an address of {} bytes is too long", long.len())),
+            Some(long) => Err(Refusal::invalid(format!("an address of {} bytes is too long", long.len()))),
             None => Ok(name),
         }
     }

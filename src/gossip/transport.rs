@@ -46,7 +46,7 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -87,6 +87,7 @@ use counters::{Tally, count};
 use greeting::ProcessId;
 use incoming::Acceptors;
 use mesh::{Command, Mesh};
+use parking_lot::Mutex;
 
 /// Maximum number of messages queued for one member. The engine sends each member a handful per turn, so a full queue
 /// means that the member is not reading. Gossip repairs what it misses.
@@ -381,7 +382,7 @@ impl Transport {
 
     /// Sets or clears the reachability hint shown to users. Returns whether it changed.
     pub fn set_reachability_hint(&self, reachability_hint: Option<ReachabilityHint>) -> bool {
-        let mut shown = self.shared.reachability_hint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shared.reachability_hint.lock();
         let is_unseen = *shown != reachability_hint;
         *shown = reachability_hint;
         is_unseen
@@ -389,7 +390,7 @@ impl Transport {
 
     /// The current reachability hint.
     pub fn reachability_hint(&self) -> Option<ReachabilityHint> {
-        self.shared.reachability_hint.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.reachability_hint.lock().clone()
     }
 
     /// The initial listen address, with the actual port.
@@ -515,7 +516,7 @@ impl TransportSender {
             tracing::error!(peer = %to.short(), length = bytes.len(), "dropped a message that exceeds the frame size limit");
             return count(&tally.messages_oversized);
         }
-        let outboxes = self.shared.outboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let outboxes = self.shared.outboxes.lock();
         match outboxes.get(&to).map(|outbox| outbox.try_send(bytes)) {
             Some(Ok(())) => {}
             Some(Err(mpsc::error::TrySendError::Full(_))) => count(&tally.messages_overflowed),

@@ -17,10 +17,9 @@ use narun_crdt::trust::Gone;
 use narun_database::StoreError;
 use narun_engine::EngineConfig;
 use narun_ledger::raft::store::{Origin, Store as LedgerStore, StoreReader as LedgerReader};
+use narun_sys::clock;
 
-use crate::clock::SystemClock;
 use crate::lock::{DataDirLock, LockError};
-use crate::shells::Clock;
 use crate::store::{Store, StoreReader};
 
 /// A note for users. It is written last, so it also marks the backup as complete.
@@ -134,8 +133,7 @@ impl Original {
             self.blobs.export(hash, &copy.binaries().join(hash.to_string())).await?;
         }
         sync(&copy.binaries())?;
-        let note =
-            Note { taken_at: SystemClock.now().wall, binaries: blobs.len(), has_secrets: copy.secrets_key().exists() };
+        let note = Note { taken_at: clock::now(), binaries: blobs.len(), has_secrets: copy.secrets_key().exists() };
         write(&to.join(NOTE), note.to_string().as_bytes())?;
         sync(&to)?;
         Ok(blobs.len())

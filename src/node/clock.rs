@@ -1,10 +1,11 @@
 //! The system clocks. Shell: the only place in a running node that reads a clock.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-use narun_core::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Now};
+use narun_sys::clock;
 
 use crate::shells::Clock;
 
@@ -21,8 +22,7 @@ impl Clock for SystemClock {
         let boot = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had CLOCK_BOOTTIME since 2.6.39");
         let seconds = u64::try_from(boot.tv_sec()).unwrap_or(0);
         let millis = u64::try_from(boot.tv_nsec()).unwrap_or(0) / 1_000_000;
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now { mono: Mono(seconds * 1_000 + millis), wall: Wall(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)) }
+        Now { mono: Mono(seconds * 1_000 + millis), wall: clock::now() }
     }
 
     async fn wait_until(&self, deadline: Mono) {

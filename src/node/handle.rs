@@ -1,10 +1,11 @@
 //! The interface to the engine: typed requests in, a watched view out. Wiring.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::access::Grant;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
@@ -74,15 +75,17 @@ impl NodeHandle {
 
     fn visible(&self, view: Arc<View>) -> Arc<View> {
         let Some(token) = self.token.as_ref().filter(|token| token.grant.is_scoped()) else { return view };
-        let mut seen = token.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = token.seen.lock();
         seen.take_if(|(whole, _)| !Arc::ptr_eq(whole, &view));
         seen.get_or_insert_with(|| (view.clone(), Arc::new(view.within(&token.grant)))).1.clone()
     }
 
     /// Sends a request and waits for the response, which comes once any change is durable. Fails with `unavailable` if
     /// the node is stopping.
+    ///
+    /// Only the simulator needs this; `requests` has a typed method for each request.
     pub async fn request(&self, request: Request) -> Result<Response, Refusal> {
-        let stopping = || Refusal::new(RefusalCode::Unavailable, "this node is stopping");
+        let stopping = || Refusal::unavailable("this node is stopping");
         let request = match &self.token {
             Some(token) => Request::ByToken { id: token.id.clone(), request: Box::new(request) },
             None => request,

@@ -149,7 +149,9 @@ fn reseal(vault: &Vault, sealing: Sealing) -> SecretEvent {
     let Sealing { name, id, version, new_version, sealed, readers } = sealing;
     let value = vault.open(name.as_str(), version, &sealed).map_err(|error| error.to_string());
     let keys = readers.iter().map(|(_, key)| key.as_str());
-    match value.and_then(|value| vault::seal(name.as_str(), new_version, &value, keys)) {
+    match value
+        .and_then(|value| vault::seal(name.as_str(), new_version, &value, keys).map_err(|error| error.to_string()))
+    {
         Ok(sealed) => {
             let readers = readers.into_iter().map(|(reader, _)| reader).collect();
             SecretEvent::Sealed { name, id, version: new_version, readers, sealed }

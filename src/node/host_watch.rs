@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use narun_blobs::store::{BlobError, DISK_RESERVE, check_free_space};
@@ -42,12 +43,12 @@ pub struct ProblemSlot(watch::Sender<Option<HostProblem>>);
 impl Problems {
     pub fn slot(&self) -> ProblemSlot {
         let (slot, problem) = watch::channel(None);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(problem);
+        self.0.lock().push(problem);
         ProblemSlot(slot)
     }
 
     pub fn current(&self) -> Vec<HostProblem> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         slots.retain(|problem| problem.has_changed().is_ok());
         slots.iter().filter_map(|problem| problem.borrow().clone()).collect()
     }

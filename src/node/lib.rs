@@ -1,6 +1,6 @@
 //! The wiring that lets the engine act, and the node's own shells.
 //!
-//! `narun-engine` decides, `runtime` carries out the decisions, `handle` accepts requests, and `shells` holds the
+//! `narun-engine` decides, `runtime` carries out the decisions, `handle` accepts the `requests`, and `shells` holds the
 //! traits between them. `config` holds the user's options. `narun-daemon` assembles everything. The shells are:
 //!
 //! - Storage: `store` (the database), `lock`, `backup` and `copy_detection`.
@@ -9,13 +9,14 @@
 //! - Logging: `own_log` (standard error) and `alerts` (cluster problems in that log).
 //! - Ledger: `ledger_shell`, `recovery` (a new Raft group from a stopped node) and `recovery_guard` (checks that no
 //!   other ledger is alive).
-//! - Requests to any node: `logs`, `sessions` (attach and exec), `usage` and `stores`.
+//! - Requests to any node, through `peers`: `logs`, `sessions` (attach and exec), `usage` and `stores`.
 //!
 //! `dns` is pure: it computes the responses of the DNS server.
 
 pub mod runtime;
 
 pub mod handle;
+pub mod requests;
 pub mod shells;
 pub mod snapshots;
 pub mod targets;
@@ -37,6 +38,7 @@ pub mod lock;
 pub mod log_level;
 pub mod logs;
 pub mod own_log;
+pub mod peers;
 pub mod proxy_shell;
 pub mod recovery;
 pub mod recovery_guard;

@@ -5,13 +5,14 @@
 //! that cannot be written are dropped and counted, and the log reports the count as soon as it can be written again.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::{Mutex, MutexGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
 use narun_exec::keeper::lost_lines;
@@ -48,7 +49,7 @@ struct Shared {
 
 impl Shared {
     fn trouble(&self) -> MutexGuard<'_, Option<String>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trouble.lock()
     }
 }
 
@@ -159,7 +160,7 @@ fn wait_for_space() -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Condvar;
+    use parking_lot::Condvar;
 
     use super::*;
 
@@ -176,19 +177,20 @@ mod tests {
 
     impl Sink {
         fn set(&self, error: Option<io::ErrorKind>, is_stuck: bool) {
-            let mut state = self.0.0.lock().unwrap();
+            let mut state = self.0.0.lock();
             (state.error, state.is_stuck) = (error, is_stuck);
             self.0.1.notify_all();
         }
 
         fn text(&self) -> String {
-            String::from_utf8(self.0.0.lock().unwrap().written.clone()).unwrap()
+            String::from_utf8(self.0.0.lock().written.clone()).unwrap()
         }
     }
 
     impl Write for Sink {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let mut state = self.0.1.wait_while(self.0.0.lock().unwrap(), |state| state.is_stuck).unwrap();
+            let mut state = self.0.0.lock();
+            self.0.1.wait_while(&mut state, |state| state.is_stuck);
             if let Some(kind) = state.error {
                 return Err(kind.into());
             }

@@ -19,6 +19,7 @@ use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+use narun_core::backoff::doubled;
 use narun_core::ids::RunId;
 use narun_core::secret_value::SecretValue;
 use narun_core::traffic::{FromProxy, Keys, MESSAGE_LEN_MAX, RouteStatistics, Table, ToProxy};
@@ -157,7 +158,7 @@ impl Link {
                 tracing::debug!(run = %self.run, %error, "disconnected from the proxy");
             }
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(AGAIN_AFTER_MAX);
+            delay = doubled(delay, 1, AGAIN_AFTER_MAX);
         }
     }
 

@@ -8,11 +8,10 @@ use narun_database::StoreError;
 use narun_identity::{Identity, IdentityError};
 use narun_ledger::raft::store::recover::{self, Remains};
 use narun_ledger::raft::store::{Origin, Store as LedgerStore};
+use narun_sys::clock;
 
-use crate::clock::SystemClock;
 use crate::copy_detection::Places;
 use crate::lock::{DataDirLock, LockError};
-use crate::shells::Clock;
 use crate::store::Store;
 
 /// Why a ledger cannot be recovered. Nothing was changed.
@@ -62,7 +61,7 @@ impl Recovery {
         if Places::of(&self.layout).replaced(&store.read()?).is_some() {
             LedgerStore::open_of(&self.layout.ledger(), Origin::Copy)?.rolled_back()?;
         }
-        recover::recover(&self.layout.ledger(), self.own, SystemClock.now().wall)?;
+        recover::recover(&self.layout.ledger(), self.own, clock::now())?;
         // If the directory is a copy, accept it as the original from now on.
         Ok(store.write(&[Places::of(&self.layout).row()])?)
     }

@@ -13,6 +13,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use narun_blobs::exchange::Exchange;
 use narun_core::ids::{InstanceId, VolumeId};
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_engine::input::Input;
 use narun_engine::transfers::{Staged, StagedVolume, StagingTask};
 use narun_folders::beneath::Folder;
@@ -77,7 +79,7 @@ impl Staging for StagingShell {
             }
             let error = stage(&layout, reader, volumes, &own).await.err();
             // Fails only if the runtime has stopped.
-            let _ = inputs.send(Input::Staged(Staged { id, error })).await;
+            let _ = inputs.send(Input::Staged(Staged { id, error: error.map(|error| error.to_string()) })).await;
         });
         self.latest.insert(instance, (progress, task));
     }
@@ -101,10 +103,10 @@ async fn stage(
     reader: Reader,
     volumes: Vec<StagedVolume>,
     progress: &Arc<Progress>,
-) -> Result<(), String> {
+) -> Result<(), ShellError> {
     let mut opened = Vec::new();
     for StagedVolume { id, source, over } in volumes {
-        let snapshot = reader.open(&source).await.map_err(|refusal| refusal.message)?;
+        let snapshot = reader.open(&source).await?;
         // If the earlier snapshot cannot be read any more, everything is unpacked again.
         let over = match over {
             Some(over) => reader.open(&over).await.ok(),
@@ -115,7 +117,7 @@ async fn stage(
     drop(reader);
     for (id, snapshot, over) in opened {
         let unpacked = unpack(layout, &id, (snapshot, over), progress.clone()).await;
-        unpacked.map_err(|error| format!("cannot unpack `{}`: {error}", id.name))?;
+        unpacked.map_err(|error| temporary!("cannot unpack `{}`: {error}", id.name))?;
         tracing::info!(volume = %id, "unpacked a snapshot");
     }
     Ok(())

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use parking_lot::{Condvar, Mutex};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use tokio::sync::mpsc;
 
@@ -128,15 +129,15 @@ struct Waiting {
 
 impl Queue {
     fn change(&self, change: impl FnOnce(&mut Waiting)) {
-        change(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.waiting.lock());
         self.changed.notify_one();
     }
 
     /// Waits for queued changes and takes them all. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<Waiting> {
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let is_idle = |waiting: &mut Waiting| waiting.batches == 0 && !waiting.is_closed;
-        let mut waiting = self.changed.wait_while(waiting, is_idle).unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while(&mut waiting, is_idle);
         let is_closed = waiting.is_closed;
         let taken = std::mem::replace(&mut *waiting, Waiting { is_closed, ..Waiting::default() });
         (taken.batches > 0).then_some(taken)

@@ -4,21 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use narun_blobs::exchange::Traffic;
 use narun_blobs::inventory::{Cleanup, Inventory};
 use narun_blobs::shell::BlobShell;
 use narun_core::ids::{BlobHash, NodeKey};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
-use narun_gossip::transport::{OpenError, Protocol, Stream, Transport};
+use narun_core::shell_error::ShellError;
+use narun_gossip::transport::{Protocol, Stream, Transport};
 
 use crate::handle::NodeHandle;
-use crate::logs::serve::{StreamError, read_frame};
-use crate::logs::wire::encode;
+use crate::logs::serve::StreamError;
+use crate::peers;
 
 /// How long a node has to respond. A user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -60,30 +57,18 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Sends a cleanup to a member or this node. The error is a message for users.
-    pub async fn ask(&self, node: NodeKey, cleanup: Cleanup) -> Result<StoreReport, String> {
+    /// Sends a cleanup to a member or this node.
+    pub async fn ask(&self, node: NodeKey, cleanup: Cleanup) -> Result<StoreReport, ShellError> {
         if node == self.node.view().me.key {
             return self.checked(cleanup).await;
         }
-        let asked = async {
-            let mut stream = self.transport.open(node, Protocol::Stores).await.map_err(|error| match error {
-                OpenError::Unsupported(_) => "it is starting, or runs narun before 0.12".to_owned(),
-                error => error.to_string(),
-            })?;
-            stream.write_all(&encode(&cleanup)).await.and(stream.flush().await).map_err(|error| error.to_string())?;
-            read_frame(&mut stream).await.map_err(|error| error.to_string())
-        };
-        timeout(ANSWER_WITHIN, asked).await.map_err(|_| format!("no answer within {} s", ANSWER_WITHIN.as_secs()))?
+        peers::within(ANSWER_WITHIN, peers::call(&self.transport, node, Protocol::Stores, &cleanup)).await
     }
 
     /// Runs a cleanup on this node.
-    pub async fn own(&self, cleanup: Cleanup) -> Result<StoreReport, String> {
+    pub async fn own(&self, cleanup: Cleanup) -> Result<StoreReport, ShellError> {
         let (exchange, takes_parts) = (self.shell.exchange(), cleanup.all);
-        let (inventory, mut freed) = match self.node.request(Request::CleanStore(cleanup)).await {
-            Ok(Response::Inventory { inventory, freed }) => (inventory, freed),
-            Ok(other) => unreachable!("a cleanup was answered with {other:?}"),
-            Err(refusal) => return Err(refusal.message),
-        };
+        let (inventory, mut freed) = self.node.clean_store(cleanup).await?;
         let _ = timeout(REMOVED_WITHIN, self.shell.swept()).await;
         if takes_parts {
             freed += exchange.store().remove_parts(Duration::ZERO).await;
@@ -94,24 +79,13 @@ impl Stores {
     }
 
     /// Like `own`, but checks the disk first, because other nodes may drop their replicas based on this report.
-    async fn checked(&self, cleanup: Cleanup) -> Result<StoreReport, String> {
+    async fn checked(&self, cleanup: Cleanup) -> Result<StoreReport, ShellError> {
         self.shell.exchange().report_missing().await;
         self.own(cleanup).await
     }
 
-    /// Serves members until the transport stops. The transport also limits their streams.
-    pub async fn serve(self: Arc<Self>) {
-        let (mut incoming, mut answers) = (self.transport.accept(Protocol::Stores), JoinSet::new());
-        while let Some((_, stream)) = incoming.next().await {
-            while answers.try_join_next().is_some() {}
-            // The client notices a failure.
-            answers.spawn(timeout(ANSWER_WITHIN, self.clone().answer(stream)));
-        }
-    }
-
-    async fn answer(self: Arc<Self>, mut stream: Stream) -> Result<(), StreamError> {
-        let report = self.checked(read_frame(&mut stream).await?).await.map_err(std::io::Error::other)?;
-        stream.write_all(&encode(&report)).await?;
-        Ok(stream.shutdown().await?)
+    /// Serves one request.
+    pub async fn answer(self: Arc<Self>, stream: Stream) -> Result<(), StreamError> {
+        peers::respond(stream, ANSWER_WITHIN, |cleanup| self.checked(cleanup)).await
     }
 }

@@ -4,6 +4,7 @@ use data_encoding::BASE64;
 use lettre::message::Mailbox;
 use url::Url;
 
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::notification::Format;
 
@@ -61,30 +62,36 @@ pub fn signing_secret(key: &[u8]) -> String {
 
 impl Address {
     /// Validates a target. A webhook without a signing secret gets `new_key`. No error quotes the URL or the secret.
-    pub fn parse(given: &Given<'_>, new_key: [u8; 32]) -> Result<(Self, Format), String> {
+    pub fn parse(given: &Given<'_>, new_key: [u8; 32]) -> Result<(Self, Format), Refusal> {
         let url = parse_url(given.url.trim())?;
         let is_mail = url.scheme().starts_with("smtp");
         let format = given.format.unwrap_or_else(|| if is_mail { Format::Smtp } else { format_of(&url) });
         if is_mail != (format == Format::Smtp) {
-            return Err(format!("the format `{}` cannot be sent to a URL with `{}:`", format.word(), url.scheme()));
+            return Err(Refusal::invalid(format!(
+                "the format `{}` cannot be sent to a URL with `{}:`",
+                format.word(),
+                url.scheme()
+            )));
         }
         if url.scheme() == PLAIN_SMTP && credentials(&url).is_some() {
-            return Err(format!("`{PLAIN_SMTP}:` would send the password unencrypted; use `smtp:` or `smtps:`"));
+            return Err(Refusal::invalid(format!(
+                "`{PLAIN_SMTP}:` would send the password unencrypted; use `smtp:` or `smtps:`"
+            )));
         }
         if format == Format::Ntfy && url.path().trim_matches('/').is_empty() {
-            return Err("the URL names no topic: expected `https://HOST/TOPIC`".to_owned());
+            return Err(Refusal::invalid("the URL names no topic: expected `https://HOST/TOPIC`"));
         }
         let key = match (format, given.signing_secret) {
             (Format::Webhook, Some(secret)) => key_of(secret)?,
             (Format::Webhook, None) => new_key.to_vec(),
-            (_, Some(_)) => return Err(format!("the format `{}` is not signed", format.word())),
+            (_, Some(_)) => return Err(Refusal::invalid(format!("the format `{}` is not signed", format.word()))),
             (_, None) => Vec::new(),
         };
         check_mailboxes(given, is_mail)?;
         let roots = given.roots.map(|roots| narun_acme::pem::only_certificates(roots.as_bytes())).transpose();
-        let roots = roots.map_err(|error| format!("invalid root certificate: {error}"))?;
+        let roots = roots.map_err(|error| Refusal::invalid(format!("invalid root certificate: {error}")))?;
         if roots.as_ref().is_some_and(|roots| roots.len() > ROOTS_LEN_MAX) {
-            return Err(format!("the root certificates are longer than {ROOTS_LEN_MAX} bytes"));
+            return Err(Refusal::invalid(format!("the root certificates are longer than {ROOTS_LEN_MAX} bytes")));
         }
         let (url, key) = (SecretValue::new(String::from(url).into_bytes()), SecretValue::new(key));
         let to = given.to.iter().map(|to| to.trim().to_owned()).collect();
@@ -115,24 +122,26 @@ impl Address {
     }
 }
 
-fn parse_url(text: &str) -> Result<Url, String> {
+fn parse_url(text: &str) -> Result<Url, Refusal> {
     let expected = format!("expected `https://`, `http://`, `smtp://`, `smtps://` or `{PLAIN_SMTP}://` and a host");
     if text.len() > URL_LEN_MAX || text.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err(format!("invalid URL: expected one word of at most {URL_LEN_MAX} bytes"));
+        return Err(Refusal::invalid(format!("invalid URL: expected one word of at most {URL_LEN_MAX} bytes")));
     }
-    let url: Url = text.parse().map_err(|error| format!("invalid URL ({error}): {expected}"))?;
+    let url: Url = text.parse().map_err(|error| Refusal::invalid(format!("invalid URL ({error}): {expected}")))?;
     let is_known = ["https", "http", "smtp", "smtps", PLAIN_SMTP].contains(&url.scheme());
     if !is_known || url.host_str().is_none_or(str::is_empty) {
-        return Err(format!("invalid URL: {expected}"));
+        return Err(Refusal::invalid(format!("invalid URL: {expected}")));
     }
     // A script has probably expanded an empty variable, and does not mean the default port.
     if text.split('/').nth(2).is_some_and(|authority| authority.ends_with(':')) {
-        return Err("invalid URL: expected a port after `:`".to_owned());
+        return Err(Refusal::invalid("invalid URL: expected a port after `:`"));
     }
     // These would cut a password short, and show its start as the host.
     let has_rest = !url.path().trim_matches('/').is_empty() || url.query().is_some();
     if url.fragment().is_some() || (url.scheme().starts_with("smtp") && has_rest) {
-        return Err("invalid URL: unexpected `#`, `/` or `?`; in a password, write them as %23, %2F and %3F".to_owned());
+        return Err(Refusal::invalid(
+            "invalid URL: unexpected `#`, `/` or `?`; in a password, write them as %23, %2F and %3F",
+        ));
     }
     Ok(url)
 }
@@ -148,31 +157,37 @@ fn format_of(url: &Url) -> Format {
     }
 }
 
-fn key_of(secret: &str) -> Result<Vec<u8>, String> {
+fn key_of(secret: &str) -> Result<Vec<u8>, Refusal> {
     let secret = secret.trim();
     let key = BASE64.decode(secret.strip_prefix(SECRET_PREFIX).unwrap_or(secret).as_bytes()).ok();
-    key.filter(|key| KEY_LEN.contains(&key.len()))
-        .ok_or_else(|| format!("invalid signing secret: expected `{SECRET_PREFIX}` and 24 to 64 bytes in base64"))
+    key.filter(|key| KEY_LEN.contains(&key.len())).ok_or_else(|| {
+        Refusal::invalid(format!("invalid signing secret: expected `{SECRET_PREFIX}` and 24 to 64 bytes in base64"))
+    })
 }
 
-fn check_mailboxes(given: &Given<'_>, is_mail: bool) -> Result<(), String> {
+fn check_mailboxes(given: &Given<'_>, is_mail: bool) -> Result<(), Refusal> {
     match (is_mail, given.from, given.to.len()) {
         (false, None, 0) => Ok(()),
-        (false, ..) => Err("only a mail has a sender and recipients".to_owned()),
+        (false, ..) => Err(Refusal::invalid("only a mail has a sender and recipients")),
         (true, Some(from), 1..=RECIPIENTS_MAX) => {
             let mut all = given.to.iter().map(String::as_str).chain([from]);
             all.try_for_each(|text| mailbox(text).map(drop))
         }
-        (true, ..) => Err(format!("a mail needs a sender (`--from`) and 1 to {RECIPIENTS_MAX} recipients (`--to`)")),
+        (true, ..) => Err(Refusal::invalid(format!(
+            "a mail needs a sender (`--from`) and 1 to {RECIPIENTS_MAX} recipients (`--to`)"
+        ))),
     }
 }
 
-pub(crate) fn mailbox(text: &str) -> Result<Mailbox, String> {
+pub(crate) fn mailbox(text: &str) -> Result<Mailbox, Refusal> {
     /// An address has at most 254 bytes (RFC 5321), and a name may precede it.
     const LEN_MAX: usize = 400;
     let parsed = Some(text.trim()).filter(|text| text.len() <= LEN_MAX && !text.contains(char::is_control));
     parsed.and_then(|text| text.parse().ok()).ok_or_else(|| {
-        format!("invalid email address `{}`: expected one address such as `ops@example.com`", text.escape_debug())
+        Refusal::invalid(format!(
+            "invalid email address `{}`: expected one address such as `ops@example.com`",
+            text.escape_debug()
+        ))
     })
 }
 

@@ -9,7 +9,11 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use narun_client::web::{Web, retry_after};
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_crdt::notification::{DeliveryError, Format, Message, Notice, State};
+use narun_sys::blocking;
+use narun_sys::clock;
 
 use crate::address::{Address, credentials};
 use crate::{failure, text};
@@ -26,12 +30,12 @@ const TEXT_LEN_MAX: usize = 3_700;
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 pub(crate) async fn send(format: Format, address: &Address, message: &Message) -> Result<(), DeliveryError> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let now = clock::since_epoch().as_secs();
     let request = request(format, address, message, now).map_err(failure)?;
     let roots = address.roots.as_ref().map(|roots| narun_acme::pem::certificates(roots.as_bytes()));
     let roots = roots.transpose().map_err(failure)?.unwrap_or_default();
     // Reads the host's certificates from disk.
-    let web = tokio::task::spawn_blocking(|| Web::trusting(roots)).await.map_err(failure)?.map_err(failure)?;
+    let web = blocking(|| Web::trusting(roots)).await.map_err(failure)?;
     let response = web.request(request, RESPONSE_LEN_MAX).await.map_err(failure)?;
     let status = response.status();
     if status.is_success() {
@@ -48,7 +52,7 @@ pub(crate) fn request(
     address: &Address,
     message: &Message,
     now: u64,
-) -> Result<Request<Vec<u8>>, String> {
+) -> Result<Request<Vec<u8>>, ShellError> {
     let mut url = address.url();
     let login = credentials(&url).map(|(user, password)| BASE64.encode(format!("{user}:{password}").as_bytes()));
     // These fail only for URLs without a host.
@@ -91,7 +95,7 @@ pub(crate) fn request(
         }
         Format::Heartbeat | Format::Smtp => request.body(Vec::new()),
     };
-    built.map_err(|error| format!("cannot build the request: {error}"))
+    built.map_err(|error| permanent!("cannot build the request: {error}"))
 }
 
 fn payload(message: &Message) -> Value {

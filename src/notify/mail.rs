@@ -5,6 +5,8 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_crdt::notification::{DeliveryError, Message};
 
 use crate::address::{Address, PLAIN_SMTP, credentials, mailbox};
@@ -45,7 +47,7 @@ async fn tls_of(host: String, roots: Option<String>) -> Result<TlsParameters, De
     built.await.map_err(failure)?.map_err(failure)
 }
 
-pub(crate) fn mail(address: &Address, message: &Message) -> Result<lettre::Message, String> {
+pub(crate) fn mail(address: &Address, message: &Message) -> Result<lettre::Message, ShellError> {
     let from = mailbox(address.from.as_deref().unwrap_or_default())?;
     let mut mail = lettre::Message::builder()
         .message_id(Some(format!("<{}@{}>", message.id, from.email.domain())))
@@ -59,5 +61,5 @@ pub(crate) fn mail(address: &Address, message: &Message) -> Result<lettre::Messa
     }
     let body =
         format!("{}\n\nSent by the node {}.\n", text::body(message, TEXT_LEN_MAX, str::to_owned), message.sender);
-    mail.body(body).map_err(|error| format!("cannot build the mail: {error}"))
+    mail.body(body).map_err(|error| permanent!("cannot build the mail: {error}"))
 }

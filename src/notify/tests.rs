@@ -8,7 +8,7 @@ use narun_crdt::notification::{About, Format, Kind, Message, Notice, State};
 use crate::{Address, Given, http, mail};
 
 fn parsed(given: &Given<'_>) -> Result<(Address, Format), String> {
-    Address::parse(given, [7; 32])
+    Address::parse(given, [7; 32]).map_err(|refusal| refusal.message)
 }
 
 fn message(count: usize, text: &str) -> Message {

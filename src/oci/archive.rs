@@ -13,12 +13,12 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use narun_core::oci::{Config, Digest, Layer, Reference};
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use crate::compression::{Format, decompressed, sniff};
 use crate::documents::{DEPTH_MAX, DOCUMENT_LEN_MAX, Described, Descriptor, Manifest, Selection, parse};
 use crate::layer::{Fault, Hashed, Importer, digest_of, mismatch};
-use crate::{Content, Limits, Store, in_thread, invalid, shown};
+use crate::{Content, Limits, Store, in_thread, shown};
 
 /// The maximum number of entries: those of about twenty images of the largest kind.
 const ENTRIES_MAX: usize = 10_000;
@@ -74,7 +74,7 @@ struct Contents {
 }
 
 fn unreadable(error: io::Error) -> Refusal {
-    invalid(format!("the archive is truncated or damaged: {}", shown(&error.to_string())))
+    Refusal::invalid(format!("the archive is truncated or damaged: {}", shown(&error.to_string())))
 }
 
 /// The digest that a path promises: `blobs/sha256/DIGITS`, or `DIGITS.json` for a configuration.
@@ -95,20 +95,25 @@ impl<R: Read> Read for Rationed<'_, R> {
 
 impl Contents {
     fn read(source: impl Read, importer: &Importer) -> Result<Self, Refusal> {
-        let source = decompressed(source).map_err(|error| invalid(format!("cannot read the archive: {error}")))?;
+        let source =
+            decompressed(source).map_err(|error| Refusal::invalid(format!("cannot read the archive: {error}")))?;
         let (format, source) = sniff(source).map_err(unreadable)?;
         if source.get_ref().0.get_ref().is_empty() {
-            return Err(invalid("the input is empty").hint("check whether the command that writes the archive failed"));
+            return Err(
+                Refusal::invalid("the input is empty").hint("check whether the command that writes the archive failed")
+            );
         }
         if format != Format::Tar {
-            return Err(invalid("the file is not a tar archive").hint(HOW_TO_SAVE));
+            return Err(Refusal::invalid("the file is not a tar archive").hint(HOW_TO_SAVE));
         }
         let allowance = std::cell::Cell::new(HEADERS_LEN_MAX);
         let (mut archive, mut contents) = (tar::Archive::new(Rationed(source, &allowance)), Self::default());
         for (number, entry) in archive.entries().map_err(unreadable)?.enumerate() {
             let entry = entry.map_err(unreadable)?;
             if number == ENTRIES_MAX {
-                return Err(invalid(format!("the archive has more than {ENTRIES_MAX} entries")).hint(HOW_TO_SAVE));
+                return Err(
+                    Refusal::invalid(format!("the archive has more than {ENTRIES_MAX} entries")).hint(HOW_TO_SAVE)
+                );
             }
             let (path, size) = (String::from_utf8_lossy(&entry.path_bytes()).into_owned(), entry.size());
             if entry.header().entry_type().is_file() {
@@ -135,7 +140,7 @@ impl Contents {
             if self.documents_len > DOCUMENTS_LEN_MAX {
                 let text =
                     format!("the archive has more than {} MiB of files that are not layers", DOCUMENTS_LEN_MAX >> 20);
-                return Err(Refusal::new(RefusalCode::Limit, text).hint(HOW_TO_SAVE));
+                return Err(Refusal::limit(text).hint(HOW_TO_SAVE));
             }
             self.documents.insert(path.to_owned(), bytes);
         }
@@ -158,13 +163,13 @@ impl Contents {
         let mut images: Vec<Loaded> = Vec::new();
         let (configs, is_listed) = self.configs(&mut selection)?;
         if !is_listed {
-            return Err(invalid(
+            return Err(Refusal::invalid(
                 "the archive is truncated, or has no image: it has neither `index.json` nor `manifest.json`",
             )
             .hint(HOW_TO_SAVE));
         }
         for (name, configs) in configs {
-            let name = name.map(|name| name.parse().map_err(invalid)).transpose()?;
+            let name = name.map(|name| name.parse().map_err(Refusal::invalid)).transpose()?;
             let (mut digests, mut platforms) = (Vec::new(), BTreeMap::new());
             for bytes in configs {
                 let described = Described::parse(bytes)?;
@@ -185,7 +190,8 @@ impl Contents {
     }
 
     fn layers_of(&self, diff_ids: &[Digest]) -> Result<Vec<Layer>, Refusal> {
-        let missing = |id| invalid(format!("the archive is incomplete or damaged: no layer has the digest `{id}`"));
+        let missing =
+            |id| Refusal::invalid(format!("the archive is incomplete or damaged: no layer has the digest `{id}`"));
         diff_ids.iter().map(|id| self.layers.get(id).copied().ok_or_else(|| missing(*id))).collect()
     }
 
@@ -211,7 +217,7 @@ impl Contents {
             for Saved { config, repo_tags } in
                 parse::<Vec<Saved>>("`manifest.json`", bytes)?.into_iter().take(VISITS_MAX)
             {
-                let missing = || invalid(format!("the archive is incomplete: it lacks `{}`", shown(&config)));
+                let missing = || Refusal::invalid(format!("the archive is incomplete: it lacks `{}`", shown(&config)));
                 let config = self.documents.get(config.trim_start_matches("./")).ok_or_else(missing)?;
                 let names: Vec<_> = repo_tags.into_iter().flatten().map(Some).collect();
                 let names = if names.is_empty() { vec![None] } else { names };
@@ -233,14 +239,16 @@ impl Contents {
         entries.retain(|entry| self.blob(entry).is_some());
         for bytes in selection.entries(entries).iter().filter_map(|entry| self.blob(entry)) {
             let (Some(depth), Some(rest)) = (depth.checked_sub(1), visits.checked_sub(1)) else {
-                return Err(invalid("the archive has too many manifests, or its indexes are nested too deeply"));
+                return Err(Refusal::invalid(
+                    "the archive has too many manifests, or its indexes are nested too deeply",
+                ));
             };
             *visits = rest;
             let manifest: Manifest = parse("manifest", bytes)?;
             if let Some(entries) = manifest.manifests {
                 self.walk(entries, (depth, visits), selection, configs)?;
             } else {
-                let missing = || invalid("the archive is incomplete: it lacks the configuration of an image");
+                let missing = || Refusal::invalid("the archive is incomplete: it lacks the configuration of an image");
                 configs.push(self.blob(manifest.config()?).ok_or_else(missing)?);
             }
         }

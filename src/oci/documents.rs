@@ -11,7 +11,7 @@ use narun_core::oci::{Config, Container, Digest, ExposedPort, Healthcheck};
 use narun_core::platform::Platform;
 use narun_core::refusal::Refusal;
 
-use crate::{invalid, shown};
+use crate::shown;
 
 /// The size limit of a document in bytes, which the distribution specification suggests for manifests.
 pub(crate) const DOCUMENT_LEN_MAX: u64 = 4 << 20;
@@ -28,7 +28,8 @@ const CONFIG_TYPES: [&str; 2] =
     ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, Refusal> {
-    serde_json::from_slice(bytes).map_err(|error| invalid(format!("invalid {what}: {}", shown(&error.to_string()))))
+    serde_json::from_slice(bytes)
+        .map_err(|error| Refusal::invalid(format!("invalid {what}: {}", shown(&error.to_string()))))
 }
 
 /// An index or a manifest.
@@ -64,11 +65,11 @@ impl Manifest {
     /// The configuration of an image. Registries also hold other things, such as Helm charts and signatures.
     pub(crate) fn config(&self) -> Result<&Descriptor, Refusal> {
         let config = self.config.as_ref().ok_or_else(|| {
-            invalid("the manifest has no configuration; Docker's schema 1 is not supported")
+            Refusal::invalid("the manifest has no configuration; Docker's schema 1 is not supported")
                 .hint("push the image again with a current tool")
         })?;
         match config.media_type.as_deref().filter(|kind| !CONFIG_TYPES.contains(kind)) {
-            Some(kind) => Err(invalid(format!("it is not a container image, but `{}`", shown(kind)))),
+            Some(kind) => Err(Refusal::invalid(format!("it is not a container image, but `{}`", shown(kind)))),
             None => Ok(config),
         }
     }
@@ -76,7 +77,7 @@ impl Manifest {
 
 impl Descriptor {
     pub(crate) fn digest(&self) -> Result<Digest, Refusal> {
-        self.digest.parse().map_err(invalid)
+        self.digest.parse().map_err(Refusal::invalid)
     }
 
     /// The image's name in the index of an archive. OCI's own annotation often has only a tag.
@@ -150,11 +151,13 @@ impl<'a> Selection<'a> {
     pub(crate) fn nothing_found(&self) -> Refusal {
         let list = |all: &BTreeSet<Platform>| all.iter().map(Platform::to_string).collect::<Vec<_>>().join(", ");
         match self.others.is_empty() {
-            true => invalid(format!("it has no image for {}", list(self.wanted))),
-            false => {
-                invalid(format!("the image is for {}, but the nodes are {}", list(&self.others), list(self.wanted)))
-                    .hint("build it with `--platform`")
-            }
+            true => Refusal::invalid(format!("it has no image for {}", list(self.wanted))),
+            false => Refusal::invalid(format!(
+                "the image is for {}, but the nodes are {}",
+                list(&self.others),
+                list(self.wanted)
+            ))
+            .hint("build it with `--platform`"),
         }
     }
 }
@@ -208,13 +211,13 @@ struct WrittenCheck {
 impl Described {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Refusal> {
         let ConfigFile { platform, config, rootfs } = parse("image configuration", bytes)?;
-        let diff_ids = rootfs.diff_ids.iter().flatten().map(|text| text.parse().map_err(invalid));
+        let diff_ids = rootfs.diff_ids.iter().flatten().map(|text| text.parse().map_err(Refusal::invalid));
         let diff_ids = diff_ids.collect::<Result<_, _>>()?;
         Ok(Self { platform: platform.platform(), diff_ids, config: config.unwrap_or_default().into() })
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {
-        Container::check(self.diff_ids.len(), &self.config).map_err(invalid)
+        Container::check(self.diff_ids.len(), &self.config).map_err(Refusal::invalid)
     }
 }
 

@@ -11,10 +11,10 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use narun_core::oci::{Digest, Layer};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use crate::compression::decompressed;
-use crate::{Limits, Store, invalid};
+use crate::{Limits, Store};
 
 /// The size of one buffer on its way to the store, and how many may wait.
 const BUFFER_LEN: u64 = 256 << 10;
@@ -86,7 +86,7 @@ impl Importer {
             let _ = sender.blocking_send(Err(io::Error::other("the layer is incomplete")));
         }
         drop(sender);
-        let stopped = || Refusal::new(RefusalCode::Unavailable, "this node is stopping");
+        let stopped = || Refusal::unavailable("this node is stopping");
         let stored = Handle::current().block_on(stored).unwrap_or_else(|_| Err(stopped()));
         let (diff_id, blob) = (sent?, stored.map_err(Fault::Refused)?);
         Ok(Layer { blob, diff_id: diff_id.ok_or_else(|| Fault::Refused(stopped()))? })
@@ -124,10 +124,10 @@ impl Importer {
             Limits { total_len_max, .. } if total_len > total_len_max => ("the layers unpack", total_len_max),
             _ => return Ok(()),
         };
-        Err(Refusal::new(RefusalCode::Limit, format!("{what} to more than the limit of {} MiB", limit >> 20)))
+        Err(Refusal::limit(format!("{what} to more than the limit of {} MiB", limit >> 20)))
     }
 }
 
 pub(crate) fn mismatch(what: &str, found: Digest, expected: Digest) -> Refusal {
-    invalid(format!("wrong digest: {what} has `{found}`, expected `{expected}`"))
+    Refusal::invalid(format!("wrong digest: {what} has `{found}`, expected `{expected}`"))
 }

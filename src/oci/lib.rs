@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 use narun_core::oci::Digest;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 
 /// A stream of bytes.
@@ -41,10 +41,6 @@ pub struct Limits {
     pub total_len_max: u64,
 }
 
-fn invalid(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 /// Text from a registry or an archive, as one short line for a message.
 fn shown(text: &str) -> String {
     text.chars().take(200).map(|character| if character.is_control() { ' ' } else { character }).collect()
@@ -54,5 +50,5 @@ fn shown(text: &str) -> String {
 async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?
+    tokio::task::spawn_blocking(work).await.map_err(Refusal::unavailable)?
 }

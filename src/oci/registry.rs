@@ -22,11 +22,11 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use narun_core::image::Image;
 use narun_core::oci::{Container, DOCKER_HUB, Digest, Layer, Reference};
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use crate::documents::{DEPTH_MAX, DOCUMENT_LEN_MAX, Described, Descriptor, Manifest, Selection, parse};
 use crate::layer::{Hashed, Importer, digest_of, mismatch};
-use crate::{Content, Limits, Store, in_thread, invalid};
+use crate::{Content, Limits, Store, in_thread};
 use failure::Failure;
 use transfer::{Cancel, Transfer};
 
@@ -127,7 +127,7 @@ impl Repository {
         // This reads the host's certificates.
         let client = in_thread(|| {
             Client::try_from(config).map_err(|error| {
-                Refusal::new(RefusalCode::Unavailable, format!("cannot set up TLS: {}", failure::cause(&error)))
+                Refusal::unavailable(format!("cannot set up TLS: {}", failure::cause(&error)))
                     .hint("install the package `ca-certificates` on the node")
             })
         });
@@ -159,7 +159,7 @@ impl Repository {
     pub async fn resolve(&self) -> Result<Digest, Refusal> {
         let name = self.name(None);
         let digest = patiently(|| in_time(self.client.fetch_manifest_digest(&name, &self.auth))).await;
-        digest.map_err(|failure| self.refusal(failure))?.parse().map_err(invalid)
+        digest.map_err(|failure| self.refusal(failure))?.parse().map_err(Refusal::invalid)
     }
 
     /// Stores the layers of the image with this digest, for those of `platforms` that it has.
@@ -191,7 +191,7 @@ impl Repository {
         }
         let image = |Planned { described: Described { platform, diff_ids, config }, .. }| {
             let layers = diff_ids.iter().map(|id| layers[id]).collect();
-            let container = Container::new(self.reference.clone(), digest, layers, config).map_err(invalid)?;
+            let container = Container::new(self.reference.clone(), digest, layers, config).map_err(Refusal::invalid)?;
             Ok(Image::of_container(platform, container))
         };
         plans.into_iter().map(image).collect()
@@ -204,7 +204,7 @@ impl Repository {
         while let Some((digest, depth)) = open.pop_front() {
             requests += 1;
             if requests > MANIFESTS_MAX || depth > DEPTH_MAX {
-                return Err(invalid("its index has too many manifests, or is nested too deeply").into());
+                return Err(Refusal::invalid("its index has too many manifests, or is nested too deeply").into());
             }
             let manifest = self.manifest(digest).await?;
             if let Some(entries) = manifest.manifests {
@@ -220,7 +220,10 @@ impl Repository {
                 described.check()?;
                 let layers = manifest.layers.unwrap_or_default();
                 if layers.len() != described.diff_ids.len() {
-                    return Err(invalid("its manifest and its configuration list different numbers of layers").into());
+                    return Err(Refusal::invalid(
+                        "its manifest and its configuration list different numbers of layers",
+                    )
+                    .into());
                 }
                 plans.push(Planned { described, layers });
             }
@@ -254,7 +257,11 @@ impl Repository {
         {
             bytes.extend_from_slice(&piece);
             if bytes.len() as u64 > DOCUMENT_LEN_MAX {
-                return Err(invalid(format!("its configuration is larger than {} MiB", DOCUMENT_LEN_MAX >> 20)).into());
+                return Err(Refusal::invalid(format!(
+                    "its configuration is larger than {} MiB",
+                    DOCUMENT_LEN_MAX >> 20
+                ))
+                .into());
             }
         }
         match digest_of(&bytes) {

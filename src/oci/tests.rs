@@ -17,7 +17,7 @@ use narun_core::release::Blob;
 use crate::archive::{Loaded, load};
 use crate::documents::{Described, Selection};
 use crate::layer::digest_of;
-use crate::{Content, Limits, Store, invalid};
+use crate::{Content, Limits, Store};
 
 #[derive(Default)]
 struct Memory(Mutex<Vec<Vec<u8>>>);
@@ -25,7 +25,7 @@ struct Memory(Mutex<Vec<Vec<u8>>>);
 impl Store for Memory {
     fn import(&self, content: Content) -> BoxFuture<'_, Result<Blob, Refusal>> {
         Box::pin(async move {
-            let bytes: Vec<u8> = content.map_ok(Vec::from).try_concat().await.map_err(invalid)?;
+            let bytes: Vec<u8> = content.map_ok(Vec::from).try_concat().await.map_err(Refusal::invalid)?;
             let blob = Blob { hash: BlobHash::of(&bytes), size: bytes.len() as u64 };
             self.0.lock().unwrap().push(bytes);
             Ok(blob)

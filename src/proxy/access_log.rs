@@ -3,11 +3,11 @@
 //! A slow reader never delays a request: lines that do not fit into the buffer are dropped and counted.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::shared::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// How long lines are collected before they are written together.
 const BATCH_TIME: Duration = Duration::from_millis(50);
@@ -51,7 +51,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        lock(&self.log.buffer).is_closed = true;
+        self.log.buffer.lock().is_closed = true;
         self.log.has_work.notify_one();
         let _ = self.thread.take().map(JoinHandle::join);
     }
@@ -59,7 +59,7 @@ impl Drop for Writer {
 
 impl AccessLog {
     pub(crate) fn add(&self, line: &Line) {
-        let mut buffer = lock(&self.buffer);
+        let mut buffer = self.buffer.lock();
         if buffer.lines.len() >= BUFFER_LEN_MAX {
             buffer.dropped += 1;
             return;
@@ -74,10 +74,10 @@ impl AccessLog {
     fn write_batches(&self, output: &mut impl Write) {
         let is_idle = |buffer: &mut Buffer| buffer.lines.is_empty() && !buffer.is_closed;
         loop {
-            drop(self.has_work.wait_while(lock(&self.buffer), is_idle).unwrap_or_else(PoisonError::into_inner));
+            self.has_work.wait_while(&mut self.buffer.lock(), is_idle);
             std::thread::sleep(BATCH_TIME);
             let Buffer { mut lines, dropped, is_closed } = {
-                let mut buffer = lock(&self.buffer);
+                let mut buffer = self.buffer.lock();
                 let next = Buffer { is_closed: buffer.is_closed, ..Buffer::default() };
                 std::mem::replace(&mut *buffer, next)
             };
@@ -162,7 +162,7 @@ mod tests {
         let (log, mut line, mut output) = (AccessLog::default(), Line::new(), Vec::new());
         line.text("k", "v".repeat(253));
         (0..BUFFER_LEN_MAX / 256 + 3).for_each(|_| log.add(&line));
-        lock(&log.buffer).is_closed = true;
+        log.buffer.lock().is_closed = true;
         log.write_batches(&mut output);
         assert!(output[BUFFER_LEN_MAX..].starts_with(b"dropped 3 lines"));
     }

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use narun_core::ids::{InstanceId, NodeName, RunId};
 use narun_core::traffic::{Backend, Place, Port, Table};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::rules::ejection::Ejections;
-use crate::shared::lock;
 
 type RunKey = (InstanceId, RunId, Option<NodeName>);
 
@@ -60,7 +60,7 @@ pub(crate) struct Lease {
 
 impl Runs {
     pub(crate) fn get(&self, backend: &Backend) -> Arc<Run> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let key = key(backend);
         if let Some(run) = known.get(&key).and_then(Weak::upgrade) {
             return run;
@@ -83,7 +83,8 @@ impl Runs {
     pub(crate) fn set_serving(&self, table: &Table) {
         let backends = table.services.values().flat_map(|upstream| &upstream.backends);
         let serving: BTreeSet<RunKey> = backends.filter(|backend| !backend.is_draining).map(key).collect();
-        lock(&self.known)
+        self.known
+            .lock()
             .retain(|key, run| run.upgrade().map(|run| run.is_serving.store(serving.contains(key), SeqCst)).is_some());
     }
 
@@ -116,11 +117,11 @@ impl Run {
     }
 
     pub(crate) fn eject(&self, port: &Port) {
-        lock(&self.ejections).eject(port, Instant::now());
+        self.ejections.lock().eject(port, Instant::now());
     }
 
     pub(crate) fn ejected_until(&self, port: &Port, now: Instant) -> Option<Instant> {
-        lock(&self.ejections).until(port, now)
+        self.ejections.lock().until(port, now)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The state that all parts of the proxy share: what the node last sent, the runs, and the threads. Wiring.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::traffic::{Backend, Keys, Place, Port, Table};
@@ -105,9 +105,4 @@ impl Snapshot {
     pub(crate) fn next_turn(&self, service: &ServiceName) -> usize {
         self.services.get(service).map_or(0, |service| service.turn.fetch_add(1, Ordering::Relaxed))
     }
-}
-
-/// Ignores poisoning: a panic in one connection must not fail all others.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,16 +1,18 @@
 //! Counts the responses of each route. Shell.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use narun_core::ids::ServiceName;
 use narun_core::traffic::{Failure, FailureCause, LATENCY_BOUNDS_MS, Route, RouteStatistics};
+use narun_sys::clock;
 
 use crate::dial::Failed;
-use crate::shared::lock;
 
 /// Routes that differ only in their methods share their counters.
 type Key = (Option<ServiceName>, String, String);
@@ -43,7 +45,7 @@ pub(crate) fn report(counters: &[Arc<Counters>]) -> Vec<RouteStatistics> {
         responses: counters.responses.each_ref().map(|count| count.load(Relaxed)),
         latencies: counters.latencies.each_ref().map(|count| count.load(Relaxed)),
         latency_sum_us: counters.latency_sum_us.load(Relaxed),
-        failures: lock(&counters.failures).values().cloned().collect(),
+        failures: counters.failures.lock().values().cloned().collect(),
     };
     distinct.into_iter().map(report).collect()
 }
@@ -58,9 +60,9 @@ impl Counters {
     }
 
     pub(crate) fn count_failure(&self, Failed { cause, instance, detail }: Failed) {
-        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let since_epoch = clock::since_epoch();
         let at_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         let count = failures.get(&cause).map_or(0, |failure| failure.count) + 1;
         failures.insert(cause, Failure { cause, count, at_ms, instance, detail });
     }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use narun_core::traffic::{Challenge, Keys};
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair};
 use ring::digest::{SHA256, digest};
 use rustls::ServerConfig;
@@ -18,7 +19,6 @@ use rustls::sign::CertifiedKey;
 
 use crate::Error;
 use crate::rules::router::Hosts;
-use crate::shared::lock;
 
 /// The ALPN protocol of a TLS-ALPN-01 validation (RFC 8737).
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
@@ -86,7 +86,7 @@ impl Certificates {
                 Err(error) => eprintln!("cannot answer the challenge for `{}`: {error}", challenge.host),
             }
         }
-        *lock(&self.current) = Arc::new(loaded);
+        *self.current.lock() = Arc::new(loaded);
     }
 
     pub(crate) fn covers(&self, host: &str) -> bool {
@@ -107,7 +107,7 @@ impl Certificates {
     }
 
     fn current(&self) -> Arc<Loaded> {
-        lock(&self.current).clone()
+        self.current.lock().clone()
     }
 }
 

@@ -5,11 +5,14 @@
 #![allow(deprecated, reason = "people have X25519 keys, beside the hybrid ones that age recommends")]
 
 use std::io::{Read, Write};
-use std::sync::{Mutex, PoisonError};
 
 use age::secrecy::{ExposeSecret, SecretString};
 use age::{pq, scrypt, x25519};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
+
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 
 /// The scrypt work factor, log2(N), as in the `age` command. It takes 256 MiB for about a second. The library's default
 /// depends on the current speed of the host.
@@ -37,8 +40,8 @@ pub enum Key {
 }
 
 /// Encrypts bytes. Fails if a recipient is invalid, or there is none.
-pub fn lock(plain: &[u8], lock: &Lock) -> Result<Vec<u8>, String> {
-    let _turn = ENCRYPTING.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn lock(plain: &[u8], lock: &Lock) -> Result<Vec<u8>, ShellError> {
+    let _turn = ENCRYPTING.lock();
     let recipients = match lock {
         Lock::Passphrase(passphrase) => {
             let passphrase = SecretString::from(passphrase.as_str().to_owned());
@@ -50,8 +53,9 @@ pub fn lock(plain: &[u8], lock: &Lock) -> Result<Vec<u8>, String> {
     };
     let encryptor = age::Encryptor::with_recipients(recipients.iter().map(|recipient| &**recipient));
     let mut sealed = Vec::new();
-    let mut writer = encryptor.map_err(|e| e.to_string())?.wrap_output(&mut sealed).map_err(|e| e.to_string())?;
-    writer.write_all(plain).and_then(|()| writer.finish().map(drop)).map_err(|error| error.to_string())?;
+    let mut writer =
+        encryptor.map_err(ShellError::permanent)?.wrap_output(&mut sealed).map_err(ShellError::permanent)?;
+    writer.write_all(plain).and_then(|()| writer.finish().map(drop)).map_err(ShellError::permanent)?;
     Ok(sealed)
 }
 
@@ -61,15 +65,15 @@ pub fn generate() -> (Zeroizing<String>, String) {
     (Zeroizing::new(format!("{}\n", identity.to_string().expose_secret())), identity.to_public().to_string())
 }
 
-fn recipient(text: &str) -> Result<Box<dyn age::Recipient>, String> {
+fn recipient(text: &str) -> Result<Box<dyn age::Recipient>, ShellError> {
     match (text.parse::<x25519::Recipient>(), text.parse::<pq::Recipient>()) {
         (Ok(recipient), _) => Ok(Box::new(recipient)),
         (_, Ok(recipient)) => Ok(Box::new(recipient)),
         // Do not echo a private key in the error.
         _ if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY") => {
-            Err("a private key was given, but a public key starting with `age1` is expected".to_owned())
+            Err(permanent!("a private key was given, but a public key starting with `age1` is expected"))
         }
-        _ => Err(format!("invalid age public key `{text}`: expected a key such as `age1ql3z7hjy...`")),
+        _ => Err(permanent!("invalid age public key `{text}`: expected a key such as `age1ql3z7hjy...`")),
     }
 }
 
@@ -79,13 +83,13 @@ pub fn wants_passphrase(sealed: &[u8]) -> bool {
 }
 
 /// Decrypts bytes.
-pub fn unlock(sealed: &[u8], key: &Key) -> Result<Zeroizing<Vec<u8>>, String> {
-    let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| error.to_string())?;
+pub fn unlock(sealed: &[u8], key: &Key) -> Result<Zeroizing<Vec<u8>>, ShellError> {
+    let decryptor = age::Decryptor::new_buffered(sealed).map_err(ShellError::permanent)?;
     let identities = match key {
         Key::Passphrase(_) if !decryptor.is_scrypt() => {
-            return Err("they are encrypted to an age key, not with a passphrase".to_owned());
+            return Err(permanent!("they are encrypted to an age key, not with a passphrase"));
         }
-        Key::Identities(_) if decryptor.is_scrypt() => return Err("they are encrypted with a passphrase".to_owned()),
+        Key::Identities(_) if decryptor.is_scrypt() => return Err(permanent!("they are encrypted with a passphrase")),
         Key::Passphrase(passphrase) => {
             let passphrase = SecretString::from(passphrase.as_str().to_owned());
             let mut identity = scrypt::Identity::new(passphrase);
@@ -101,19 +105,19 @@ pub fn unlock(sealed: &[u8], key: &Key) -> Result<Zeroizing<Vec<u8>>, String> {
         (error, _) => error.to_string(),
     })?;
     let mut plain = Zeroizing::new(Vec::with_capacity(sealed.len()));
-    reader.read_to_end(&mut plain).map_err(|error| format!("they are corrupt: {error}"))?;
+    reader.read_to_end(&mut plain).map_err(|error| permanent!("they are corrupt: {error}"))?;
     Ok(plain)
 }
 
-fn identities(text: &str) -> Result<Vec<Box<dyn age::Identity>>, String> {
+fn identities(text: &str) -> Result<Vec<Box<dyn age::Identity>>, ShellError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let identity = |line: &str| match (line.parse::<x25519::Identity>(), line.parse::<pq::Identity>()) {
         (Ok(identity), _) => Ok(Box::new(identity) as Box<dyn age::Identity>),
         (_, Ok(identity)) => Ok(Box::new(identity) as Box<dyn age::Identity>),
-        (Err(_), Err(_)) => Err("the file is not an identity file from `age-keygen`".to_owned()),
+        (Err(_), Err(_)) => Err(permanent!("the file is not an identity file from `age-keygen`")),
     };
     let found: Vec<_> = lines.map(identity).collect::<Result<_, _>>()?;
-    if found.is_empty() { Err("the file contains no key".to_owned()) } else { Ok(found) }
+    if found.is_empty() { Err(permanent!("the file contains no key")) } else { Ok(found) }
 }
 
 #[cfg(test)]
@@ -140,12 +144,15 @@ mod tests {
             (Key::Passphrase(text("x")), "to an age key"),
         ] {
             let error = unlock(&sealed, &key).unwrap_err();
-            assert!(error.contains(said), "{error}");
+            assert!(error.to_string().contains(said), "{error}");
         }
         assert!(lock(b"x", &Lock::Recipients(vec!["ssh-ed25519 AAAA".into()])).is_err());
         let private = mine.to_string().expose_secret().to_owned();
         let error = lock(b"x", &Lock::Recipients(vec![private.clone()])).unwrap_err();
-        assert!(error.contains("a private key was given") && !error.contains(&private), "{error}");
+        assert!(
+            error.to_string().contains("a private key was given") && !error.to_string().contains(&private),
+            "{error}"
+        );
         assert!(lock(b"x", &Lock::Recipients(vec![])).is_err());
     }
 
@@ -155,6 +162,9 @@ mod tests {
         let header = String::from_utf8_lossy(&sealed).lines().nth(1).unwrap().to_owned();
         assert!(header.starts_with("-> scrypt ") && header.ends_with(" 18"), "{header}");
         assert_eq!(&**unlock(&sealed, &Key::Passphrase(text("correct horse"))).unwrap(), b"hello");
-        assert_eq!(unlock(&sealed, &Key::Passphrase(text("wrong"))).unwrap_err(), "the passphrase is wrong");
+        assert_eq!(
+            unlock(&sealed, &Key::Passphrase(text("wrong"))).unwrap_err().to_string(),
+            "the passphrase is wrong"
+        );
     }
 }

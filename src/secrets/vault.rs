@@ -19,7 +19,9 @@ use age::secrecy::ExposeSecret;
 use age::x25519;
 use zeroize::Zeroizing;
 
+use narun_core::permanent;
 use narun_core::secret_value::SecretValue;
+use narun_core::shell_error::ShellError;
 use narun_folders::durable::write_durably;
 
 /// The key with which a node decrypts secrets.
@@ -154,19 +156,19 @@ pub fn seal<'a>(
     version: u32,
     value: &SecretValue,
     readers: impl IntoIterator<Item = &'a str>,
-) -> Result<Vec<u8>, String> {
-    let keys = readers
-        .into_iter()
-        .map(|text| text.parse::<x25519::Recipient>().map_err(|error| format!("invalid public key `{text}`: {error}")));
+) -> Result<Vec<u8>, ShellError> {
+    let keys = readers.into_iter().map(|text| {
+        text.parse::<x25519::Recipient>().map_err(|error| permanent!("invalid public key `{text}`: {error}"))
+    });
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     let encryptor = age::Encryptor::with_recipients(keys.iter().map(|key| key as &dyn age::Recipient))
-        .map_err(|error| error.to_string())?;
+        .map_err(ShellError::permanent)?;
     let content = Content { name: name.to_owned(), version, value: value.clone() };
     let mut plain = Zeroizing::new(Vec::with_capacity(value.expose().len() + name.len() + 32));
-    minicbor::encode(&content, &mut *plain).map_err(|error| error.to_string())?;
+    minicbor::encode(&content, &mut *plain).map_err(ShellError::permanent)?;
     let mut sealed = Vec::new();
-    let mut writer = encryptor.wrap_output(&mut sealed).map_err(|error| error.to_string())?;
-    writer.write_all(&plain).and_then(|()| writer.finish().map(drop)).map_err(|error| error.to_string())?;
+    let mut writer = encryptor.wrap_output(&mut sealed).map_err(ShellError::permanent)?;
+    writer.write_all(&plain).and_then(|()| writer.finish().map(drop)).map_err(ShellError::permanent)?;
     Ok(sealed)
 }
 

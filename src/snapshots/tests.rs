@@ -8,10 +8,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tempfile::{TempDir, tempdir};
@@ -37,12 +38,12 @@ impl Store for Memory {
             return Err(Error::Bucket { what: "write to", bucket: "memory".into(), cause: "full".into() });
         }
         let hash = hash_of(&bytes);
-        self.objects.lock().unwrap().insert(hash, bytes);
+        self.objects.lock().insert(hash, bytes);
         Ok(hash)
     }
 
     fn get(&self, object: Object, range: Range<u64>) -> Result<Bytes, Error> {
-        let bytes = self.objects.lock().unwrap().get(&object.hash).cloned().ok_or(Error::Missing(object.hash))?;
+        let bytes = self.objects.lock().get(&object.hash).cloned().ok_or(Error::Missing(object.hash))?;
         Ok(bytes.slice(range.start as usize..range.end as usize))
     }
 }
@@ -320,7 +321,7 @@ fn stored_bytes_reveal_nothing_and_any_damage_is_found() {
         for at in (0..sound.len()).step_by(sound.len() / 7).chain([sound.len() - 1]) {
             let mut damaged = sound.to_vec();
             damaged[at] ^= 1;
-            volume.store.objects.lock().unwrap().insert(object.hash, damaged.into());
+            volume.store.objects.lock().insert(object.hash, damaged.into());
             let checked = open(&KEY).and_then(|snapshot| snapshot.check(&Progress::default()));
             let restored = open(&KEY).and_then(|snapshot| restored(&snapshot)).map(drop);
             assert!(
@@ -344,7 +345,7 @@ fn a_full_store_or_a_cancellation_fails_the_snapshot_and_a_lost_pack_ends_the_ch
     assert!(matches!(volume.writer(progress).pass(&top), Err(Error::Cancelled)));
 
     let lost = volume.snapshot().0.packs[0];
-    volume.store.objects.lock().unwrap().remove(&lost.hash);
+    volume.store.objects.lock().remove(&lost.hash);
     assert_eq!(described(restored(&volume.snapshot().1).unwrap().path()), described(volume.dir.path()));
 }
 

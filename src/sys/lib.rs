@@ -3,6 +3,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("narun runs on Linux only: it needs cgroup v2, pidfds and SOCK_SEQPACKET sockets");
 
+mod blocking;
 pub mod cause;
 pub mod clock;
 pub mod events;
@@ -12,3 +13,5 @@ pub mod polling;
 pub mod socket;
 #[cfg(feature = "testing")]
 pub mod testing;
+
+pub use blocking::blocking;

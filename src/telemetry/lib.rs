@@ -36,12 +36,11 @@ use narun_engine::settings::otlp::{Signal, exports};
 use narun_engine::view::View;
 use narun_ledger::job::Job;
 use narun_ledger::question::{Answer, Question};
-use narun_node::clock::SystemClock;
 use narun_node::host_watch::{ProblemSlot, Problems};
-use narun_node::logs::copies::blocking;
-use narun_node::shells::Clock;
 use narun_secrets::vault::Vault;
+use narun_sys::blocking;
 use narun_sys::cause::why;
+use narun_sys::clock::now;
 
 use outbox::Outbox;
 use receiver::Receiver;
@@ -158,8 +157,4 @@ async fn disk_failed(problem: &ProblemSlot, signal: Signal, error: &io::Error) {
     let message = format!("cannot queue {} for OTLP: {}", signal.word(), why(error));
     problem.set(message, "check the disk of the data directory; narun keeps retrying".to_owned());
     tokio::time::sleep(DISK_RETRY_AFTER).await;
-}
-
-fn now() -> Wall {
-    SystemClock.now().wall
 }

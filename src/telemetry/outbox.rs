@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use narun_core::backoff::doubled;
 use narun_node::host_watch::has_space;
-use narun_node::logs::copies::blocking;
+use narun_sys::blocking;
 
 use crate::receiver::{Receiver, gzip};
 
@@ -124,7 +125,7 @@ impl Outbox {
             };
             if let Err(wanted) = self.deliver_one(number, &mut receiver).await {
                 receiver.pause(wanted.unwrap_or_default().max(pause)).await;
-                pause = (pause * 2).min(longest_pause);
+                pause = doubled(pause, 1, longest_pause);
                 continue;
             }
             pause = first_pause;

@@ -14,10 +14,12 @@ use prost::Message;
 use tokio::time::{Instant, timeout};
 
 use narun_client::web::{Web, retry_after};
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_engine::settings::otlp::{Signal, parse_headers};
 use narun_engine::settings::{Setting, SettingsView};
 use narun_node::host_watch::ProblemSlot;
-use narun_node::logs::copies::blocking;
+use narun_sys::blocking;
 
 use crate::Exporter;
 use crate::proto::Response;
@@ -149,7 +151,7 @@ impl Receiver {
 
     /// Returns the number of items that the receiver has rejected.
     async fn post(&mut self, body: Vec<u8>) -> Result<i64, Failure> {
-        let request = self.request(body).map_err(Failure::Unsent)?;
+        let request = self.request(body).map_err(|error| Failure::Unsent(error.to_string()))?;
         let web = match self.web.take() {
             Some(web) => web,
             None => blocking(|| Web::trusting(Vec::new())).await.map_err(Failure::Unsent)?,
@@ -164,20 +166,20 @@ impl Receiver {
         Err(Failure::Status { status: head.status, retry_after })
     }
 
-    fn request(&self, body: Vec<u8>) -> Result<Request<Vec<u8>>, String> {
+    fn request(&self, body: Vec<u8>) -> Result<Request<Vec<u8>>, ShellError> {
         let SettingsView { own, assigned, sealed } = &*self.settings;
-        let endpoint = own.text(Setting::OtlpEndpoint).ok_or("`otlp.endpoint` is not set")?;
+        let endpoint = own.text(Setting::OtlpEndpoint).ok_or_else(|| permanent!("`otlp.endpoint` is not set"))?;
         let mut request = Request::post(format!("{}/v1/{}", endpoint.trim_end_matches('/'), self.signal.word()))
             .header(CONTENT_TYPE, "application/x-protobuf")
             .header(CONTENT_ENCODING, "gzip");
         if assigned.contains_key(&(Setting::OtlpHeaders, None)) {
             let sealed = sealed.get(&Setting::OtlpHeaders);
             let value = sealed.and_then(|it| self.exporter.vault.open(it.name.as_str(), it.version, &it.bytes).ok());
-            let value = value.ok_or("this node cannot decrypt `otlp.headers` yet")?;
+            let value = value.ok_or_else(|| permanent!("this node cannot decrypt `otlp.headers` yet"))?;
             for (name, value) in parse_headers(std::str::from_utf8(value.expose()).unwrap_or_default())? {
                 request = request.header(name, value);
             }
         }
-        request.body(body).map_err(|_| "invalid `otlp.endpoint` or `otlp.headers`".to_owned())
+        request.body(body).map_err(|_| permanent!("invalid `otlp.endpoint` or `otlp.headers`"))
     }
 }

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 
 use tar::{Archive, Builder, Header};
 
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
+
 use crate::conflicts;
 use crate::selection::{Selection, is_storable};
 
@@ -66,8 +69,8 @@ pub(crate) fn unpack(archive: &File, to: &Path, existing: Existing) -> io::Resul
 
 /// Unpacks all archives in `archives` into the current directory, in name order. Existing files are overwritten. A
 /// conflict between archives is an error, because one file would be lost silently.
-pub(crate) fn unpack_all(archives: &Path) -> Result<(), String> {
-    let failed = |error: &io::Error| format!("cannot unpack the artifacts of earlier steps: {error}");
+pub(crate) fn unpack_all(archives: &Path) -> Result<(), ShellError> {
+    let failed = |error: &io::Error| temporary!("cannot unpack the artifacts of earlier steps: {error}");
     let list = || fs::read_dir(archives)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>();
     let mut all = list().map_err(|error| failed(&error))?;
     all.sort_unstable();

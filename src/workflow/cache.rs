@@ -11,6 +11,9 @@ use std::time::SystemTime;
 
 use nix::sys::statvfs::statvfs;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_spec::workflow::expression::filled;
 use narun_spec::workflow::recipe::{Cache, HOME_PREFIX, Names};
 
@@ -53,14 +56,14 @@ impl Entry {
         names: &Names<'_>,
         folder: &Path,
         [work, home]: [PathBuf; 2],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ShellError> {
         let fill = |patterns: &[String]| patterns.iter().map(|it| filled(it, names)).collect::<Result<Vec<_>, _>>();
         let paths = fill(&cache.paths)?;
         let in_home = paths.iter().filter_map(|path| path.strip_prefix(HOME_PREFIX)).map(str::to_owned).collect();
         let in_work: Vec<String> = paths.iter().filter(|path| !path.starts_with(HOME_PREFIX)).cloned().collect();
         let keys = Selection::of(&work, &fill(&cache.key_files)?)?;
         if !keys.missing.is_empty() {
-            return Err(format!("the `key-files` of its cache were not found: `{}`", keys.missing.join("`, `")));
+            return Err(permanent!("the `key-files` of its cache were not found: `{}`", keys.missing.join("`, `")));
         }
         let mut key = blake3::Hasher::new();
         key.update(format!("{paths:?}").as_bytes());
@@ -74,7 +77,7 @@ impl Entry {
     }
 
     /// Unpacks the entry if it exists. Files that the step already has are newer, and are kept.
-    pub(crate) fn restore(&mut self) -> Result<(), String> {
+    pub(crate) fn restore(&mut self) -> Result<(), ShellError> {
         for used in [&self.folder, &self.path] {
             // If this fails, the cache is removed earlier.
             let _ = File::open(used).and_then(|used| used.set_modified(SystemTime::now()));
@@ -93,7 +96,7 @@ impl Entry {
             if let Err(error) = unpacked {
                 // The script must not run with half of the files, but the next attempt can start without them.
                 let _ = fs::remove_dir_all(&self.path);
-                return Err(format!("cannot restore its `cache`, which is now discarded: {error}"));
+                return Err(temporary!("cannot restore its `cache`, which is now discarded: {error}"));
             }
         }
         say("==> cache: restored");
@@ -178,7 +181,7 @@ mod tests {
     use crate::selection::tests::made_by;
 
     /// Restores the cache for a step whose directories a script has prepared.
-    fn step(folder: &Path, script: &str) -> (tempfile::TempDir, Result<Entry, String>) {
+    fn step(folder: &Path, script: &str) -> (tempfile::TempDir, Result<Entry, ShellError>) {
         let dir = made_by(&format!("mkdir work; cd work; {script}"));
         let cache =
             Cache { paths: vec!["deps".into(), "~/.npm".into()], key_files: vec!["lock".into()], ..Cache::default() };
@@ -204,7 +207,7 @@ mod tests {
         let read = |path: &str| fs::read_to_string(dir.path().join(path)).unwrap();
         assert_eq!(["work/deps/a", "work/deps/b", "home/.npm"].map(read), ["new\n", "old\n", "old\n"]);
         assert!(!step(folder.path(), "echo 2 >lock").1.unwrap().is_restored);
-        assert!(step(folder.path(), ":").1.is_err_and(|error| error.contains("not found: `lock`")));
+        assert!(step(folder.path(), ":").1.is_err_and(|error| error.to_string().contains("not found: `lock`")));
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub(crate) fn fetch(
     // Dependent steps get the same commit, even if the branch has moved.
     let pinned = names.context.commits.get(&key).map(String::as_str);
     let request = Request::new(&reference, pinned, &String::from_utf8_lossy(&listing));
-    let request = request.map_err(|error| Failure::with_code(FATAL, Some(error)))?;
+    let request = request.map_err(|error| Failure::with_code(FATAL, Some(error.to_string())))?;
     if request.is_ambiguous {
         say(&format!(
             "warning: `{reference}` is both a tag and a branch; for the branch, use `refs/heads/{reference}`"

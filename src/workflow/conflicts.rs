@@ -11,6 +11,9 @@ use std::path::{Component, Path, PathBuf};
 
 use tar::{Archive, Entry, EntryType};
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+
 use crate::selection::{Selection, literal_prefix};
 
 /// The artifacts of one step, by path.
@@ -27,11 +30,11 @@ enum Content {
 }
 
 /// Fails if two listings have different content at the same path.
-pub fn check<'a>(listings: impl IntoIterator<Item = &'a Listing>) -> Result<(), String> {
+pub fn check<'a>(listings: impl IntoIterator<Item = &'a Listing>) -> Result<(), ShellError> {
     let mut known = BTreeMap::new();
     for (path, content) in listings.into_iter().flat_map(|listing| &listing.0) {
         if *known.entry(path).or_insert(content) != content {
-            return Err(format!(
+            return Err(permanent!(
                 "several steps in `artifacts-from` produced different versions of `{}`: use a distinct name in each, \
                  for example with `$NARUN_MATRIX_...`",
                 path.display()
@@ -183,7 +186,7 @@ mod tests {
         builder.finish().unwrap();
     }
 
-    fn compared(first: Item, second: Item) -> Result<(), String> {
+    fn compared(first: Item, second: Item) -> Result<(), ShellError> {
         let dir = tempfile::tempdir().unwrap();
         let archives = [dir.path().join("0"), dir.path().join("1")];
         write_archive(&archives[0], first);
@@ -208,7 +211,9 @@ mod tests {
             for (j, second) in items.into_iter().enumerate() {
                 match compared(first, second) {
                     Ok(()) => assert_eq!(i, j, "{first:?} and {second:?}"),
-                    Err(error) => assert!(i != j && error.contains("`out`"), "{first:?} and {second:?}: {error}"),
+                    Err(error) => {
+                        assert!(i != j && error.to_string().contains("`out`"), "{first:?} and {second:?}: {error}")
+                    }
                 }
             }
         }
@@ -218,7 +223,7 @@ mod tests {
     fn a_parent_directory_conflicts_only_with_other_types() {
         let inner = Plain("out/deep/a", "a");
         for other in [Plain("out", "a"), Symbolic("out", "elsewhere")] {
-            assert!(compared(inner, other).unwrap_err().contains("`out`"), "{other:?}");
+            assert!(compared(inner, other).unwrap_err().to_string().contains("`out`"), "{other:?}");
         }
         for other in [Directory("out"), Plain("out/deep/b", "b")] {
             assert_eq!(compared(inner, other), Ok(()), "{other:?}");
@@ -237,7 +242,7 @@ mod tests {
         fs::write(dir.path().join("b"), "from an earlier run").unwrap();
         let (first, second) = (step("a", "1"), step("b", "2"));
         assert_eq!(check([&first, &second]), Ok(()));
-        assert!(check([&first, &step("a", "other")]).unwrap_err().contains("/a`"));
+        assert!(check([&first, &step("a", "other")]).unwrap_err().to_string().contains("/a`"));
     }
 
     #[test]

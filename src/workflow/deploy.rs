@@ -7,7 +7,9 @@ use std::process::Command;
 
 use nix::sys::prctl;
 
+use narun_core::permanent;
 use narun_core::plan::STEP_TOKEN_VARIABLE;
+use narun_core::shell_error::ShellError;
 use narun_spec::workflow::STEP_PROGRAM;
 use narun_spec::workflow::deployment::Deployment;
 
@@ -42,9 +44,9 @@ pub(crate) fn cause(root: &Path) -> Option<String> {
 
 impl Step {
     /// A local run has no token, and connects to a node as its user would.
-    pub(crate) fn deploy_command(&self, deployment: &Deployment) -> Result<Command, String> {
+    pub(crate) fn deploy_command(&self, deployment: &Deployment) -> Result<Command, ShellError> {
         if self.token.is_none() && self.context.run != LOCAL_RUN {
-            return Err("only a workflow run can deploy; use `narun workflow retry` to repeat this step".to_owned());
+            return Err(permanent!("only a workflow run can deploy; use `narun workflow retry` to repeat this step"));
         }
         let names = Names { context: &self.context, matrix: &self.recipe.matrix };
         let mut command = Command::new(STEP_PROGRAM);

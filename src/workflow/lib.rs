@@ -45,6 +45,8 @@ use narun_spec::workflow::recipe::ARCHIVE_LEN_MAX;
 use self::program::{End, Signals, Stop};
 use self::selection::Selection;
 use self::setting::{CONTEXT_FILE, FOLDER, OUTPUTS_FILE, Setting};
+use narun_core::shell_error::ShellError;
+use narun_core::{permanent, temporary};
 pub use narun_spec::workflow::recipe::{
     Context, LAST_SCRIPT_SECONDS, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan,
     PlanFile, Recipe, Report, STOPPED, places,
@@ -159,6 +161,12 @@ impl Failure {
 impl From<String> for Failure {
     fn from(error: String) -> Self {
         Self::with_code(FAILED, Some(error))
+    }
+}
+
+impl From<ShellError> for Failure {
+    fn from(error: ShellError) -> Self {
+        error.to_string().into()
     }
 }
 
@@ -285,7 +293,7 @@ impl Step {
     }
 
     /// Packs the artifacts. If some are missing, packs the rest and then fails.
-    fn pack(&mut self) -> Result<(), String> {
+    fn pack(&mut self) -> Result<(), ShellError> {
         if self.recipe.artifacts.is_empty() {
             return Ok(());
         }
@@ -297,11 +305,11 @@ impl Step {
         // In a local run, the files are already where the next step expects them.
         if !found.files.is_empty() && self.context.run != LOCAL_RUN {
             let packed = archive::pack(&found, &self.root.join(places::ARCHIVE), ARCHIVE_LEN_MAX);
-            packed.map_err(|error| format!("cannot store its `artifacts`: {error}"))?;
+            packed.map_err(|error| permanent!("cannot store its `artifacts`: {error}"))?;
             self.report.has_archive = true;
         }
         match found.missing.is_empty() {
-            false => Err(format!("its `artifacts` were not found: `{}`", found.missing.join("`, `"))),
+            false => Err(permanent!("its `artifacts` were not found: `{}`", found.missing.join("`, `"))),
             true => Ok(()),
         }
     }
@@ -339,7 +347,7 @@ impl Step {
     }
 
     /// Builds the command for the step's program.
-    fn command(&self) -> Result<Command, String> {
+    fn command(&self) -> Result<Command, ShellError> {
         if let Some(deployment) = &self.recipe.deploy {
             return self.deploy_command(deployment);
         }
@@ -356,20 +364,22 @@ impl Step {
     }
 
     /// The step's stored program, which is the only file in its directory.
-    fn stored_program(&self) -> Result<PathBuf, String> {
+    fn stored_program(&self) -> Result<PathBuf, ShellError> {
         let found = fs::read_dir(self.root.join(places::PROGRAM)).ok().and_then(|mut found| found.next()?.ok());
-        found.map(|found| found.path()).ok_or_else(|| format!("the stored program `{}` is missing", self.recipe.image))
+        found
+            .map(|found| found.path())
+            .ok_or_else(|| permanent!("the stored program `{}` is missing", self.recipe.image))
     }
 
     /// Writes a script to a file and builds the command that runs it.
-    fn script(&self, name: &str, text: &str) -> Result<Command, String> {
+    fn script(&self, name: &str, text: &str) -> Result<Command, ShellError> {
         let (path, words) = self.setting().script(name, text);
         write(&path, text)?;
         command_of(&words)
     }
 
     /// The environment variables that scripts get in addition to the job's. Also writes the context file.
-    fn variables(&self) -> Result<BTreeMap<String, String>, String> {
+    fn variables(&self) -> Result<BTreeMap<String, String>, ShellError> {
         write(&self.root.join(CONTEXT_FILE), &serde_json::to_string(&self.context).unwrap_or_default())?;
         self.setting().variables(|name| env::var(name).ok())
     }
@@ -378,7 +388,7 @@ impl Step {
         Setting { recipe: &self.recipe, context: &self.context, root: &self.root }
     }
 
-    fn read_outputs(&mut self) -> Result<(), String> {
+    fn read_outputs(&mut self) -> Result<(), ShellError> {
         self.report.outputs = parse_outputs(fs::read(self.root.join(OUTPUTS_FILE)))?;
         Ok(())
     }
@@ -392,25 +402,25 @@ impl Step {
     }
 }
 
-fn command_of(words: &[String]) -> Result<Command, String> {
-    let (program, arguments) = words.split_first().ok_or("there is nothing to run")?;
+fn command_of(words: &[String]) -> Result<Command, ShellError> {
+    let (program, arguments) = words.split_first().ok_or_else(|| permanent!("there is nothing to run"))?;
     let mut command = Command::new(program);
     command.args(arguments);
     Ok(command)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), String> {
-    fs::write(path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))
+fn write(path: &Path, text: &str) -> Result<(), ShellError> {
+    fs::write(path, text).map_err(|error| temporary!("cannot write `{}`: {error}", path.display()))
 }
 
 /// Parses the outputs file. A missing file means no outputs.
-pub fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, String> {
+pub fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, ShellError> {
     let parsed = match file {
         Ok(bytes) => outputs::read(&bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
         Err(error) => Err(error.to_string()),
     };
-    parsed.map_err(|error| format!("cannot read its outputs: {error}"))
+    parsed.map_err(|error| permanent!("cannot read its outputs: {error}"))
 }
 
 /// Shortens a text to at most `len_max` bytes. Keeps the start and the end, where summaries appear.

@@ -9,6 +9,9 @@ use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
+
 use crate::listed;
 
 /// The number of symbolic links that one path may pass, as in path_resolution(7).
@@ -32,12 +35,12 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// A symbolic link that is named without wildcards also selects its target, if that is under `base`.
-    pub(crate) fn of(base: &Path, patterns: &[String]) -> Result<Self, String> {
+    pub(crate) fn of(base: &Path, patterns: &[String]) -> Result<Self, ShellError> {
         Self::with(base, patterns, false)
     }
 
     /// Like [`Self::of`]. With `omits_hidden`, a final `**` does not match hidden files.
-    pub(crate) fn with(base: &Path, patterns: &[String], omits_hidden: bool) -> Result<Self, String> {
+    pub(crate) fn with(base: &Path, patterns: &[String], omits_hidden: bool) -> Result<Self, ShellError> {
         let mut selection = Self {
             base: base.to_owned(),
             files: BTreeMap::new(),
@@ -47,7 +50,7 @@ impl Selection {
         };
         for pattern in patterns {
             let found =
-                selection.matching(pattern).map_err(|error| format!("cannot search for `{pattern}`: {error}"))?;
+                selection.matching(pattern).map_err(|error| temporary!("cannot search for `{pattern}`: {error}"))?;
             if found.is_empty() {
                 selection.missing.push(pattern.clone());
             }
@@ -123,7 +126,7 @@ impl Selection {
     }
 
     /// Adds paths and everything below them, without following symbolic links.
-    fn add(&mut self, mut paths: Vec<PathBuf>) -> Result<(), String> {
+    fn add(&mut self, mut paths: Vec<PathBuf>) -> Result<(), ShellError> {
         while let Some(path) = paths.pop() {
             if self.files.contains_key(&path) {
                 continue;
@@ -133,7 +136,7 @@ impl Selection {
                 let below = if file.is_dir() { self.content(&path)? } else { Vec::new() };
                 Ok((file, below))
             };
-            let (file, below) = read().map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
+            let (file, below) = read().map_err(|error| temporary!("cannot read `{}`: {error}", path.display()))?;
             paths.extend(below);
             self.files.insert(path, file);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use narun_core::shell_error::ShellError;
 use narun_spec::workflow::expression::filled;
 use narun_spec::workflow::recipe::{Context, Names, Recipe, places};
 use narun_spec::workflow::variable;
@@ -22,8 +23,8 @@ pub struct Setting<'a> {
 
 impl Setting<'_> {
     /// The step's `command`, with expressions expanded.
-    pub fn command(&self) -> Result<Vec<String>, String> {
-        self.recipe.command.iter().map(|word| filled(word, &self.names())).collect()
+    pub fn command(&self) -> Result<Vec<String>, ShellError> {
+        self.recipe.command.iter().map(|word| Ok(filled(word, &self.names())?)).collect()
     }
 
     /// The path for a script and the command that runs it.
@@ -36,7 +37,7 @@ impl Setting<'_> {
 
     /// The environment variables that the step's programs get in addition to the job's. `of_job` looks up the job's
     /// variables.
-    pub fn variables(&self, of_job: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>, String> {
+    pub fn variables(&self, of_job: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>, ShellError> {
         let Self { recipe, context, .. } = self;
         let mut variables = BTreeMap::new();
         let mut set = |name: String, value: &str| drop(variables.insert(name, value.to_owned()));

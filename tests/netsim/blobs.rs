@@ -12,6 +12,7 @@ use narun_blobs::event::BlobEvent;
 use narun_blobs::plan::{Sweep, Urgency};
 use narun_core::ids::{BlobHash, NodeKey, RunId};
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
 use narun_engine::input::Input;
 use narun_node::shells::Blobs;
 
@@ -254,12 +255,13 @@ impl SimBlobs {
 
 impl Blobs for SimBlobs {
     fn store_build(&mut self, attempt: RunId, _: PathBuf) {
-        self.shelf.tell(BlobEvent::BuildStored(attempt, Err("simulated programs write no files".to_owned())));
+        self.shelf
+            .tell(BlobEvent::BuildStored(attempt, Err(ShellError::temporary("simulated programs write no files"))));
     }
 
     fn store_archive(&mut self, attempt: RunId, _: PathBuf, _: &'static str) {
         // Simulated programs produce no archives.
-        self.shelf.tell(BlobEvent::ArchiveStored(attempt, Err("there is none".to_owned())));
+        self.shelf.tell(BlobEvent::ArchiveStored(attempt, Err(ShellError::temporary("there is none"))));
     }
 
     fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, _: Urgency) {

@@ -9,6 +9,7 @@ use rand::RngExt;
 use narun_core::ids::BlobHash;
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Blob;
+use narun_core::shell_error::ShellError;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
 use narun_engine::snapshots::task::{Event, FailedUpload, Part, Step, Task};
@@ -43,7 +44,7 @@ impl SimSnapshots {
             Ok(())
         });
         let (after, result) = split(read);
-        (after, Event::Read(id, result))
+        (after, Event::Read(id, result.map_err(ShellError::Temporary)))
     }
 
     fn write(&mut self, id: SnapshotId, part: &Part, rows: Rows) -> Content {
@@ -97,7 +98,7 @@ impl Snapshots for SimSnapshots {
             Task::Continue(id, Step::LastPass)
                 if self.stream.random_bool(0.1) && !self.keeper.with_volumes(|it| it.is_repaired) =>
             {
-                (Duration::ZERO, Event::Read(id, Err("input/output error".to_owned())))
+                (Duration::ZERO, Event::Read(id, Err(ShellError::temporary("input/output error"))))
             }
             Task::Continue(id, Step::LastPass) => self.pass(id),
             Task::Continue(id, Step::Finish) => {
@@ -114,7 +115,7 @@ impl Snapshots for SimSnapshots {
             Task::Forget { id, volume, buckets } => {
                 let results = buckets.iter().map(|bucket| self.buckets.forget(bucket, id, &volume));
                 let (after, result) = split(results.fold(Ok(()), Result::and));
-                (after, Event::Forgotten(result))
+                (after, Event::Forgotten(result.map_err(ShellError::Temporary)))
             }
         };
         self.outbox.put_after(after + random::millis(&mut self.stream, 1, 300), Input::Snapshots(event));

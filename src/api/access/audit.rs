@@ -16,7 +16,7 @@ use narun_node::audit::{Entry, Row};
 
 use super::State;
 use crate::ApiState;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Params};
 use crate::server::routes::routes;
 
 /// Default number of entries returned.
@@ -69,7 +69,7 @@ fn operations(pattern: &str) -> Result<BTreeSet<&'static str>, Refusal> {
     });
     let found: BTreeSet<&str> = rules.map(|rule| rule.name).collect();
     match found.is_empty() && !matches(pattern, MISSING) {
-        true => Err(invalid(format!("unknown action `{pattern}`"))
+        true => Err(Refusal::invalid(format!("unknown action `{pattern}`"))
             .hint("give a value of the column ACTION, such as `deploy`, or an action of tokens, such as `secret.*`")),
         false => Ok(found),
     }

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::access::{Bearer, Token};
 use narun_engine::view::View;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use super::credentials::{self, Absent};
 use super::{Access, Gate, HOOK, Held};
@@ -45,7 +45,7 @@ impl Gate {
         if rule.actions.is_none() {
             return Ok(Access { who: "anybody".to_owned(), from, token: None });
         }
-        let (view, now) = (self.state.node.view(), SystemClock.now().wall);
+        let (view, now) = (self.state.node.view(), clock::now());
         let bearer = match credentials::token(request, rule.name == HOOK, view.me.cluster) {
             Ok(bearer) => Ok(bearer),
             Err(Absent::Malformed(reason)) => Err(reason),
@@ -120,7 +120,7 @@ impl Failures {
     }
 
     fn add(&self, address: IpAddr, failures: u32) -> Result<(), Refusal> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         if counts.len() >= ADDRESSES_MAX {
             counts.clear();
         }
@@ -132,7 +132,7 @@ impl Failures {
         *count = count.saturating_add(failures);
         match *count <= FAILURES_MAX {
             true => Ok(()),
-            false => Err(Refusal::new(RefusalCode::Limit, "too many invalid tokens from this address")),
+            false => Err(Refusal::limit("too many invalid tokens from this address")),
         }
     }
 }

@@ -1,26 +1,29 @@
 //! Admits the deliveries of webhooks by their signatures, and limits what unverified ones can take. A shell.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use narun_core::ids::{SecretName, ServiceName};
+use narun_core::permanent;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::SecretValue;
+use narun_core::shell_error::ShellError;
 use narun_engine::view::SecretView;
 use narun_spec::workflow::triggers::delivery::Forge;
+use narun_sys::blocking;
 
 use super::signature::Signature;
 use super::{Access, Gate};
 use crate::ApiState;
 use crate::secrets::export::value_of;
-use crate::server::error::invalid;
 use crate::server::peer::{Caller, Origin};
 
 /// Maximum size of a delivery, in bytes: GitHub's own limit.
@@ -64,13 +67,12 @@ impl Deliveries {
     pub(crate) async fn receive(&self, body: Body) -> Result<Option<(Vec<u8>, Vec<SemaphorePermit<'_>>)>, Refusal> {
         let mut permits = Vec::new();
         let reserve = |len: usize| {
-            let busy =
-                |_| Refusal::new(RefusalCode::Unavailable, "too many large deliveries at once").hint("try again");
+            let busy = |_| Refusal::unavailable("too many large deliveries at once").hint("try again");
             permits.push(self.space.try_acquire_many(len as u32).map_err(busy)?);
             Ok(())
         };
         let body = tokio::time::timeout(ARRIVES_WITHIN, read(body, reserve)).await;
-        let body = body.map_err(|_| invalid("the request's body did not arrive in time"))??;
+        let body = body.map_err(|_| Refusal::invalid("the request's body did not arrive in time"))??;
         Ok(body.map(|body| (body, permits)))
     }
 
@@ -86,7 +88,7 @@ impl Deliveries {
             let _turn = turn;
             work()
         };
-        tokio::task::spawn_blocking(work).await.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))
+        Ok(blocking(work).await)
     }
 }
 
@@ -128,8 +130,8 @@ impl Gate {
         let secret = secret_of(&self.state, &workflow.name, secret).await.or_else(|error| {
             count_failure()?;
             // The caller is not authenticated, so only the log names the secret.
-            tracing::warn!(workflow = name, error, "cannot verify a webhook's delivery");
-            Err(Refusal::new(RefusalCode::Unavailable, "this node cannot read the webhook's secret")
+            tracing::warn!(workflow = name, %error, "cannot verify a webhook's delivery");
+            Err(Refusal::unavailable("this node cannot read the webhook's secret")
                 .hint("the node's log has the reason"))
         })?;
         if secret.expose().len() < UNGUESSABLE_LEN {
@@ -153,7 +155,7 @@ impl Gate {
 }
 
 pub(crate) fn too_large() -> Refusal {
-    invalid(format!("the request is too large: the limit is {DELIVERY_LEN_MAX} bytes"))
+    Refusal::invalid(format!("the request is too large: the limit is {DELIVERY_LEN_MAX} bytes"))
 }
 
 /// Reads the body of a delivery, or returns `None` if it is too large. `reserve` must grant each growth of the buffer
@@ -164,7 +166,7 @@ async fn read(
 ) -> Result<Option<Vec<u8>>, Refusal> {
     let (mut bytes, mut granted) = (Vec::new(), SMALL_LEN_MAX);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| invalid(format!("cannot read the request: {error}")))?;
+        let frame = frame.map_err(|error| Refusal::invalid(format!("cannot read the request: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         let len = bytes.len() + data.len();
         if len > DELIVERY_LEN_MAX {
@@ -186,23 +188,23 @@ pub(crate) async fn secret_of(
     state: &ApiState,
     workflow: &ServiceName,
     name: &SecretName,
-) -> Result<SecretValue, String> {
+) -> Result<SecretValue, ShellError> {
     let view = state.node.view();
     let secret = view.secrets.iter().find(|secret| secret.name == *name);
-    let secret = secret.ok_or_else(|| format!("there is no secret `{name}`"))?;
+    let secret = secret.ok_or_else(|| permanent!("there is no secret `{name}`"))?;
     if !secret.services.is_empty() && !secret.services.contains(workflow) {
-        return Err(format!("the secret `{name}` is restricted to other names than `{workflow}`"));
+        return Err(permanent!("the secret `{name}` is restricted to other names than `{workflow}`"));
     }
-    let unreadable = || format!("this node cannot decrypt the secret `{name}`");
+    let unreadable = || permanent!("this node cannot decrypt the secret `{name}`");
     if !view.me.name.as_ref().is_some_and(|me| secret.readers.contains(me)) {
         return Err(unreadable());
     }
-    let cache = || state.deliveries.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || state.deliveries.secrets.lock();
     let cached = cache().get(name).filter(|(known, _)| known == secret).map(|(_, value)| value.clone());
     if let Some(value) = cached {
         return Ok(value);
     }
-    let value = value_of(state, name.clone()).await.map_err(|refusal| refusal.message)?.ok_or_else(unreadable)?;
+    let value = value_of(state, name.clone()).await?.ok_or_else(unreadable)?;
     let mut cache = cache();
     cache.retain(|_, (known, _)| view.secrets.contains(known));
     cache.insert(name.clone(), (secret.clone(), value.clone()));
@@ -216,7 +218,7 @@ mod tests {
     #[tokio::test]
     async fn only_large_bodies_need_a_reservation() {
         let body = |len: usize| Body::from(vec![b' '; len]);
-        let refuse = |_| Err(invalid("busy"));
+        let refuse = |_| Err(Refusal::invalid("busy"));
         assert!(
             read(body(SMALL_LEN_MAX), refuse).await.is_ok() && read(body(SMALL_LEN_MAX + 1), refuse).await.is_err()
         );

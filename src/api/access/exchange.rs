@@ -13,17 +13,14 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::access::TokenRule;
 use narun_engine::access::oidc::{self, Claims};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use super::jwt::Jwt;
 use super::tokens::{grant_of, issue};
 use super::{Access, Detail, State, Subject};
 use crate::ApiState;
 use crate::server::error::{ApiError, Body};
-use crate::services::{service_name, unexpected};
+use crate::services::service_name;
 
 /// The name of the exchange's route.
 pub(crate) const EXCHANGE: &str = "exchange-token";
@@ -57,19 +54,15 @@ pub(crate) async fn put(
     let audience = audience.unwrap_or_else(|| wire::audience_of(&state.node.view().me.cluster));
     let (grant, created) = (grant_of(&role, run_as, scope, allow)?, Wall(0));
     super::tokens::check_users(&grant).await?;
-    let rule = Box::new(TokenRule { issuer, audience: audience.clone(), claims, grant, ttl_seconds, created });
-    match state.node.request(Request::PutTokenRule { name: service_name(&name)?, rule }).await? {
-        Response::RuleStored { changed } => {
-            let subject = Subject(changed.then(|| name.clone()));
-            Ok((Extension(subject), Extension(detail), Json(TokenRuleStored { name, audience, changed })))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let rule = TokenRule { issuer, audience: audience.clone(), claims, grant, ttl_seconds, created };
+    let changed = state.node.put_token_rule(service_name(&name)?, rule).await?;
+    let subject = Subject(changed.then(|| name.clone()));
+    Ok((Extension(subject), Extension(detail), Json(TokenRuleStored { name, audience, changed })))
 }
 
 /// `DELETE /v1/token-rules/{name}`
 pub(crate) async fn delete(State(state): State<ApiState>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
-    state.node.request(Request::DeleteTokenRule { name: service_name(&name)? }).await?;
+    state.node.delete_token_rule(service_name(&name)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -88,13 +81,14 @@ pub(crate) async fn exchange(
         let text = format!("there is no token rule{named} for the issuer `{}`", claim(&token.claims, "iss"));
         return Err(refused(text).hint("`narun token rule list` shows the rules").into());
     };
-    let is_signed = state.issuers.has_signed(issuer, &token).await.map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot fetch the keys of the issuer `{issuer}`: {error}"))
-    })?;
+    let is_signed =
+        state.issuers.has_signed(issuer, &token).await.map_err(|error| {
+            Refusal::unavailable(format!("cannot fetch the keys of the issuer `{issuer}`: {error}"))
+        })?;
     if !is_signed {
         return Err(refused(format!("the OIDC token is not signed by a key of `{issuer}`")).into());
     }
-    oidc::check_time(&token.claims, SystemClock.now().wall).map_err(refused)?;
+    oidc::check_time(&token.claims, clock::now()).map_err(refused)?;
     let (name, rule) = select(&rules, &token.claims)?;
     let (ttl, by) = (Duration::from_secs(rule.ttl_seconds), Some((name.clone(), rule.created)));
     let made = issue(&state, name.to_string(), rule.grant.clone(), by, ttl).await?;
@@ -114,7 +108,7 @@ fn select<'a>(
         [only] => Ok(*only),
         [(one, _), (other, _), ..] => {
             let text = format!("both the rules `{one}` and `{other}` accept the OIDC token");
-            Err(Refusal::new(RefusalCode::Conflict, text).hint("select one with `--rule`"))
+            Err(Refusal::conflict(text).hint("select one with `--rule`"))
         }
         [] => {
             let unmet: std::collections::BTreeSet<_> =

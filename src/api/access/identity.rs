@@ -7,15 +7,13 @@ use axum::extract::connect_info::ConnectInfo;
 
 use narun_client::proof;
 use narun_client::wire::access::{Identity, Nonce};
+use narun_core::refusal::Refusal;
 use narun_crdt::admission::{Founding, Signatures};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 
 use super::State;
 use crate::ApiState;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Params};
 use crate::server::peer::{Caller, Origin};
-use crate::services::unexpected;
 
 /// Maximum nonce length, in bytes.
 const NONCE_LEN_MAX: usize = 64;
@@ -35,12 +33,11 @@ pub(crate) async fn identity(
     Params(Nonce { nonce }): Params<Nonce>,
 ) -> Result<Json<Identity>, ApiError> {
     if nonce.len() > NONCE_LEN_MAX {
-        return Err(invalid(format!("the nonce is {} bytes long: the limit is {NONCE_LEN_MAX}", nonce.len())).into());
+        return Err(
+            Refusal::invalid(format!("the nonce is {} bytes long: the limit is {NONCE_LEN_MAX}", nonce.len())).into()
+        );
     }
-    let statements = match state.node.request(Request::Prove).await? {
-        Response::MembershipProof(statements) => statements,
-        other => return Err(unexpected(&other).into()),
-    };
+    let statements = state.node.own_membership_proof().await?;
     let certificate = match caller.origin {
         Origin::Elsewhere(connection) => connection.certificate,
         Origin::Host(_) | Origin::Step => None,

@@ -1,13 +1,16 @@
 //! Fetches and caches the public keys of OIDC issuers (OpenID Connect Discovery 1.0). A shell.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
+use narun_core::shell_error::ShellError;
+use narun_core::{permanent, temporary};
 use narun_engine::access::oidc::is_trusted_url;
 
 use super::jwt::{Jwt, Key};
@@ -33,13 +36,13 @@ struct Known {
     /// The keys, and when they were fetched.
     keys: Option<(Vec<Key>, Instant)>,
     /// The end of the last attempt, and its error.
-    tried: Option<(Instant, Option<String>)>,
+    tried: Option<(Instant, Option<ShellError>)>,
 }
 
 impl Issuers {
     /// Whether an issuer has signed a token. The error says why its keys are unavailable.
-    pub(super) async fn has_signed(&self, issuer: &str, token: &Jwt<'_>) -> Result<bool, String> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(issuer.to_owned()).or_default().clone();
+    pub(super) async fn has_signed(&self, issuer: &str, token: &Jwt<'_>) -> Result<bool, ShellError> {
+        let known = self.0.lock().entry(issuer.to_owned()).or_default().clone();
         let mut known = known.lock().await;
         let verifies = |known: &Known| {
             known.keys.as_ref().is_some_and(|(keys, at)| at.elapsed() < FRESH_FOR && token.is_signed_by(keys))
@@ -48,7 +51,7 @@ impl Issuers {
             return Ok(true);
         }
         if known.tried.as_ref().is_none_or(|(at, _)| at.elapsed() >= FETCH_PAUSE) {
-            let late = |_| Err(format!("no response within {} s", FETCHED_WITHIN.as_secs()));
+            let late = |_| Err(temporary!("no response within {} s", FETCHED_WITHIN.as_secs()));
             let fetched = timeout(FETCHED_WITHIN, keys_of(issuer)).await.unwrap_or_else(late);
             let error = fetched.map(|keys| known.keys = Some((keys, Instant::now()))).err();
             known.tried = Some((Instant::now(), error));
@@ -60,7 +63,7 @@ impl Issuers {
     }
 }
 
-async fn keys_of(issuer: &str) -> Result<Vec<Key>, String> {
+async fn keys_of(issuer: &str) -> Result<Vec<Key>, ShellError> {
     #[derive(Deserialize)]
     struct Discovery {
         issuer: String,
@@ -73,18 +76,18 @@ async fn keys_of(issuer: &str) -> Result<Vec<Key>, String> {
     let issuer = issuer.trim_end_matches('/');
     let found: Discovery = get(&format!("{issuer}/.well-known/openid-configuration")).await?;
     if found.issuer.trim_end_matches('/') != issuer {
-        return Err(format!("its discovery document names the issuer `{}`", found.issuer.escape_debug()));
+        return Err(permanent!("its discovery document names the issuer `{}`", found.issuer.escape_debug()));
     }
     if !is_trusted_url(&found.jwks_uri) || (issuer.starts_with("https:") && !found.jwks_uri.starts_with("https:")) {
-        return Err(format!("its keys are at `{}`, which is not an HTTPS URL", found.jwks_uri.escape_debug()));
+        return Err(permanent!("its keys are at `{}`, which is not an HTTPS URL", found.jwks_uri.escape_debug()));
     }
     let set: KeySet = get(&found.jwks_uri).await?;
     // A set may have keys of kinds that narun does not know.
     Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
 }
 
-async fn get<T: DeserializeOwned>(url: &str) -> Result<T, String> {
+async fn get<T: DeserializeOwned>(url: &str) -> Result<T, ShellError> {
     let body = narun_client::web::get(url, None, DOCUMENT_LEN_MAX).await;
-    let body = body.map_err(|error| format!("`{url}`: {error}"))?;
-    serde_json::from_slice(&body).map_err(|error| format!("`{url}`: invalid document: {error}"))
+    let body = body.map_err(|error| temporary!("`{url}`: {error}"))?;
+    serde_json::from_slice(&body).map_err(|error| temporary!("`{url}`: invalid document: {error}"))
 }

@@ -37,11 +37,9 @@ use narun_client::wire::access::PAGE_SUFFIX;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::{Action, Grant, Right, Token};
 use narun_engine::access::{Affected, Intent, Object, authorize, service_of_instance};
-use narun_engine::input;
 use narun_node::audit::Entry;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 use narun_spec::unescaped;
+use narun_sys::clock;
 
 use crate::server::error::ApiError;
 use crate::server::idempotency::Repeats;
@@ -138,7 +136,7 @@ impl ApiState {
     /// Has the engine authorize an operation that the API carries out.
     pub(crate) async fn authorize(&self, intent: Intent) -> Result<(), Refusal> {
         if self.access.token.is_some() {
-            self.node.request(input::Request::Authorize(intent)).await?;
+            self.node.authorize(intent).await?;
         }
         Ok(())
     }
@@ -147,7 +145,7 @@ impl ApiState {
     pub(crate) async fn note(&self, action: &str, subject: String, detail: String) {
         let access = &self.access;
         let (who, holder, from) = (access.who.clone(), access.person(), access.from.map(|from| from.to_string()));
-        let (from, action, at_ms) = (from.unwrap_or_default(), action.to_owned(), SystemClock.now().wall.0);
+        let (from, action, at_ms) = (from.unwrap_or_default(), action.to_owned(), clock::now().0);
         self.audit.record(Entry { who, holder, from, action, subject, detail, at_ms, ..Entry::default() }).await;
     }
 

@@ -1,15 +1,15 @@
 //! Ends the streams, terminals and downloads of a token when it expires or is revoked. A shell.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use narun_node::clock::SystemClock;
 use narun_node::handle::NodeHandle;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 /// The longest sleep before an expiry. A step of the wall clock is noticed within this time.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
@@ -49,14 +49,14 @@ impl Revocations {
 
 impl Watched {
     fn by_id(&self) -> MutexGuard<'_, BTreeMap<String, CancellationToken>> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.lock()
     }
 
     async fn follow(self: Arc<Self>, node: NodeHandle) {
         let mut views = node.views();
         loop {
             let (tokens, sleep) = {
-                let (mut by_id, view, now) = (self.by_id(), node.view(), SystemClock.now().wall);
+                let (mut by_id, view, now) = (self.by_id(), node.view(), clock::now());
                 let expiry = |id: &str| view.token(id).map(|token| token.expires).filter(|expires| *expires > now);
                 by_id.extract_if(.., |id, _| expiry(id).is_none()).for_each(|(_, ended)| ended.cancel());
                 let first = by_id.keys().filter_map(|id| expiry(id)).min();

@@ -4,7 +4,7 @@
 //! which no other site or port can read. Neither half is useful alone. Nodes therefore keep no session state, every
 //! node accepts the session, and revoking the token ends it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header::{CACHE_CONTROL, COOKIE, ORIGIN, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE};
@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use data_encoding::HEXLOWER;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use narun_client::wire::Hidden;
@@ -19,13 +20,11 @@ use narun_client::wire::access::{EndOfSession, MadeLink, MadeSession, NewLink, N
 use narun_core::ids::ClusterId;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::{Action, Bearer, Grant, Right, Token};
-use narun_engine::input::Request;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use super::{State, Subject, known};
 use crate::ApiState;
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 
 /// Lifetime of a link: long enough for a browser to start.
 const GOOD_FOR: Duration = Duration::from_secs(60);
@@ -58,13 +57,10 @@ struct Link {
 
 impl Links {
     fn add(&self, link: Link) -> Result<(), Refusal> {
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.lock();
         links.retain(|link| link.until > Instant::now());
         if links.iter().filter(|other| other.by == link.by).count() >= LINKS_MAX {
-            return Err(Refusal::new(
-                RefusalCode::Limit,
-                format!("too many unused sign-in links: the limit is {LINKS_MAX} links"),
-            ));
+            return Err(Refusal::limit(format!("too many unused sign-in links: the limit is {LINKS_MAX} links")));
         }
         links.push(link);
         Ok(())
@@ -73,7 +69,7 @@ impl Links {
     /// Consumes the link with this code, if it has not expired.
     fn take(&self, code: &str) -> Option<Link> {
         let hash = blake3::hash(code.trim().as_bytes());
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.lock();
         let place = links.iter().position(|link| link.hash == hash && link.until > Instant::now())?;
         Some(links.swap_remove(place))
     }
@@ -84,11 +80,11 @@ pub(crate) async fn create_link(
     State(state): State<ApiState>,
     Body(asked): Body<NewLink>,
 ) -> Result<(Extension<Subject>, Json<MadeLink>), ApiError> {
-    let token: Bearer = asked.token.expose().parse().map_err(invalid)?;
+    let token: Bearer = asked.token.expose().parse().map_err(Refusal::invalid)?;
     // The view of a token with a scope has no tokens, not even its own.
     let (id, known) = match state.access.token.as_ref().filter(|held| held.id == token.id()) {
         Some(held) => (held.id.clone(), held.token.clone()),
-        None => known(&state.node.view(), &token, SystemClock.now().wall).map_err(invalid)?,
+        None => known(&state.node.view(), &token, clock::now()).map_err(Refusal::invalid)?,
     };
     let code = HEXLOWER.encode(&random::<16>()?);
     let until = Instant::now() + GOOD_FOR;
@@ -105,7 +101,7 @@ pub(crate) async fn sign_in(
     Body(asked): Body<NewSession>,
 ) -> Result<Response, ApiError> {
     if is_from_another_site(&headers) {
-        return Err(Refusal::new(RefusalCode::NotAllowed, "cross-site requests are not allowed").into());
+        return Err(Refusal::not_allowed("cross-site requests are not allowed").into());
     }
     let (token, temporary) = match (&asked.code, &asked.token) {
         (Some(code), None) => match state.links.take(code) {
@@ -117,9 +113,9 @@ pub(crate) async fn sign_in(
             }
         },
         (None, Some(token)) => (token.expose().parse().map_err(refused)?, false),
-        _ => return Err(invalid("expected either the `code` of a link or a `token`").into()),
+        _ => return Err(Refusal::invalid("expected either the `code` of a link or a `token`").into()),
     };
-    let now = SystemClock.now().wall;
+    let now = clock::now();
     let (id, known) = known(&state.node.view(), &token, now).map_err(refused)?;
     let key = random::<32>()?;
     let cookie = HEXLOWER.encode(&joined(&token.secret, &key));
@@ -154,7 +150,7 @@ pub(crate) async fn sign_out(
 ) -> Result<Response, ApiError> {
     let revoked = state.access.token.as_ref().filter(|_| asked.revoke).map(|held| held.id.clone());
     if let Some(id) = &revoked {
-        state.node.request(Request::RevokeToken { id: id.clone() }).await?;
+        state.node.revoke_token(id.clone()).await?;
     }
     let name = cookie_name(state.node.view().me.cluster);
     let cookie = format!("{name}=; HttpOnly; SameSite=Strict; Max-Age=0");
@@ -212,7 +208,7 @@ fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
 fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
     let mut bytes = [0; LEN];
     getrandom::fill(&mut bytes)
-        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}")))?;
+        .map_err(|error| Refusal::unavailable(format!("cannot generate random bytes: {error}")))?;
     Ok(bytes)
 }
 

@@ -6,30 +6,26 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 
 use narun_core::ids::BlobHash;
-use narun_core::refusal::{Refusal, RefusalCode};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
+use narun_core::refusal::Refusal;
 
 use super::credentials::basic_password;
 use super::{Access, Gate, Held};
 use crate::server::routes::Rule;
-use crate::services::unexpected;
 
 impl Gate {
     pub(super) async fn authenticate_step(&self, headers: &HeaderMap, rule: &Rule) -> Result<Access, Refusal> {
         let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let secret = header.strip_prefix("Bearer ").map(str::to_owned).or_else(|| basic_password(header));
-        let request = Request::IdentifyStep(BlobHash::of(secret.unwrap_or_default().as_bytes()));
-        let answer = self.state.node.request(request).await?;
-        let Response::StepIdentified { id, who, token } = answer else { return Err(unexpected(&answer)) };
+        let hash = BlobHash::of(secret.unwrap_or_default().as_bytes());
+        let (id, who, token) = self.state.node.identify_step(hash).await?;
         // Routes without an action could turn the step's token into a session that outlives it.
         let is_unknown = *rule == Rule::UNKNOWN;
         if rule.actions.is_none_or(<[_]>::is_empty) && rule.name != "version" && !is_unknown {
-            return Err(Refusal::new(RefusalCode::NotAllowed, "a `deploy` step may not make this request"));
+            return Err(Refusal::not_allowed("a `deploy` step may not make this request"));
         }
         let grant = Arc::new(self.state.node.view().apps.widened(&token.grant()));
         // The step's connections close when it exits.
-        let held = Held { id, grant, token: *token, ended: self.revocations.until_stop() };
+        let held = Held { id, grant, token, ended: self.revocations.until_stop() };
         Ok(Access { who, from: None, token: Some(Arc::new(held)) })
     }
 }

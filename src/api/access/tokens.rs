@@ -8,22 +8,19 @@ use axum::{Extension, Json};
 
 use narun_client::wire::access::{MadeToken, NewToken, Token};
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::access::{Bearer, Grant, Right};
-use narun_engine::effect::Response;
-use narun_engine::input::{self, Request};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_engine::input::{self};
+use narun_sys::clock;
 
 use super::{Detail, State, Subject};
 use crate::ApiState;
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body};
 
 /// `GET /v1/tokens`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Token>> {
-    let (view, now) = (state.node.view(), SystemClock.now().wall);
+    let (view, now) = (state.node.view(), clock::now());
     let tokens = view.tokens.iter().map(|view| Token {
         id: view.id.clone(),
         holder: view.token.holder.clone(),
@@ -55,7 +52,7 @@ pub(crate) async fn create(
 /// Refuses the aliases of privileged users that this host knows. Each host checks for root again when it starts a
 /// program.
 pub(super) async fn check_users(grant: &Grant) -> Result<(), Refusal> {
-    grant.check().map_err(|(message, hint)| Refusal { hint, ..invalid(message) })?;
+    grant.check().map_err(|(message, hint)| Refusal { hint, ..Refusal::invalid(message) })?;
     let users = grant.run_as.clone();
     let found =
         tokio::task::spawn_blocking(move || users.into_iter().find(|user| narun_exec::is_privileged_user(user)));
@@ -63,7 +60,7 @@ pub(super) async fn check_users(grant: &Grant) -> Result<(), Refusal> {
     let text = format!(
         "`{user}` has the privileges of root or of narun, so an `operate` token cannot run programs as that user"
     );
-    Err(invalid(text).hint("a token with the role `admin` can do everything"))
+    Err(Refusal::invalid(text).hint("a token with the role `admin` can do everything"))
 }
 
 pub(crate) fn grant_of(
@@ -74,7 +71,7 @@ pub(crate) fn grant_of(
 ) -> Result<Grant, Refusal> {
     let right = Right::of_word(role).ok_or_else(|| {
         let words: Vec<String> = Right::ALL.iter().map(|right| format!("`{}`", right.word())).collect();
-        invalid(format!("invalid role `{role}`")).hint(format!("the roles are {}", words.join(", ")))
+        Refusal::invalid(format!("invalid role `{role}`")).hint(format!("the roles are {}", words.join(", ")))
     })?;
     let set = |texts: Vec<String>| texts.iter().map(|text| text.trim().to_owned()).collect();
     let allow = set(allow.iter().map(|action| action.to_ascii_lowercase()).collect());
@@ -90,17 +87,12 @@ pub(super) async fn issue(
     ttl: Duration,
 ) -> Result<MadeToken, Refusal> {
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes for a token: {error}"))
-    })?;
+    getrandom::fill(&mut secret)
+        .map_err(|error| Refusal::unavailable(format!("cannot generate random bytes for a token: {error}")))?;
     let bearer = Bearer { cluster: state.node.view().me.cluster, secret };
     let new = input::NewToken { holder, grant, rule, ttl, secret };
-    match state.node.request(Request::CreateToken(Box::new(new))).await? {
-        Response::TokenMade { expires } => {
-            Ok(MadeToken { token: bearer.to_string(), id: bearer.id(), expires: expires.to_string() })
-        }
-        other => Err(unexpected(&other)),
-    }
+    let expires = state.node.create_token(new).await?;
+    Ok(MadeToken { token: bearer.to_string(), id: bearer.id(), expires: expires.to_string() })
 }
 
 /// `DELETE /v1/tokens/{id}`
@@ -110,8 +102,6 @@ pub(crate) async fn revoke(
 ) -> Result<(StatusCode, Extension<Subject>), ApiError> {
     // Accept the token itself too, which users have at hand more often than its ID.
     let id = id.parse::<Bearer>().map_or(id, |bearer| bearer.id());
-    match state.node.request(Request::RevokeToken { id: id.clone() }).await? {
-        Response::Revoked => Ok((StatusCode::NO_CONTENT, Extension(Subject(Some(id))))),
-        other => Err(unexpected(&other).into()),
-    }
+    state.node.revoke_token(id.clone()).await?;
+    Ok((StatusCode::NO_CONTENT, Extension(Subject(Some(id)))))
 }

@@ -13,21 +13,18 @@ use futures::StreamExt;
 use tokio::task::JoinSet;
 
 use narun_core::ids::{InstanceId, NodeName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Cause, SnapshotId, State};
 use narun_crdt::target::{Backup, Run, RunState, merged, retained};
 use narun_describe::backups::{EXPORT, IDENTITY, SERIES, backup_of};
-use narun_engine::backups::Request;
-use narun_engine::effect::Response;
-use narun_engine::input::{self, WhichVolumes};
-use narun_engine::snapshots::{self, Take};
+use narun_engine::input::WhichVolumes;
+use narun_engine::snapshots::Take;
 use narun_engine::view::{View, VolumeState};
-use narun_node::snapshots::blocking;
-use narun_node::targets::{ask, bucket, keys};
+use narun_node::targets::{bucket, keys};
 use narun_snapshots::{Error, Key, Series, Writer};
+use narun_sys::blocking;
 
 use crate::ApiState;
-use crate::services::unexpected;
 
 /// The number of instances whose snapshots are requested at a time. They share the link to the bucket.
 const INSTANCES_AT_ONCE: usize = 4;
@@ -64,22 +61,17 @@ pub async fn keep(state: ApiState, data_dir: PathBuf) {
                 while tasks.try_join_next().is_some() {}
                 tasks.spawn(async move {
                     let result = match is_interrupted {
-                        true => Err(failed("the node was restarted during the backup")),
+                        true => Err(Refusal::unavailable("the node was restarted during the backup")),
                         false => back_up(&state, &name, &run, data_dir).await,
                     };
                     let outcome = result.map_or_else(|error| RunState::Failed(error.message), |()| RunState::Complete);
                     tracing::info!(%name, id = %run.id, ?outcome, "finished a backup of the cluster");
                     // Fails if the target was deleted or the node is stopping.
-                    let _ =
-                        ask(&state.node, Request::Report { name, run: Some((run.id, outcome)), backups: None }).await;
+                    let _ = state.node.report_backups(name, Some((run.id, outcome)), None).await;
                 });
             }
         }
     }
-}
-
-fn failed(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, text)
 }
 
 /// Stores a backup. If some volumes fail, it stores the rest and returns the first error.
@@ -102,8 +94,7 @@ async fn back_up(state: &ApiState, name: &ServiceName, run: &Run, data_dir: Path
         }
     }
 
-    ask(&state.node, Request::Report { name: name.clone(), run: Some((run.id, RunState::Exporting)), backups: None })
-        .await?;
+    state.node.report_backups(name.clone(), Some((run.id, RunState::Exporting)), None).await?;
     let view = state.node.view();
     let is_closed =
         |nodes: &[NodeName]| !nodes.is_empty() && view.me.name.as_ref().is_none_or(|me| !nodes.contains(me));
@@ -111,7 +102,7 @@ async fn back_up(state: &ApiState, name: &ServiceName, run: &Run, data_dir: Path
     let backup =
         Backup { id: run.id, at: run.started, snapshots, incomplete: errors.keys().cloned().collect(), omitted };
     let series = bucket.series(&series_of(&view));
-    let keep = view.backup_targets.get(name).ok_or_else(|| failed("the target was deleted"))?.target.keep;
+    let keep = view.backup_targets.get(name).ok_or_else(|| Refusal::unavailable("the target was deleted"))?.target.keep;
     let mut known = cataloged(&view, name);
     let (series, found, new) = blocking(move || {
         store(&series, keys.current(), &backup, &data_dir)?;
@@ -121,7 +112,7 @@ async fn back_up(state: &ApiState, name: &ServiceName, run: &Run, data_dir: Path
     known.push(new);
     let all = merged(&found, known);
     // Pin the new snapshots first, because the keys may not permit deletions.
-    ask(&state.node, Request::Report { name: name.clone(), run: None, backups: Some(all.clone()) }).await?;
+    state.node.report_backups(name.clone(), None, Some(all.clone())).await?;
     // A backup that was not found displaces none that was.
     let kept = &retained(&all, keep) | &retained(&found, keep);
     let ids = kept.iter().map(ToString::to_string).collect();
@@ -131,8 +122,11 @@ async fn back_up(state: &ApiState, name: &ServiceName, run: &Run, data_dir: Path
         series.prune(|| ids)
     })
     .await?;
-    ask(&state.node, Request::Report { name: name.clone(), run: None, backups: Some(kept) }).await?;
-    errors.into_values().next().map_or(Ok(()), |error| Err(failed(format!("it lacks the volumes of {error}"))))
+    state.node.report_backups(name.clone(), None, Some(kept)).await?;
+    errors
+        .into_values()
+        .next()
+        .map_or(Ok(()), |error| Err(Refusal::unavailable(format!("it lacks the volumes of {error}"))))
 }
 
 /// Takes a snapshot of an instance's volumes, and waits until the bucket has it.
@@ -145,22 +139,20 @@ async fn snapshot(
     let (service, index) = (instance.service.clone(), Some(instance.index));
     let which = WhichVolumes { service, index, name: None, node: Some(node), unused: false };
     let take = Take { which, to: vec![target.clone()], consistency: None, is_full: false, cause: Cause::Backup };
-    let ids: Vec<_> =
-        match state.node.request(input::Request::Snapshots(snapshots::Request::Take(Box::new(take)))).await? {
-            Response::SnapshotsOrdered(ordered) => ordered.iter().map(|it| it.id).collect(),
-            other => return Err(unexpected(&other)),
-        };
+    let ids: Vec<_> = state.node.take_snapshots(take).await?.iter().map(|it| it.id).collect();
     for id in ids.iter().copied() {
         let is_stored = move |view: &View| view.snapshots.with_id(id).next().is_some();
         let accepted = state.node.when(|view| (view.snapshots.state(id).is_some() || is_stored(view)).then_some(()));
-        tokio::time::timeout(ACCEPTED_WITHIN, accepted).await.map_err(|_| failed("its node did not respond"))?;
+        tokio::time::timeout(ACCEPTED_WITHIN, accepted)
+            .await
+            .map_err(|_| Refusal::unavailable("its node did not respond"))?;
         let outcome = state.node.when(|view| match view.snapshots.state(id) {
-            Some(State::Failed(error)) => Some(Err(failed(error))),
+            Some(State::Failed(error)) => Some(Err(Refusal::unavailable(error))),
             Some(state) if state.is_open() => None,
-            None if !is_stored(view) => Some(Err(failed("its node was restarted or removed"))),
+            None if !is_stored(view) => Some(Err(Refusal::unavailable("its node was restarted or removed"))),
             _ => Some(Ok(())),
         });
-        outcome.await.ok_or_else(|| failed("the node is stopping"))??;
+        outcome.await.ok_or_else(|| Refusal::unavailable("the node is stopping"))??;
     }
     Ok(ids)
 }

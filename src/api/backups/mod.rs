@@ -14,21 +14,20 @@ use narun_blobs::pipe::written_by;
 use narun_client::wire::ErrorWords;
 use narun_client::wire::targets::*;
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
 use narun_crdt::target::{Location, RunState, TargetKeys, merged, secret_of};
 use narun_describe::backups::{KEY_LEN_MAX, backup_of, cluster_backup, credentials, record_of, stored};
-use narun_engine::backups::{Request, TargetView};
+use narun_engine::backups::TargetView;
 use narun_engine::view::View;
-use narun_engine::{backups, input, snapshots};
-use narun_node::snapshots::blocking;
-use narun_node::targets::{ask, bucket, sealed};
+use narun_node::targets::bucket;
 use narun_snapshots::bucket::{Checked, Label, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
+use narun_sys::blocking;
 
 use crate::access::{State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::{Form, Piece};
 use crate::services::service_name;
 use crate::{ApiState, Ending};
@@ -48,12 +47,13 @@ pub(crate) async fn add(
     Body(asked): Body<NewBackupTarget>,
 ) -> Result<(Extension<Subject>, Json<BackupTargetAdded>), ApiError> {
     let (name, may_replace) = (service_name(&asked.name)?, asked.replace);
-    let location = Location::parse(&asked.url, asked.endpoint.as_deref(), asked.region.as_deref()).map_err(invalid)?;
+    let location =
+        Location::parse(&asked.url, asked.endpoint.as_deref(), asked.region.as_deref()).map_err(Refusal::invalid)?;
     let credentials = credentials(&asked.access_key, &asked.secret_key)?;
     if !(1..=KEY_LEN_MAX).contains(&asked.passphrase.expose().len()) {
-        return Err(invalid(format!("the passphrase must have between 1 and {KEY_LEN_MAX} bytes")).into());
+        return Err(Refusal::invalid(format!("the passphrase must have between 1 and {KEY_LEN_MAX} bytes")).into());
     }
-    ask(&state.node, Request::Put { name: name.clone(), may_replace, sealed: None }).await?;
+    state.node.put_backup_target(name.clone(), may_replace, None).await?;
     let (at, with, exists) =
         (location.clone(), credentials.clone(), state.node.view().backup_targets.contains_key(&name));
     let (bucket, initialized) = blocking(move || match exists {
@@ -67,10 +67,12 @@ pub(crate) async fn add(
         secret_key: value(credentials.secret_key.as_bytes()),
         bucket_key: value(bucket.key().expose()),
     };
-    let secret =
-        sealed(&state.node, secret_of(&name), &SecretValue::new(minicbor::to_vec(keys).map_err(invalid)?)).await?;
+    let secret = state
+        .node
+        .seal_internal(secret_of(&name), SecretValue::new(minicbor::to_vec(keys).map_err(Refusal::invalid)?))
+        .await?;
     let sealed = Some(Box::new((location, bucket.key().name(), secret)));
-    ask(&state.node, Request::Put { name: name.clone(), may_replace, sealed }).await?;
+    state.node.put_backup_target(name.clone(), may_replace, sealed).await?;
     Ok((Extension(Subject(Some(name.to_string()))), Json(BackupTargetAdded { name: name.to_string(), initialized })))
 }
 
@@ -81,9 +83,10 @@ pub(crate) async fn schedule(
     Body(BackupSchedule { schedule, timezone, keep }): Body<BackupSchedule>,
 ) -> Result<Json<BackupTarget>, ApiError> {
     let name = service_name(&name)?;
-    ask(&state.node, Request::Schedule { name: name.clone(), expression: schedule, timezone, keep }).await?;
+    state.node.schedule_backups(name.clone(), schedule, timezone, keep).await?;
     let view = state.node.view();
-    let known = view.backup_targets.get(&name).ok_or_else(|| invalid(format!("`{name}` was deleted meanwhile")))?;
+    let known =
+        view.backup_targets.get(&name).ok_or_else(|| Refusal::invalid(format!("`{name}` was deleted meanwhile")))?;
     Ok(Json(told(&view, &name, known)))
 }
 
@@ -93,8 +96,8 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(BackupTargetDeletion { force }): Params<BackupTargetDeletion>,
 ) -> Result<Json<BackupTargetDeleted>, ApiError> {
-    let response = ask(&state.node, Request::Delete { name: service_name(&name)?, force }).await?;
-    Ok(Json(BackupTargetDeleted { name, existed: response == backups::Response::Deleted { existed: true } }))
+    let existed = state.node.delete_backup_target(service_name(&name)?, force).await?;
+    Ok(Json(BackupTargetDeleted { name, existed }))
 }
 
 /// `POST /v1/backup-targets/{name}/backups`: starts a backup of the cluster
@@ -102,10 +105,8 @@ pub(crate) async fn back_up(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<BackupStarted>, ApiError> {
-    match ask(&state.node, Request::BackUp(service_name(&name)?)).await? {
-        backups::Response::Started(id) => Ok(Json(BackupStarted { id: id.to_string() })),
-        other => Err(Refusal::new(RefusalCode::Unavailable, format!("unexpected response: {other:?}")).into()),
-    }
+    let id = state.node.back_up(service_name(&name)?).await?;
+    Ok(Json(BackupStarted { id: id.to_string() }))
 }
 
 /// `GET /v1/backup-targets/{name}/snapshots`
@@ -120,7 +121,7 @@ pub(crate) async fn contents(
 /// Opens a target, and finds the labels with an ID: one for each volume.
 async fn find(state: &ApiState, name: &str, id: &str) -> Result<(Bucket, Vec<Label>), Refusal> {
     let (bucket, id) = (bucket(&state.node, &state.vault, name).await?, id.to_owned());
-    blocking(move || bucket.find(&id).map(|labels| (bucket, labels))).await
+    Ok(blocking(move || bucket.find(&id).map(|labels| (bucket, labels))).await?)
 }
 
 /// `POST /v1/backup-targets/{name}/snapshots/{id}/adopt`: makes a snapshot of another cluster available for restores
@@ -130,10 +131,11 @@ pub(crate) async fn adopt(
 ) -> Result<Json<Vec<StoredSnapshot>>, ApiError> {
     let (_, labels) = find(&state, &name, &id).await?;
     for label in &labels {
-        let record = record_of(label).ok_or_else(|| invalid(format!("`{id}` is not a snapshot of a volume")))?;
+        let record =
+            record_of(label).ok_or_else(|| Refusal::invalid(format!("`{id}` is not a snapshot of a volume")))?;
         // Retention must not apply, because the cluster that wrote the snapshot may still need it.
         let own = Snapshot { cause: Cause::Request, on_nodes: false, buckets: vec![service_name(&name)?], ..record };
-        state.node.request(input::Request::Snapshots(snapshots::Request::Adopt(Box::new(own)))).await?;
+        state.node.adopt_snapshot(own).await?;
     }
     Ok(Json(labels.iter().map(stored).collect()))
 }
@@ -147,7 +149,7 @@ pub(crate) async fn forget(
     let mut known = view.snapshots.all.iter().map(|it| &it.source.snapshot);
     if known.any(|it| it.id.to_string().eq_ignore_ascii_case(&id) && it.buckets.contains(&target)) {
         let hint = format!("first run `narun volume snapshots delete {id}`");
-        return Err(Refusal::new(RefusalCode::Conflict, format!("the cluster uses snapshot `{id}`")).hint(hint).into());
+        return Err(Refusal::conflict(format!("the cluster uses snapshot `{id}`")).hint(hint).into());
     }
     let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, cluster::series_of(&view));
     let mut others = cluster::cataloged(&view, &target);
@@ -160,8 +162,7 @@ pub(crate) async fn forget(
         cluster::backups_in(&bucket.series(&own)).map(|found| (bucket, found))
     })
     .await?;
-    ask(&state.node, Request::Report { name: target.clone(), run: None, backups: Some(merged(&found, others)) })
-        .await?;
+    state.node.report_backups(target.clone(), None, Some(merged(&found, others))).await?;
     pruned(&state, target, bucket).await
 }
 
@@ -193,7 +194,7 @@ pub(crate) async fn download(
 ) -> Result<Response, ApiError> {
     let (bucket, labels) = find(&state, &name, &id).await?;
     let label = labels.into_iter().find(|label| backup_of(label).is_some());
-    let label = label.ok_or_else(|| invalid(format!("`{id}` is not a backup of a cluster")))?;
+    let label = label.ok_or_else(|| Refusal::invalid(format!("`{id}` is not a backup of a cluster")))?;
     let (snapshot, file) = blocking(move || {
         let snapshot = bucket.series(&label.series).open(&label.id)?;
         snapshot.stat(file.as_ref()).map(|_| (snapshot, file))
@@ -228,7 +229,8 @@ pub(crate) async fn check(
         let running = result.is_none().then_some((progress, work));
         match result {
             Some(Ok(snapshots)) => event.snapshots = Some(snapshots),
-            Some(Err(Refusal { code, message, hint })) => {
+            Some(Err(error)) => {
+                let Refusal { code, message, hint } = error.into();
                 event.error = Some(ErrorWords { code: code.word().into(), message, hint });
             }
             None => {}

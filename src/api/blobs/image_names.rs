@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::BlobHash;
 use narun_core::oci;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_engine::blobs::names::{DIGEST, DIGITS_MIN};
 use narun_engine::blobs::references::{Reference, Referred};
 
@@ -14,8 +14,7 @@ pub(crate) fn blobs_named(
     mut blobs: BTreeMap<BlobHash, Referred>,
     name: &str,
 ) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
-    let container =
-        oci::Reference::prefixed(name).transpose().map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
+    let container = oci::Reference::prefixed(name).transpose().map_err(Refusal::invalid)?;
     let container = container.map(|reference| format!("{}{reference}", oci::PREFIX));
     let wanted = container.as_deref().unwrap_or(name.trim());
     let tagged = wanted.replacen(':', "-", 1);
@@ -34,12 +33,11 @@ pub(crate) fn blobs_named(
     let digits = digest.strip_prefix(DIGEST).unwrap_or(&digest);
     blobs.retain(|hash, _| digits.len() >= DIGITS_MIN && hash.to_string().starts_with(digits));
     match blobs.len() {
-        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`")).hint(format!(
+        0 => Err(Refusal::not_found(format!("no image is named `{name}`")).hint(format!(
             "`narun image list --all` lists the images; a digest needs at least {DIGITS_MIN} digits, and a container \
                  image is written `docker://NAME`"
         ))),
         1 => Ok(blobs),
-        several => Err(Refusal::new(RefusalCode::Invalid, format!("{several} digests start with `{digits}`"))
-            .hint("give more digits")),
+        several => Err(Refusal::invalid(format!("{several} digests start with `{digits}`")).hint("give more digits")),
     }
 }

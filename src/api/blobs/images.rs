@@ -7,22 +7,16 @@ use axum::Json;
 use narun_client::wire::Image;
 use narun_core::ids::{BlobHash, NodeName};
 use narun_core::oci::PREFIX;
-use narun_engine::blobs::containers::{ImageRequest, ImageResponse, ListedImage};
-use narun_engine::effect::Response;
+use narun_engine::blobs::containers::ListedImage;
 use narun_engine::view::View;
 
-use super::containers;
 use crate::ApiState;
 use crate::access::{Access, State};
 use crate::server::error::ApiError;
-use crate::services::unexpected;
 
 /// `GET /v1/images`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Image>>, ApiError> {
-    let containers = match containers::ask(&state, ImageRequest::List).await? {
-        ImageResponse::Listed(listed) => listed,
-        other => return Err(unexpected(&Response::Images(other)).into()),
-    };
+    let containers = state.node.images().await?;
     let view = state.node.view();
     let containers = containers.into_iter().filter_map(|listed| container_row(&view, &state.access, listed));
     Ok(Json(images(&view).into_iter().chain(containers).collect()))

@@ -20,13 +20,13 @@ use futures::{SinkExt, StreamExt};
 use narun_blobs::limits::BLOB_LEN_MAX;
 use narun_client::wire::Blob;
 use narun_core::ids::{BlobHash, NodeKey};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_engine::view::View;
 use narun_spec::platform::{HEAD_LEN, detect};
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, invalid};
+use crate::server::error::ApiError;
 
 /// Maximum number of upload chunks waiting for the disk. A chunk is one socket read, at most a few hundred KiB.
 const PIECES_MAX: usize = 8;
@@ -53,7 +53,7 @@ pub(crate) async fn upload(State(state): State<ApiState>, body: Body) -> Result<
 }
 
 fn too_large() -> Refusal {
-    Refusal::new(RefusalCode::Limit, format!("the upload is too large: the limit is {BLOB_LEN_MAX} bytes"))
+    Refusal::limit(format!("the upload is too large: the limit is {BLOB_LEN_MAX} bytes"))
 }
 
 /// Streams the body to the store, and returns the error if the body was incomplete. If the store fails, the rest of the
@@ -73,7 +73,7 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
                 }
                 too_large()
             }
-            Err(error) => invalid(format!("the upload was interrupted after {size} bytes: {error}")),
+            Err(error) => Refusal::invalid(format!("the upload was interrupted after {size} bytes: {error}")),
         };
         let _ = pieces.send(Err(io::Error::other(refusal.message.clone()))).await;
         return Some(refusal);
@@ -83,21 +83,21 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
 
 /// `GET /v1/blobs/{hash}`: whether this node has the complete blob
 pub(crate) async fn info(State(state): State<ApiState>, Path(hash): Path<String>) -> Result<Json<Blob>, ApiError> {
-    let hash: BlobHash = hash.parse().map_err(invalid)?;
+    let hash: BlobHash = hash.parse().map_err(Refusal::invalid)?;
     match state.blobs.size(hash).await? {
         Some(size) => Ok(Json(Blob { hash: hash.to_string(), size, platforms: Vec::new(), no_program: None })),
-        None => Err(Refusal::new(RefusalCode::NotFound, format!("blob `{}` is not on this node", hash.short())).into()),
+        None => Err(Refusal::not_found(format!("blob `{}` is not on this node", hash.short())).into()),
     }
 }
 
 /// `GET /v1/blobs/{hash}/content`: the content of a service's binary, which this node fetches if necessary
 pub(crate) async fn content(State(state): State<ApiState>, Path(hash): Path<String>) -> Result<Response, ApiError> {
-    let hash: BlobHash = hash.parse().map_err(invalid)?;
+    let hash: BlobHash = hash.parse().map_err(Refusal::invalid)?;
     let view = state.node.view();
     let images = view.services.iter().flat_map(|service| &service.history).flat_map(|revision| &revision.images);
     let images = images.chain(view.workflows.iter().flat_map(|workflow| &workflow.file.images));
     let Some(image) = images.flat_map(|image| image.blobs()).find(|blob| blob.hash == hash) else {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("no service has the binary `{}`", hash.short())).into());
+        return Err(Refusal::not_found(format!("no service has the binary `{}`", hash.short())).into());
     };
     give(&state, &view, hash, image.size, None).await
 }

@@ -15,18 +15,17 @@ use narun_client::wire::stores::{
 };
 use narun_core::ids::BlobHash;
 use narun_core::oci;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_engine::blobs::references::{Reference, Referred, Release};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::view::{NodeStatus, NodeView};
 use narun_node::stores::StoreReport;
 
 use super::image_names::blobs_named;
 use crate::ApiState;
 use crate::access::{State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body, Params};
 
 /// How long and how often to retry a node that still keeps a deleted blob. The request may arrive before the catalog
 /// update.
@@ -35,7 +34,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// `GET /v1/stores`: how much each node stores
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Store>> {
-    let told = |(node, answer): (String, Result<StoreReport, String>)| match answer {
+    let told = |(node, answer): (String, Result<StoreReport, ShellError>)| match answer {
         Ok(StoreReport { inventory, partial, abandoned, traffic, .. }) => Store {
             node,
             error: None,
@@ -47,7 +46,7 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Store>> {
             sent: traffic.sent,
             received: traffic.received,
         },
-        Err(error) => Store { node, error: Some(error), ..Store::default() },
+        Err(error) => Store { node, error: Some(error.to_string()), ..Store::default() },
     };
     Json(reports(&state).await.into_iter().map(told).collect())
 }
@@ -71,7 +70,7 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(ImageDeletion { force, dry_run }): Params<ImageDeletion>,
 ) -> Result<(Extension<Subject>, Json<Cleaned>), ApiError> {
-    let (which, mut named) = match oci::Reference::prefixed(&name).transpose().map_err(invalid)? {
+    let (which, mut named) = match oci::Reference::prefixed(&name).transpose().map_err(Refusal::invalid)? {
         Some(image) => (Release::Image(image), BTreeSet::new()),
         None => {
             let named: BTreeSet<BlobHash> = blobs_named(known(&state).await?, &name)?.into_keys().collect();
@@ -83,7 +82,7 @@ pub(crate) async fn delete(
         let is_lost = |one: &&BlobReference| one.revision.is_some() || matches!(which, Release::Of(_));
         if let Some(reference) = release(&state, which.clone(), true).await?.0.iter().find(is_lost) {
             let text = format!("`{name}` is kept for {}; nothing was deleted", reference.text);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` deletes it anyway").into());
+            return Err(Refusal::conflict(text).hint("`--force` deletes it anyway").into());
         }
     }
     let (released, freed) = release(&state, which, dry_run).await?;
@@ -124,10 +123,7 @@ async fn short_of_copies(state: &ApiState) -> BTreeSet<BlobHash> {
 
 /// All blobs that are referenced, or stored on some node.
 async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
-    let mut known = match state.node.request(Request::References).await? {
-        Response::References(known) => known,
-        other => return Err(unexpected(&other)),
-    };
+    let mut known = state.node.references().await?;
     if let Some(scope) = state.access.scope() {
         let view = state.node.view();
         let images: BTreeSet<String> = super::images::images(&view).into_iter().map(|it| it.object_name).collect();
@@ -200,10 +196,8 @@ async fn release(
     which: Release,
     dry_run: bool,
 ) -> Result<(Vec<BlobReference>, BTreeSet<BlobHash>), Refusal> {
-    match state.node.request(Request::Release { which, dry_run }).await? {
-        Response::Released { references, blobs } => Ok((references.iter().map(reference).collect(), blobs)),
-        other => Err(unexpected(&other)),
-    }
+    let (references, blobs) = state.node.release(which, dry_run).await?;
+    Ok((references.iter().map(reference).collect(), blobs))
 }
 
 async fn clean(state: &ApiState, cleanup: &Cleanup, dry_run: bool) -> Vec<CleanedStore> {
@@ -222,7 +216,11 @@ async fn clean(state: &ApiState, cleanup: &Cleanup, dry_run: bool) -> Vec<Cleane
     };
     let reports = reports(state).await.into_iter();
     reports
-        .map(|(node, answer)| CleanedStore { node, freed: answer.as_ref().map_or(0, freed), error: answer.err() })
+        .map(|(node, answer)| CleanedStore {
+            node,
+            freed: answer.as_ref().map_or(0, freed),
+            error: answer.err().map(|error| error.to_string()),
+        })
         .collect()
 }
 
@@ -231,7 +229,7 @@ async fn clean_node(state: &ApiState, node: &NodeView, cleanup: &Cleanup) -> Cle
     let error = loop {
         let report = match ask(state, node, cleanup.clone()).await {
             Ok(report) => report,
-            Err(error) => break Some(error),
+            Err(error) => break Some(error.to_string()),
         };
         freed += report.freed;
         let is_left =
@@ -249,15 +247,15 @@ async fn clean_node(state: &ApiState, node: &NodeView, cleanup: &Cleanup) -> Cle
 }
 
 /// Each node's store report, by node name.
-async fn reports(state: &ApiState) -> Vec<(String, Result<StoreReport, String>)> {
+async fn reports(state: &ApiState) -> Vec<(String, Result<StoreReport, ShellError>)> {
     let view = state.node.view();
     let answers = join_all(view.nodes.iter().map(|node| ask(state, node, Cleanup::default()))).await;
     view.nodes.iter().map(|node| node.name.to_string()).zip(answers).collect()
 }
 
-async fn ask(state: &ApiState, node: &NodeView, cleanup: Cleanup) -> Result<StoreReport, String> {
+async fn ask(state: &ApiState, node: &NodeView, cleanup: Cleanup) -> Result<StoreReport, ShellError> {
     if node.status == NodeStatus::Down {
-        return Err("it is down".to_owned());
+        return Err(temporary!("it is down"));
     }
     state.blobs.clean(node.key, cleanup).await
 }

@@ -23,11 +23,11 @@ use narun_blobs::store::BlobError;
 use narun_blobs::swarm::Portion;
 use narun_client::wire::stores::{Missing, Upload};
 use narun_core::ids::BlobHash;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, invalid};
+use crate::server::error::ApiError;
 
 /// How long an upload waits for its content to start.
 const CONTENT_WITHIN: Duration = Duration::from_secs(60);
@@ -53,8 +53,8 @@ pub struct Uploads {
 pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<Json<Upload>, ApiError> {
     let bytes = axum::body::to_bytes(body, MANIFEST_LEN_MAX).await;
     let manifest = bytes.ok().and_then(|bytes| Manifest::decode(&bytes));
-    let manifest =
-        manifest.ok_or_else(|| invalid("the body is not a manifest").hint("`POST /v1/blobs` accepts plain content"))?;
+    let manifest = manifest
+        .ok_or_else(|| Refusal::invalid("the body is not a manifest").hint("`POST /v1/blobs` accepts plain content"))?;
     let hash = manifest.hash();
     let Some(part) = state.blobs.open_part(manifest).await? else { return Ok(Json(Upload::default())) };
     let upload = progress(&state, part.clone()).await?;
@@ -62,11 +62,7 @@ pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
         let (uploads, key) = (state.uploads.clone(), (hash, getrandom::u64().unwrap_or_default()));
         let mut waiting = state.uploads.waiting.lock().await;
         if waiting.len() >= WAITING_MAX {
-            return Err(Refusal::new(
-                RefusalCode::Limit,
-                format!("too many pending uploads: the limit is {WAITING_MAX}"),
-            )
-            .into());
+            return Err(Refusal::limit(format!("too many pending uploads: the limit is {WAITING_MAX}")).into());
         }
         waiting.insert(key, part);
         tokio::spawn(async move {
@@ -83,12 +79,12 @@ pub(crate) async fn content(
     Path(hash): Path<String>,
     body: Body,
 ) -> Result<Json<Upload>, ApiError> {
-    let hash: BlobHash = hash.parse().map_err(invalid)?;
+    let hash: BlobHash = hash.parse().map_err(Refusal::invalid)?;
     let part = state.uploads.waiting.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
     let mut reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let received = match part {
         Some((_, part)) => receive(&part, &mut reader).await.map(|()| part),
-        None => Err(Refusal::new(RefusalCode::NotFound, format!("no upload of `{}` is in progress", hash.short()))),
+        None => Err(Refusal::not_found(format!("no upload of `{}` is in progress", hash.short()))),
     };
     // Drain the body: a client that is still writing would never see the response.
     let _ = tokio::time::timeout(CONTENT_WITHIN, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await;
@@ -102,7 +98,7 @@ async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Res
         match next.unwrap_or_else(|late| Err(late.into())) {
             Ok(Some((portion, bytes))) => accepting.push_back(part.accept(portion, bytes)),
             Ok(None) => break Ok(()),
-            Err(error) => break Err(invalid(format!("the upload was interrupted: {error}"))),
+            Err(error) => break Err(Refusal::invalid(format!("the upload was interrupted: {error}"))),
         }
         if accepting.len() >= PIECES_AT_ONCE
             && let Some(oldest) = accepting.pop_front()
@@ -117,9 +113,9 @@ async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Res
 }
 
 fn check(accepted: Result<Verdict, BlobError>) -> Result<(), Refusal> {
-    match accepted.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))? {
+    match accepted.map_err(Refusal::unavailable)? {
         Verdict::Stored | Verdict::Unclear => Ok(()),
-        Verdict::Wrong => Err(Refusal::new(RefusalCode::Conflict, "the file changed while it was being uploaded")
+        Verdict::Wrong => Err(Refusal::conflict("the file changed while it was being uploaded")
             .hint("try again when the file is completely written")),
     }
 }

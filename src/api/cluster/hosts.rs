@@ -4,7 +4,8 @@ use axum::Json;
 
 use narun_client::wire::operations::{self as wire, DepartedNode, Host, HostMinute, HostsWanted};
 use narun_core::ids::NodeName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
 use narun_core::time::Wall;
 use narun_engine::cluster::departed::Departed;
 use narun_engine::view::View;
@@ -21,9 +22,9 @@ pub(crate) async fn list(
     Params(asked): Params<HostsWanted>,
 ) -> Result<Json<Vec<Host>>, ApiError> {
     let only = asked.node.map(|node| member(&state, &node)).transpose()?;
-    let host = |(node, found): (NodeName, Result<HostUsage, String>)| match found {
+    let host = |(node, found): (NodeName, Result<HostUsage, ShellError>)| match found {
         Ok(usage) => Host { node: node.to_string(), usage: Some(usage_of(usage)), error: None },
-        Err(error) => Host { node: node.to_string(), usage: None, error: Some(error) },
+        Err(error) => Host { node: node.to_string(), usage: None, error: Some(error.to_string()) },
     };
     Ok(Json(state.usage.hosts(only, asked.past).await.into_iter().map(host).collect()))
 }
@@ -45,7 +46,7 @@ pub(crate) fn has_left(view: &View, name: &str) -> Option<Refusal> {
     let gone = departed(view).into_iter().find(|gone| gone.name.as_str() == name)?;
     let how =
         gone.removed_by.as_ref().map_or_else(|| "left the cluster".to_owned(), |by| format!("was removed on `{by}`"));
-    Some(Refusal::new(RefusalCode::NotFound, format!("no node `{name}`: it {how} at {}", gone.at)))
+    Some(Refusal::not_found(format!("no node `{name}`: it {how} at {}", gone.at)))
 }
 
 /// The last departure of each name that no member has now, if it was recent.

@@ -5,15 +5,14 @@ use axum::Json;
 use narun_client::wire::impact::{Consequence, Impact, ImpactWanted};
 use narun_client::wire::states::Operation as Wanted;
 use narun_core::ids::{FileName, SecretName};
-use narun_engine::effect::Response;
+use narun_core::refusal::Refusal;
 use narun_engine::impact::{self, Operation};
-use narun_engine::input::Request;
 
 use super::nodes::member;
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Params, invalid};
-use crate::services::{service_name, unexpected};
+use crate::server::error::{ApiError, Params};
+use crate::services::service_name;
 use crate::volumes::which;
 
 /// `GET /v1/impact`
@@ -29,22 +28,18 @@ pub(crate) async fn show(
         Wanted::DeleteService => Operation::DeleteService(service_name(&name)?),
         Wanted::DeleteApp => Operation::DeleteApp(service_name(&name)?),
         Wanted::DeleteWorkflow => Operation::DeleteWorkflow(service_name(&name)?),
-        Wanted::DeleteSecret => Operation::DeleteSecret(SecretName::new(&name).map_err(invalid)?),
-        Wanted::DeleteFile => Operation::DeleteFile(FileName::new(&name).map_err(invalid)?),
+        Wanted::DeleteSecret => Operation::DeleteSecret(SecretName::new(&name).map_err(Refusal::invalid)?),
+        Wanted::DeleteFile => Operation::DeleteFile(FileName::new(&name).map_err(Refusal::invalid)?),
         Wanted::DeleteVolumes => Operation::DeleteVolumes { which: which(&name, index, (volume, node), unused)?, now },
-        Wanted::Other(word) => return Err(invalid(format!("unknown operation `{word}`")).into()),
+        Wanted::Other(word) => return Err(Refusal::invalid(format!("unknown operation `{word}`")).into()),
     };
-    match state.node.request(Request::Impact(operation)).await? {
-        Response::Impact(all) => {
-            let visible = all.into_iter().filter(|one| match one.kind {
-                // The subject of a volume starts with its instance.
-                impact::Kind::Volume => state.access.covers(&name),
-                _ => state.access.covers(&one.subject),
-            });
-            Ok(Json(Impact { consequences: visible.map(consequence_of).collect() }))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let all = state.node.impact(operation).await?;
+    let visible = all.into_iter().filter(|one| match one.kind {
+        // The subject of a volume starts with its instance.
+        impact::Kind::Volume => state.access.covers(&name),
+        _ => state.access.covers(&one.subject),
+    });
+    Ok(Json(Impact { consequences: visible.map(consequence_of).collect() }))
 }
 
 fn consequence_of(

@@ -10,17 +10,16 @@ use narun_client::wire::{
 };
 use narun_core::capacity::Capacity;
 use narun_core::ids::NodeName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_describe::words::nearest;
-use narun_engine::effect::Response;
-use narun_engine::input::{Departing, Request};
+use narun_engine::input::Departing;
 use narun_engine::view::{DrainView, NodeView, View};
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
-use crate::services::{WAIT_MAX, unexpected};
+use crate::services::WAIT_MAX;
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<Node>>) {
@@ -42,11 +41,8 @@ pub(crate) async fn label(
     Body(asked): Body<Label>,
 ) -> Result<Json<Labelled>, ApiError> {
     let node = member(&state, &name)?;
-    let request = Request::LabelNode { node: node.clone(), set: asked.set, remove: asked.remove };
-    match state.node.request(request).await? {
-        Response::Labelled { labels, changed } => Ok(Json(Labelled { node: node.to_string(), labels, changed })),
-        other => Err(unexpected(&other).into()),
-    }
+    let (labels, changed) = state.node.label_node(node.clone(), asked.set, asked.remove).await?;
+    Ok(Json(Labelled { node: node.to_string(), labels, changed }))
 }
 
 /// `POST /v1/nodes/{name}/addresses`
@@ -56,13 +52,13 @@ pub(crate) async fn address(
     Body(asked): Body<SetAddresses>,
 ) -> Result<Json<NodeSet>, ApiError> {
     let node = member(&state, &name)?;
-    set(&state, &node, Request::AddressNode { node: node.clone(), addresses: asked.addresses }).await
+    Ok(Json(NodeSet { node: node.to_string(), changed: state.node.address_node(node.clone(), asked.addresses).await? }))
 }
 
 /// `POST /v1/nodes/{name}/drain`: responds once the request is durable; `/wait` reports the progress
 pub(crate) async fn drain(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<NodeSet>, ApiError> {
     let node = member(&state, &name)?;
-    set(&state, &node, Request::DrainNode { node: node.clone() }).await
+    Ok(Json(NodeSet { node: node.to_string(), changed: state.node.drain_node(node.clone()).await? }))
 }
 
 /// `POST /v1/nodes/{name}/uncordon`
@@ -71,7 +67,7 @@ pub(crate) async fn uncordon(
     Path(name): Path<String>,
 ) -> Result<Json<NodeSet>, ApiError> {
     let node = member(&state, &name)?;
-    set(&state, &node, Request::UncordonNode { node: node.clone() }).await
+    Ok(Json(NodeSet { node: node.to_string(), changed: state.node.uncordon_node(node.clone()).await? }))
 }
 
 /// `GET /v1/nodes/{name}/wait`: responds when the node has finished draining, or when the timeout expires
@@ -87,22 +83,15 @@ pub(crate) async fn wait(
     let over = state.node.when(|view| is_over(view).then_some(()));
     let timeout = Duration::from_millis(asked.timeout_ms).min(WAIT_MAX);
     if let Ok(None) = tokio::time::timeout(timeout, over).await {
-        return Err(Refusal::new(RefusalCode::Unavailable, "this node is stopping").into());
+        return Err(Refusal::unavailable("this node is stopping").into());
     }
     let view = state.node.view();
     Ok(Json(node_of(find(&view, &name)?)))
 }
 
-async fn set(state: &ApiState, node: &NodeName, request: Request) -> Result<Json<NodeSet>, ApiError> {
-    match state.node.request(request).await? {
-        Response::NodeSet { changed } => Ok(Json(NodeSet { node: node.to_string(), changed })),
-        other => Err(unexpected(&other).into()),
-    }
-}
-
 /// Resolves the name of a member in this node's view. A typo fails here, with a suggestion.
 pub(super) fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> {
-    let name = NodeName::new(name).map_err(invalid)?;
+    let name = NodeName::new(name).map_err(Refusal::invalid)?;
     find(&state.node.view(), name.as_str()).map(|node| node.name.clone())
 }
 
@@ -112,7 +101,7 @@ pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refus
         if let Some(refusal) = super::hosts::has_left(view, name) {
             return refusal;
         }
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("no node `{name}`"));
+        let refusal = Refusal::not_found(format!("no node `{name}`"));
         match nearest(name, view.nodes.iter().map(|node| node.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
             None => refusal.hint("`narun node list` shows all nodes"),
@@ -126,11 +115,9 @@ pub(crate) async fn remove(
     Path(name): Path<String>,
     Params(asked): Params<Departure>,
 ) -> Result<Json<RemovedNode>, ApiError> {
-    let node = NodeName::new(&name).map_err(invalid)?;
-    match state.node.request(Request::RemoveNode { node, how: departing(Departure { now: true, ..asked }) }).await? {
-        Response::Removed { existed } => Ok(Json(RemovedNode { node: name, removed: existed })),
-        other => Err(unexpected(&other).into()),
-    }
+    let node = NodeName::new(&name).map_err(Refusal::invalid)?;
+    let existed = state.node.remove_node(node, departing(Departure { now: true, ..asked })).await?;
+    Ok(Json(RemovedNode { node: name, removed: existed }))
 }
 
 /// `POST /v1/leave`: removes the responding node in the same way, after its jobs have finished
@@ -141,10 +128,8 @@ pub(crate) async fn leave(
     // A node that has left can report nothing, so the request is recorded first.
     state.note("leave", super::status::own_name(&state), String::new()).await;
     state.audit.report().await;
-    match state.node.request(Request::Leave(departing(asked))).await? {
-        Response::Left => Ok(Json(HasLeft { left: true })),
-        other => Err(unexpected(&other).into()),
-    }
+    state.node.leave(departing(asked)).await?;
+    Ok(Json(HasLeft { left: true }))
 }
 
 fn departing(Departure { force, now, timeout_ms }: Departure) -> Departing {

@@ -5,20 +5,17 @@ use axum::{Extension, Json};
 
 use narun_client::wire::operations::{self as wire, NewSetting, SettingChanged, SettingScope, SettingValue};
 use narun_core::ids::NodeName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_describe::words::nearest;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
-use narun_engine::settings::{self, Assigned, Fallback, Row, Scope, Setting};
+use narun_engine::settings::{Assigned, Fallback, Row, Scope, Setting};
 use narun_engine::view::View;
+use narun_sys::blocking;
 
 use super::nodes::member;
 use crate::ApiState;
 use crate::access::{Detail, State};
-use crate::secrets::seal_internal;
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body, Params};
 
 type Changed = Result<(Extension<Detail>, Json<SettingChanged>), ApiError>;
 
@@ -47,13 +44,15 @@ pub(crate) async fn set(
     let (setting, node) = (find(&name)?, asked.node.map(|node| member(&state, &node)).transpose()?);
     let Some(secret) = setting.secret().filter(|_| node.is_none()) else {
         let (detail, value) = (asked.value.trim().to_owned(), Some(asked.value));
-        let request = settings::Request::Change { setting, node: node.clone(), value };
-        let (audited, Json(changed)) = change(&state, request, (setting, node), detail.clone()).await?;
+        let changed = state.node.change_setting(setting, node.clone(), value).await?;
+        let (audited, Json(changed)) = respond(setting, node, changed, detail.clone());
         return Ok((audited, Json(SettingChanged { warning: warning(setting, detail).await, ..changed })));
     };
-    let value = setting.parse(&asked.value).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
-    let sealed = seal_internal(&state, secret, SecretValue::new(value.text.into_bytes())).await?;
-    change(&state, settings::Request::PutSecret(sealed), (setting, None), "a secret value".to_owned()).await
+    let value =
+        setting.parse(&asked.value).map_err(|why| Refusal::invalid(format!("invalid value for `{name}`: {why}")))?;
+    let sealed = state.node.seal_internal(secret, SecretValue::new(value.text.into_bytes())).await?;
+    state.node.put_secret_setting(sealed).await?;
+    Ok(respond(setting, None, true, "a secret value".to_owned()))
 }
 
 /// `DELETE /v1/settings/{name}`
@@ -63,27 +62,19 @@ pub(crate) async fn unset(
     Params(asked): Params<SettingScope>,
 ) -> Changed {
     let (setting, node) = (find(&name)?, asked.node.map(|node| member(&state, &node)).transpose()?);
-    let request = settings::Request::Change { setting, node: node.clone(), value: None };
-    change(&state, request, (setting, node), "unset".to_owned()).await
+    let changed = state.node.change_setting(setting, node.clone(), None).await?;
+    Ok(respond(setting, node, changed, "unset".to_owned()))
 }
 
-async fn change(
-    state: &ApiState,
-    request: settings::Request,
-    (setting, node): (Setting, Option<NodeName>),
+fn respond(
+    setting: Setting,
+    node: Option<NodeName>,
+    changed: bool,
     detail: String,
-) -> Changed {
-    let changed = match state.node.request(Request::Settings(Box::new(request))).await? {
-        Response::NodeSet { changed } => changed,
-        Response::SecretStored { .. } => true,
-        other => return Err(unexpected(&other).into()),
-    };
+) -> (Extension<Detail>, Json<SettingChanged>) {
     let node = node.map(|node| node.to_string());
     let detail = node.as_ref().map(|node| format!("{detail} on {node}")).unwrap_or(detail);
-    Ok((
-        Extension(Detail(detail)),
-        Json(SettingChanged { name: setting.name().to_owned(), node, changed, warning: None }),
-    ))
+    (Extension(Detail(detail)), Json(SettingChanged { name: setting.name().to_owned(), node, changed, warning: None }))
 }
 
 /// A user that this host lacks is accepted, because the hosts that run programs may have it.
@@ -91,13 +82,13 @@ async fn warning(setting: Setting, value: String) -> Option<String> {
     if setting != Setting::DefaultUser {
         return None;
     }
-    let why = tokio::task::spawn_blocking(move || narun_exec::check_user(&value)).await.ok()?.err()?;
+    let why = blocking(move || narun_exec::check_user(&value)).await.err()?;
     Some(format!("{why}; `narun status` lists the nodes that lack it"))
 }
 
 fn find(name: &str) -> Result<Setting, Refusal> {
     Setting::named(name).ok_or_else(|| {
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("there is no setting `{}`", name.escape_debug()));
+        let refusal = Refusal::not_found(format!("there is no setting `{}`", name.escape_debug()));
         let names = || Setting::ALL.iter().map(|setting| setting.name());
         match names().find(|known| known.ends_with(&format!(".{name}"))).or_else(|| nearest(name, names())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),

@@ -7,9 +7,8 @@ use axum::http::StatusCode;
 
 use narun_client::wire::cron::{Ledger, LeftoverRun};
 use narun_client::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
+use narun_core::refusal::Refusal;
 use narun_engine::access::is_problem_visible;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::view::{self, InstanceState, ServiceView, View};
 use narun_gossip::transport::{PROTOCOL_MAJOR, ReachabilityHint};
 
@@ -20,7 +19,7 @@ use crate::access::State;
 use crate::backends::NetworkBackend;
 use crate::explain::cron::is_suspended;
 use crate::explain::wait::counts;
-use crate::server::error::{ApiError, Body, invalid};
+use crate::server::error::{ApiError, Body};
 use crate::services::mode_word;
 
 /// How long a status waits for a new search for problems, which asks the ledger. After that it lists those of the last
@@ -55,11 +54,11 @@ pub(crate) async fn status(State(state): State<ApiState>) -> Json<Status> {
 }
 
 pub(crate) async fn now(state: &ApiState) -> Status {
-    let searched = tokio::time::timeout(SEARCHED_WITHIN, state.node.request(Request::Problems));
+    let searched = tokio::time::timeout(SEARCHED_WITHIN, state.node.problems());
     let (ledger, searched) = tokio::join!(ledger(state), searched);
     let view = state.node.view();
     let problems = match &searched {
-        Ok(Ok(Response::Problems(problems))) => problems,
+        Ok(Ok(problems)) => problems,
         _ => &*view.problems,
     };
     let is_visible = |problem: &&view::Problem| state.access.scope().is_none_or(|it| is_problem_visible(it, problem));
@@ -84,7 +83,7 @@ pub(crate) async fn backup(
     Body(wanted): Body<Backup>,
 ) -> Result<Json<BackedUp>, ApiError> {
     if !wanted.to.is_absolute() {
-        return Err(invalid(format!("`{}` is not an absolute path", wanted.to.display())).into());
+        return Err(Refusal::invalid(format!("`{}` is not an absolute path", wanted.to.display())).into());
     }
     let binaries = state.backup.copy_to(&wanted.to).await?;
     Ok(Json(BackedUp { to: wanted.to, binaries }))

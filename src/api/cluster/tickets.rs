@@ -7,23 +7,19 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 
 use narun_client::wire::{MadeTicket, NewTicket, Ticket};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::admission::Role;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use crate::ApiState;
 use crate::access::{State, Subject};
 use crate::server::error::{ApiError, Body};
-use crate::services::unexpected;
 
 /// `GET /v1/tickets`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Ticket>> {
     let view = state.node.view();
     // The view is rebuilt only on changes, and expiry is not a change.
-    let now = SystemClock.now().wall;
+    let now = clock::now();
     let tickets = view.tickets.iter().filter(|ticket| ticket.expires > now).map(|ticket| Ticket {
         id: ticket.id.clone(),
         expires: ticket.expires.to_string(),
@@ -41,36 +37,28 @@ pub(crate) async fn create(
     // The engine validates the ticket's lifetime and number of uses.
     let ttl = Duration::from_secs(asked.ttl_seconds);
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes for a ticket: {error}"))
-    })?;
+    getrandom::fill(&mut secret)
+        .map_err(|error| Refusal::unavailable(format!("cannot generate random bytes for a ticket: {error}")))?;
     let role = match &asked.role {
         None => Role::MEMBER,
         Some(word) => Role::of_word(word).ok_or_else(|| {
-            Refusal::new(RefusalCode::Invalid, format!("invalid role `{word}`"))
-                .hint("the roles are `member` and `operator-only`")
+            Refusal::invalid(format!("invalid role `{word}`")).hint("the roles are `member` and `operator-only`")
         })?,
     };
-    match state.node.request(Request::CreateTicket { ttl, uses: asked.uses, role, secret }).await? {
-        Response::Ticket(ticket) => {
-            let made = MadeTicket {
-                ticket: ticket.to_string(),
-                id: ticket.id(),
-                expires: ticket.expires.to_string(),
-                uses: ticket.uses,
-            };
-            Ok((Extension(Subject(Some(made.id.clone()))), Json(made)))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let ticket = state.node.create_ticket(ttl, asked.uses, role, secret).await?;
+    let made = MadeTicket {
+        ticket: ticket.to_string(),
+        id: ticket.id(),
+        expires: ticket.expires.to_string(),
+        uses: ticket.uses,
+    };
+    Ok((Extension(Subject(Some(made.id.clone()))), Json(made)))
 }
 
 /// `DELETE /v1/tickets/{id}`
 pub(crate) async fn revoke(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     // Accept the ticket itself too, which users have at hand more often than its ID.
     let ticket = id.parse::<narun_crdt::ticket::Ticket>().map_or(id, |ticket| ticket.id());
-    match state.node.request(Request::RevokeTicket { ticket }).await? {
-        Response::Revoked => Ok(StatusCode::NO_CONTENT),
-        other => Err(unexpected(&other).into()),
-    }
+    state.node.revoke_ticket(ticket).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

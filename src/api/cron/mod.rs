@@ -21,14 +21,11 @@ use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryW
 use narun_client::wire::{Part, Revised};
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
-use narun_engine::view::{NodeView, OwnRun, ServiceView, View};
+use narun_engine::view::{NodeView, ServiceView, View};
 use narun_ledger::command::{Command, CommandError, CronKey, Reply};
 use narun_ledger::question::{Account, Answer, Question};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 use narun_spec::{CronScope, RunMode};
+use narun_sys::clock;
 use narun_sys::clock::now;
 
 use crate::ApiState;
@@ -36,9 +33,9 @@ use crate::access::State;
 use crate::cluster::ledger::name_of;
 use crate::explain::cron::{barred, history_of, nats_values, rows, summary};
 use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, refused, unanswered};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::part;
-use crate::services::{find, revise, service_name, unexpected};
+use crate::services::{find, revised, service_name};
 
 /// Maximum number of cron jobs queried concurrently. Each query is one message to a voter.
 pub(crate) const JOBS_AT_ONCE: usize = 16;
@@ -88,7 +85,7 @@ pub(crate) async fn history_of_workflow(
     let view = state.node.view();
     if !view.is_ledger_upgraded && !view.awaits_upgrade {
         let text = "the ledger records the slots of workflows once every node runs version 0.13.0 or later";
-        return Err(Refusal::new(RefusalCode::Unavailable, text).hint("`narun workflow runs` lists the runs").into());
+        return Err(Refusal::unavailable(text).hint("`narun workflow runs` lists the runs").into());
     }
     let account = match account(state, CronKey::of_workflow(name)).await {
         Ok(account) => account,
@@ -160,7 +157,11 @@ async fn own(
     answer: &Answer,
 ) -> Result<CronHistory, Refusal> {
     let is_silent = matches!(answer, Answer::NotLeader { .. } | Answer::Unknown);
-    let runs = if is_silent && node.is_none_or(|node| node.is_me) { Some(own_runs(state, name).await?) } else { None };
+    let runs = if is_silent && node.is_none_or(|node| node.is_me) {
+        Some(state.node.own_runs(name.clone()).await?)
+    } else {
+        None
+    };
     match runs.filter(|runs| is_there || !runs.is_empty()) {
         Some(runs) => Ok(CronHistory {
             service: name.to_string(),
@@ -171,15 +172,8 @@ async fn own(
         None => {
             let why = unanswered(state, answer).await;
             let text = format!("cannot read the history of `{name}`: {why}");
-            Err(Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT))
+            Err(Refusal::unavailable(text).hint(LEDGER_HINT))
         }
-    }
-}
-
-pub(crate) async fn own_runs(state: &ApiState, name: &ServiceName) -> Result<Vec<OwnRun>, Refusal> {
-    match state.node.request(Request::OwnRuns { cron: name.clone() }).await? {
-        Response::OwnRuns(runs) => Ok(runs),
-        other => Err(unexpected(&other)),
     }
 }
 
@@ -194,11 +188,11 @@ pub(crate) async fn run(
     let node = asked.node.as_deref().map(|node| member(&view, node)).transpose()?;
     if scope(service)? == CronScope::Node && node.is_none() {
         let text = format!("`{name}` has `cronScope: node`: each node runs it independently");
-        return Err(Refusal::new(RefusalCode::Invalid, text).hint("select a node with `--node NAME`").into());
+        return Err(Refusal::invalid(text).hint("select a node with `--node NAME`").into());
     }
     let cron_job = jobs_of(&view, service, node)?.remove(0);
     let request = random("request ID")?;
-    let command = Command::RequestRun { cron_job, request, at: SystemClock.now().wall };
+    let command = Command::RequestRun { cron_job, request, at: clock::now() };
     state.access.ended().map_or(Ok(()), Err)?;
     let answer = propose_run_request(&*state.ledger, command).await;
     match answer {
@@ -227,7 +221,7 @@ async fn suspend(
     suspended: bool,
 ) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Suspend { service, suspended }).await
+    Ok(revised(&state, &service, state.node.suspend(service.clone(), suspended).await?))
 }
 
 /// The spec's `cronScope`. Fails if it is not a cron spec.
@@ -236,7 +230,7 @@ fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
         RunMode::Cron(cron) => Ok(cron.scope),
         RunMode::Service | RunMode::Job(_) => {
             let text = format!("`{}` is a service: only schedules have slots and runs", service.name);
-            Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("see `narun service info {}`", service.name)))
+            Err(Refusal::invalid(text).hint(format!("see `narun service info {}`", service.name)))
         }
     }
 }
@@ -248,7 +242,7 @@ pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView
         (CronScope::Cluster, None) => Ok(vec![key(None)]),
         (CronScope::Cluster, Some(_)) => {
             let text = format!("`{}` has `cronScope: cluster`: one node runs it for the whole cluster", service.name);
-            Err(Refusal::new(RefusalCode::Invalid, text).hint("omit `--node`"))
+            Err(Refusal::invalid(text).hint("omit `--node`"))
         }
         (CronScope::Node, Some(node)) => Ok(vec![key(Some(node.key))]),
         (CronScope::Node, None) => Ok(view.nodes.iter().map(|node| key(Some(node.key))).collect()),
@@ -269,7 +263,7 @@ fn jobs_in_history(view: &View, service: &ServiceView, node: Option<&NodeView>) 
 }
 
 fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
-    let name = NodeName::new(name).map_err(invalid)?;
+    let name = NodeName::new(name).map_err(Refusal::invalid)?;
     crate::cluster::nodes::find(view, name.as_str())
 }
 
@@ -286,12 +280,11 @@ async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     match answer {
         Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. } => {
             let text = format!("the ledger does not know `{name}` yet: no node holds its lease");
-            Refusal::new(RefusalCode::Unavailable, text)
-                .hint(format!("`narun why {name}` shows what it is waiting for"))
+            Refusal::unavailable(text).hint(format!("`narun why {name}` shows what it is waiting for"))
         }
         Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
             let text = format!("too many runs of `{name}` are already waiting to start");
-            Refusal::new(RefusalCode::Limit, text).hint(format!("`narun why {name}` shows what they are waiting for"))
+            Refusal::limit(text).hint(format!("`narun why {name}` shows what they are waiting for"))
         }
         Answer::Unknown => {
             let text = format!("the ledger did not respond: the run of `{name}` may or may not have been requested");
@@ -300,7 +293,7 @@ async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
         answer => {
             let why = unanswered(state, answer).await;
             let text = format!("cannot request a run of `{name}`: {why}");
-            Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT)
+            Refusal::unavailable(text).hint(LEDGER_HINT)
         }
     }
 }

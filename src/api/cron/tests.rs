@@ -1,8 +1,9 @@
 //! Tests of the cron routes against a fake ledger.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use narun_client::wire::LogEvent;
@@ -131,7 +132,7 @@ async fn following_a_cron_run_ends_with_its_last_attempt() {
         while !ledger.asked().iter().any(|question| matches!(question, Question::History { .. })) {
             tokio::task::yield_now().await;
         }
-        let mut held = ledger.0.lock().unwrap();
+        let mut held = ledger.0.lock();
         let account = held.as_mut().unwrap().accounts.get_mut(&cron_job(None)).unwrap();
         account.runs.last_mut().unwrap().end = Some(ended(RunStatus::Success, Some(0)));
     };

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use narun_client::wire::sessions::JobEvents;
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::RefusalCode;
+use narun_core::shell_error::ShellError;
 use narun_engine::view::NodeStatus;
 use narun_exec::logs::events::{From, LogEvent, What};
 use narun_exec::logs::happened::Happened;
@@ -204,7 +205,7 @@ impl Follower {
     }
 
     /// Follows an attempt on its node until the log ends, or the ledger reports that the attempt is over.
-    async fn look(&mut self, attempt: u32, node: NodeKey, from: From) -> Result<Result<Look, String>, Stop> {
+    async fn look(&mut self, attempt: u32, node: NodeKey, from: From) -> Result<Result<Look, ShellError>, Stop> {
         let question = self.question(attempt, from, true);
         let Session { mut answers, keys: mut way_in } = match Session::ask(&*self.state.sessions, node, &question).await
         {
@@ -239,7 +240,7 @@ impl Follower {
                                 return Ok(Ok(Look::Whole));
                             }
                         }
-                        Some(Ok(Answer::Refused(why, _))) => return Ok(Err(why)),
+                        Some(Ok(Answer::Refused(why, _))) => return Ok(Err(ShellError::Temporary(why))),
                         Some(Ok(Answer::Alive)) => {}
                         Some(Ok(Answer::End) | Err(_)) | None => return Ok(Ok(Look::Until(last))),
                     },
@@ -262,8 +263,8 @@ impl Follower {
         let backend = &*self.state.sessions;
         let question = self.question(attempt, from, false);
         let ask = async |node: NodeKey| match view.nodes.iter().find(|member| member.key == node) {
-            Some(member) if member.status == NodeStatus::Down => (node, Err("it is down".to_owned())),
-            None if view.former.contains_key(&node) => (node, Err("it is no longer a member".to_owned())),
+            Some(member) if member.status == NodeStatus::Down => (node, Err(ShellError::temporary("it is down"))),
+            None if view.former.contains_key(&node) => (node, Err(ShellError::permanent("it is no longer a member"))),
             _ => (node, first_answer(backend, node, &question).await),
         };
         let found = match known {
@@ -344,13 +345,13 @@ type Answers = BoxStream<'static, io::Result<Answer>>;
 type Found = Option<(LogEvent, Answers)>;
 
 /// Queries a node for its log of an attempt. The error is a message for users.
-async fn first_answer(backend: &dyn SessionBackend, node: NodeKey, question: &Ask) -> Result<Found, String> {
+async fn first_answer(backend: &dyn SessionBackend, node: NodeKey, question: &Ask) -> Result<Found, ShellError> {
     let Session { mut answers, keys } = Session::ask(backend, node, question).await?;
     Ok(match answers.next().await {
         // Keep the input half open: the node would treat its closing as a disconnect.
         Some(Ok(Answer::Event(first))) => Some((first, answers.map(move |answer| (&keys, answer).1).boxed())),
-        Some(Ok(Answer::Refused(why, _))) => return Err(why),
-        Some(Err(error)) => return Err(error.to_string()),
+        Some(Ok(Answer::Refused(why, _))) => return Err(ShellError::Temporary(why)),
+        Some(Err(error)) => return Err(ShellError::temporary(error)),
         _ => None,
     })
 }

@@ -19,7 +19,7 @@ use narun_client::wire::ErrorBody;
 use narun_client::wire::jobs::{Jobs, NewJob};
 use narun_client::wire::legacy_jobs::{Command, CommandDeleted, CommandsWanted, NewCommand, SRUN_FORM, Version};
 use narun_client::wire::sessions::JobEvents;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_exec::logs::events::What;
 use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, JobState, PAGE_MAX, Watched};
@@ -29,7 +29,7 @@ use super::follow::{Followed, Heard};
 use super::sessions::upgraded;
 use super::{find, spec_of};
 use crate::access::{Detail, State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::gone;
 use crate::{ApiState, Ending};
 
@@ -140,7 +140,7 @@ async fn pid_of(state: ApiState, job: Job, awaits_start: bool, deadline: Instant
 async fn find_command(state: &ApiState, id: &str) -> Result<(Job, Command), Refusal> {
     let job = find(state, id).await?;
     let not_found = || format!("job `{}` was not submitted through this API", job.run.id);
-    let command = command_of(&job).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))?;
+    let command = command_of(&job).ok_or_else(|| Refusal::not_found(not_found()))?;
     Ok((job, command))
 }
 
@@ -157,7 +157,7 @@ pub(crate) async fn run(
     Body(new): Body<NewCommand>,
 ) -> Result<(StatusCode, Extension<Subject>, Extension<Detail>, Json<Command>), ApiError> {
     if new.command.trim().is_empty() {
-        return Err(invalid("`command` is empty").into());
+        return Err(Refusal::invalid("`command` is empty").into());
     }
     let mut spec =
         json!({ "name": NAME, "tag": "v1", "runMode": "job", "command": "/bin/sh", "args": ["-c", new.command] });

@@ -26,8 +26,7 @@ use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
 use narun_describe::images::image_ref;
 use narun_engine::access::Intent;
-use narun_engine::effect;
-use narun_engine::input::{Request, Submission};
+use narun_engine::input::Submission;
 use narun_engine::view::{NodeStatus, View};
 use narun_ledger::command::Command;
 use narun_ledger::job::{
@@ -46,10 +45,10 @@ use crate::blobs::containers::with_container;
 use crate::cluster::ledger::name_of;
 use crate::files::new_file;
 use crate::ledger_client::{is_upgraded, propose, random, refused};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::idempotency::key_of;
 use crate::services::images::{expect_image, images_of};
-use crate::services::{service_name, unexpected};
+use crate::services::service_name;
 use crate::{ApiState, Ending};
 
 /// Default number of jobs listed.
@@ -71,7 +70,7 @@ pub(crate) async fn submit(
     Body(mut asked): Body<wire::NewJob>,
 ) -> Result<Accepted, ApiError> {
     asked.request_id = asked.request_id.or(key_of(&headers)?);
-    let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
+    let spec = ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?;
     check_texts(&asked)?;
     let images = with_container(&state, &spec, images_of(&asked.images)?).await?;
     let like = match &asked.retry_of {
@@ -83,10 +82,7 @@ pub(crate) async fn submit(
     }
     let files = asked.files.iter().map(new_file).collect::<Result<_, _>>()?;
     let submission = Submission { spec, images, files };
-    let job = match state.node.request(Request::PrepareJob(Box::new(submission))).await? {
-        effect::Response::JobPrepared(job) => *job,
-        other => return Err(unexpected(&other).into()),
-    };
+    let job = state.node.prepare_job(submission).await?;
     let request = match &asked.request_id {
         Some(text) => request_id(text),
         None => job.request,
@@ -158,7 +154,7 @@ pub(crate) async fn spec(
 }
 
 fn unreadable() -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, "this version of narun cannot read the job's specification")
+    Refusal::unavailable("this version of narun cannot read the job's specification")
 }
 
 pub(crate) fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
@@ -175,14 +171,17 @@ fn check_texts(asked: &wire::NewJob) -> Result<(), Refusal> {
     let texts = pairs.chain([("owner", &asked.owner)]).chain(asked.request_id.iter().map(|id| ("request_id", id)));
     for (name, text) in texts {
         if text.len() > TEXT_LEN_MAX {
-            return Err(invalid(format!(
+            return Err(Refusal::invalid(format!(
                 "a value of `{name}` is {} bytes long: the limit is {TEXT_LEN_MAX}",
                 text.len()
             )));
         }
     }
     if asked.metadata.len() > METADATA_MAX {
-        return Err(invalid(format!("`metadata` has {} pairs: the limit is {METADATA_MAX}", asked.metadata.len())));
+        return Err(Refusal::invalid(format!(
+            "`metadata` has {} pairs: the limit is {METADATA_MAX}",
+            asked.metadata.len()
+        )));
     }
     Ok(())
 }
@@ -223,13 +222,13 @@ fn query_of(asked: &wire::Jobs) -> Result<JobQuery, Refusal> {
     let state = |word: &str| {
         JobState::ALL.into_iter().find(|state| state.word() == word).ok_or_else(|| {
             let all: Vec<String> = JobState::ALL.iter().map(|state| format!("`{}`", state.word())).collect();
-            invalid(format!("invalid job state `{word}`: expected one of {}", all.join(", ")))
+            Refusal::invalid(format!("invalid job state `{word}`: expected one of {}", all.join(", ")))
         })
     };
     let pair = |text: &str| {
         let (key, value) = text
             .split_once('=')
-            .ok_or_else(|| invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
+            .ok_or_else(|| Refusal::invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
         Ok::<_, Refusal>((key.to_owned(), value.to_owned()))
     };
     fn parts(text: &Option<String>) -> impl Iterator<Item = &str> {
@@ -283,7 +282,7 @@ async fn may_repeat(state: &ApiState, job: &Job) -> Result<(), Refusal> {
         Err(refusal) if refusal.code != RefusalCode::NotFound => Err(refusal),
         _ => {
             let text = format!("job `{}` is a workflow step that may need an approval", job.run.id);
-            Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("use `narun workflow retry {id}`")))
+            Err(Refusal::conflict(text).hint(format!("use `narun workflow retry {id}`")))
         }
     }
 }
@@ -302,17 +301,17 @@ pub(crate) async fn find(state: &ApiState, id: &str) -> Result<Job, Refusal> {
         found.extend(page(state, JobQuery { metadata, limit: 1, ..JobQuery::default() }).await?.jobs);
         found.dedup_by_key(|job| job.run.id);
     } else if !is_prefix {
-        return Err(invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
+        return Err(Refusal::invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun job list` lists the jobs"));
     }
     match (found.pop(), found.pop()) {
         (Some(job), None) => Ok(job),
         (Some(_), Some(_)) => {
-            Err(Refusal::new(RefusalCode::Conflict, format!("several job IDs start with `{digits}`"))
-                .hint("give more digits"))
+            Err(Refusal::conflict(format!("several job IDs start with `{digits}`")).hint("give more digits"))
         }
-        (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no job `{digits}`"))
-            .hint("`narun job list` lists the retained jobs")),
+        (None, _) => {
+            Err(Refusal::not_found(format!("no job `{digits}`")).hint("`narun job list` lists the retained jobs"))
+        }
     }
 }
 
@@ -356,8 +355,8 @@ pub(crate) async fn waits_for(state: &ApiState, job: &Job) -> Option<String> {
         };
         return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
     }
-    match state.node.request(Request::WhyWaits(job.new.body.clone())).await {
-        Ok(effect::Response::Waits(Some(why))) => Some(format!("a node that can run it: {why}")),
+    match state.node.why_waits(job.new.body.clone()).await {
+        Ok(Some(why)) => Some(format!("a node that can run it: {why}")),
         _ if job.run.attempt > 0 => Some("the next attempt".to_owned()),
         _ => Some("free capacity on a node".to_owned()),
     }
@@ -429,9 +428,7 @@ pub(crate) async fn delete(
     let job_id = job.run.id.to_string();
     if job.run.end.is_none() {
         let text = format!("job `{job_id}` is {}", job.state().word());
-        return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("`narun job cancel {job_id}` cancels it"))
-            .into());
+        return Err(Refusal::conflict(text).hint(format!("`narun job cancel {job_id}` cancels it")).into());
     }
     propose(&state, Command::Discard { job: job.run.id }, "the job was not deleted").await?;
     Ok(Json(JobDeleted { job_id, existed: true }))
@@ -480,7 +477,7 @@ pub(crate) async fn change_queue(
     };
     propose(&state, command, "the queue was not changed").await?;
     let changed = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
-    changed.map(Json).ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("no queue `{name}`")).into())
+    changed.map(Json).ok_or_else(|| Refusal::not_found(format!("no queue `{name}`")).into())
 }
 
 /// Converts a job to its wire form.

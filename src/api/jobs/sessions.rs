@@ -34,7 +34,7 @@ use super::screen::Drawn;
 use super::{find, job_of, may_use, subject_of};
 use crate::access::State;
 use crate::access::sign_in::PROTOCOL;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Params};
 use crate::server::stream::{ALIVE_EVERY, Form, Piece, no_websocket};
 use crate::services::logs::time_of;
 use crate::{ApiState, Ending};
@@ -57,7 +57,7 @@ pub(crate) async fn events(
     if let Some(last) = &form.last {
         let parts =
             last.split_once('.').and_then(|(attempt, number)| Some((attempt.parse().ok()?, number.parse().ok()?)));
-        let (attempt, number) = parts.ok_or_else(|| invalid(format!("invalid job event ID `{last}`")))?;
+        let (attempt, number) = parts.ok_or_else(|| Refusal::invalid(format!("invalid job event ID `{last}`")))?;
         (wanted.first_attempt, wanted.after) = (Some(attempt), number);
     }
     // This route accepts no input.
@@ -236,12 +236,12 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         _ => None,
     };
     let Some(Told::Exec(new)) = asked else {
-        return Err(invalid("the first message must specify the command: `{\"kind\": \"exec\", …}`"));
+        return Err(Refusal::invalid("the first message must specify the command: `{\"kind\": \"exec\", …}`"));
     };
     if new.command.first().is_none_or(String::is_empty) {
-        return Err(invalid("no command was given"));
+        return Err(Refusal::invalid("no command was given"));
     }
-    let terminal = new.terminal.as_deref().map(str::parse).transpose().map_err(invalid)?;
+    let terminal = new.terminal.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     let (node, instance, job) = place_of(state, &new).await?;
     let intent = match &job {
         Some(body) => Intent::UseJob(Box::new(super::spec_of(body)?)),
@@ -258,7 +258,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {
         let name = crate::cluster::ledger::name_of(&state.node.view(), &node);
-        Refusal::new(RefusalCode::Unavailable, format!("cannot reach node `{name}`: {why}"))
+        Refusal::unavailable(format!("cannot reach node `{name}`: {why}"))
     })?;
     let mut drawn = Drawn::new(new.screen);
     terminal.iter().for_each(|size| drawn.resize(*size));
@@ -271,8 +271,10 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
     let name = &new.instance;
     let Some(id) = parse_instance(name).filter(|id| view.service(id.service.as_str()).is_some()) else {
         if view.service(name).is_some() {
-            return Err(invalid(format!("`{name}` is a service: name one of its instances, such as `{name}-0`"))
-                .hint(format!("`narun service info {name}` lists them")));
+            return Err(Refusal::invalid(format!(
+                "`{name}` is a service: name one of its instances, such as `{name}-0`"
+            ))
+            .hint(format!("`narun service info {name}` lists them")));
         }
         let job = find(state, name).await.map_err(|refusal| match refusal.code {
             RefusalCode::Invalid | RefusalCode::NotFound => {
@@ -282,7 +284,7 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
                 let hint = near.map(|near| format!("did you mean `{near}`?")).unwrap_or_else(|| {
                     "`narun service info` shows the instances of a service, `narun job list` the jobs".to_owned()
                 });
-                Refusal::new(RefusalCode::NotFound, format!("no instance or job `{name}`")).hint(hint)
+                Refusal::not_found(format!("no instance or job `{name}`")).hint(hint)
             }
             _ => refusal,
         })?;
@@ -301,20 +303,17 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
         .any(|one| one.service == id.service && one.index == id.index && one.state == InstanceState::Unreachable);
     match &running[..] {
         [one] => Ok((one.node_key, id, None)),
-        [] if is_out_of_reach => {
-            Err(Refusal::new(RefusalCode::Unavailable, format!("the node of `{name}` cannot be reached"))
-                .hint("`narun node list` shows the nodes"))
-        }
+        [] if is_out_of_reach => Err(Refusal::unavailable(format!("the node of `{name}` cannot be reached"))
+            .hint("`narun node list` shows the nodes")),
         [] => {
             let place = new.node.as_ref().map(|node| format!(" on node `{node}`")).unwrap_or_default();
-            Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is not running{place}"))
+            Err(Refusal::conflict(format!("`{name}` is not running{place}"))
                 .hint(format!("`narun service info {}` shows what runs where", id.service)))
         }
-        [one, other, ..] => Err(Refusal::new(
-            RefusalCode::Conflict,
-            format!("`{name}` is running on both nodes `{}` and `{}`", one.node, other.node),
-        )
-        .hint("select one with `--node`")),
+        [one, other, ..] => {
+            Err(Refusal::conflict(format!("`{name}` is running on both nodes `{}` and `{}`", one.node, other.node))
+                .hint("select one with `--node`"))
+        }
     }
 }
 
@@ -325,7 +324,7 @@ fn place_of_job(job: Job) -> Result<(NodeKey, InstanceId, Option<JobBody>), Refu
             let instance = InstanceId { service: job_service(job.run.id), index: job.run.attempt.saturating_sub(1) };
             Ok((node, instance, Some(job.new.body)))
         }
-        _ => Err(Refusal::new(RefusalCode::Conflict, format!("job `{}` is {}", job.run.id, state.word()))),
+        _ => Err(Refusal::conflict(format!("job `{}` is {}", job.run.id, state.word()))),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Submits jobs to the ledger, batching those that arrive while an entry is being written. A shell.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use narun_core::ids::RunId;
@@ -58,7 +57,7 @@ impl Submits {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Takes the next batch, in order. It has at least one job if any is waiting.

@@ -5,14 +5,13 @@
 //! schedules, queues, nodes and routes, so their cardinality is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::IntoResponse;
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -30,8 +29,7 @@ use narun_exec::usage::Usage;
 use narun_ledger::job::{JobState, QueueCounts};
 use narun_ledger::question::{Answer, Happened, Question};
 use narun_ledger::run::{GapReason, Run, Trigger};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use crate::ApiState;
 use crate::access::State;
@@ -78,7 +76,7 @@ impl Default for Metrics {
     fn default() -> Self {
         let delays = Family::new_with_constructor((|| Histogram::new(DELAYS)) as fn() -> Histogram);
         let (known, schedules, kills, workflows) = Default::default();
-        let began = SystemClock.now().wall;
+        let began = clock::now();
         Self {
             began,
             known,
@@ -323,12 +321,12 @@ impl Metrics {
         );
         registry.register("jobs", "Jobs finished on this node, by state", self.jobs.clone());
         self.register_workflows(registry);
-        let kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let kills = self.kills.lock().clone();
         let rows = kills.into_iter().map(|((service, instance), count)| {
             (vec![("service", service.to_string()), ("narun_instance", instance)], float(count))
         });
         counter(registry, "instance_out_of_memory", "Out-of-memory exits of an instance", rows);
-        let schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let schedules = self.schedules.lock().clone();
         let rows = schedules.into_iter().filter_map(|(name, at)| Some((vec![("schedule", name.to_string())], at?)));
         gauge(
             registry,
@@ -339,7 +337,7 @@ impl Metrics {
     }
 
     fn register_workflows(&self, registry: &mut Registry) {
-        let workflows = self.workflows.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let workflows = self.workflows.lock().clone();
         let of = |name: &ServiceName| ("workflow", name.to_string());
         let rows = workflows.iter().flat_map(|(name, counts)| {
             counts.runs.iter().map(move |(state, count)| (vec![of(name), ("state", state.clone())], float(*count)))
@@ -354,7 +352,7 @@ impl Metrics {
     }
 
     fn count_workflow(&self, name: &ServiceName, count: impl FnOnce(&mut WorkflowCounts)) {
-        count(self.workflows.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default());
+        count(self.workflows.lock().entry(name.clone()).or_default());
     }
 
     /// Counts the ledger's events since the last scrape.
@@ -397,11 +395,7 @@ impl Metrics {
                             self.count_workflow(&cron_job.name, add);
                             continue;
                         }
-                        self.schedules
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .entry(cron_job.name.clone())
-                            .or_default();
+                        self.schedules.lock().entry(cron_job.name.clone()).or_default();
                         let labels = vec![("schedule", cron_job.name.to_string()), ("reason", reason.to_owned())];
                         self.slots.get_or_create(&labels).inc_by(gap.count);
                     }
@@ -435,7 +429,7 @@ impl Metrics {
 
     fn note_success(&self, schedule: Option<&ServiceName>, run: &Run) {
         let (Some(schedule), Some(end)) = (schedule, &run.end) else { return };
-        let mut schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut schedules = self.schedules.lock();
         let last = schedules.entry(schedule.clone()).or_default();
         if JobState::of_end(end.status) == JobState::Succeeded {
             *last = Some(float(end.at.0) / 1e3);
@@ -447,7 +441,7 @@ impl Metrics {
         let me = view.me.name.as_ref().map(|name| name.as_str());
         let killed =
             events.iter().filter(|event| event.kind == "instance-out-of-memory" && event.node.as_deref() == me);
-        let mut kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kills = self.kills.lock();
         for event in killed {
             if let Some(service) = event.service.as_ref().and_then(|name| ServiceName::new(name).ok()) {
                 *kills.entry((service, event.subject.clone())).or_default() += 1;
@@ -457,11 +451,11 @@ impl Metrics {
 
     /// Drops the metrics of deleted services and schedules, so that label cardinality stays bounded.
     fn forget_deleted(&self, view: &View) {
-        let mut workflows = self.workflows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workflows = self.workflows.lock();
         workflows.retain(|name, _| view.workflows.iter().any(|workflow| workflow.name == *name));
-        let mut kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kills = self.kills.lock();
         kills.retain(|(service, _), _| view.service(service.as_str()).is_some());
-        let mut schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut schedules = self.schedules.lock();
         schedules.retain(|name, _| {
             let is_there = view.service(name.as_str()).is_some();
             if !is_there {

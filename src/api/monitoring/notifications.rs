@@ -9,19 +9,15 @@ use narun_client::wire::operations::{
     NewNotificationTarget, NotificationTarget, NotificationTargetAdded, NotificationTargetDeleted, NotificationTested,
 };
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::notification::{Format, Kind, Target};
-use narun_engine::effect::Response;
-use narun_engine::input;
 use narun_engine::notifications::Request;
 use narun_engine::notifications::view::TargetView;
 use narun_notify::{Address, Given, signing_secret};
 
 use crate::ApiState;
 use crate::access::{State, Subject};
-use crate::secrets::seal_internal;
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body};
 
 /// The default interval of a heartbeat, in seconds: the shortest that common monitors expect.
 const HEARTBEAT_SECONDS: u64 = 60;
@@ -64,8 +60,8 @@ pub(crate) async fn add(
     };
     let mut key = [0; 32];
     getrandom::fill(&mut key)
-        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}")))?;
-    let (address, format) = Address::parse(&given, key).map_err(invalid)?;
+        .map_err(|error| Refusal::unavailable(format!("cannot generate random bytes: {error}")))?;
+    let (address, format) = Address::parse(&given, key).map_err(Refusal::invalid)?;
     let target = Target {
         format,
         origin: address.origin(),
@@ -73,8 +69,8 @@ pub(crate) async fn add(
         names: asked.names.iter().map(|name| name.trim().to_owned()).collect(),
         every_seconds: asked.every_seconds.or((format == Format::Heartbeat).then_some(HEARTBEAT_SECONDS)),
     };
-    let sealed = Box::new(seal_internal(&state, Request::secret_of(&name), address.encode()).await?);
-    request(&state, Request::Put { name: name.clone(), target, sealed, may_replace: asked.replace }).await?;
+    let sealed = Box::new(state.node.seal_internal(Request::secret_of(&name), address.encode()).await?);
+    state.node.put_notification_target(name.clone(), target, sealed, asked.replace).await?;
     let signing_secret = (format == Format::Webhook && asked.signing_secret.is_none()).then(|| signing_secret(&key));
     let added = NotificationTargetAdded { name: name.to_string(), format: format.word().to_owned(), signing_secret };
     Ok((Extension(Subject(Some(name.to_string()))), Json(added)))
@@ -85,10 +81,8 @@ pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<NotificationTargetDeleted>, ApiError> {
-    match request(&state, Request::Delete(target_name(&name)?)).await? {
-        Response::Deleted { existed } => Ok(Json(NotificationTargetDeleted { name, existed })),
-        other => Err(unexpected(&other).into()),
-    }
+    let existed = state.node.delete_notification_target(target_name(&name)?).await?;
+    Ok(Json(NotificationTargetDeleted { name, existed }))
 }
 
 /// `POST /v1/notification-targets/{name}/test`: the responding node sends a message, and waits for the receiver
@@ -96,34 +90,27 @@ pub(crate) async fn test(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<NotificationTested>, ApiError> {
-    let delivery = match request(&state, Request::Test(target_name(&name)?)).await? {
-        Response::TestMessage(delivery) => *delivery,
-        other => return Err(unexpected(&other).into()),
-    };
+    let delivery = state.node.test_message(target_name(&name)?).await?;
     let (id, node) = (delivery.message.id.clone(), delivery.message.sender.clone());
     match narun_notify::send(&state.vault, delivery).await {
         Ok(()) => Ok(Json(NotificationTested { name, id, node })),
         Err(error) => {
             let text = format!("node `{node}` cannot send to `{name}`: {}", error.message);
-            Err(Refusal::new(RefusalCode::Unavailable, text).into())
+            Err(Refusal::unavailable(text).into())
         }
     }
-}
-
-async fn request(state: &ApiState, request: Request) -> Result<Response, Refusal> {
-    state.node.request(input::Request::Notify(Box::new(request))).await
 }
 
 /// A user may have given the URL in place of the name, so the text is not repeated.
 fn target_name(text: &str) -> Result<ServiceName, Refusal> {
     let expected = "invalid name of a target: expected up to 63 lower-case letters, digits, `.`, `_` and `-`";
-    ServiceName::new(text).map_err(|_| invalid(expected))
+    ServiceName::new(text).map_err(|_| Refusal::invalid(expected))
 }
 
 fn one_of<T: Copy>(what: &str, text: &str, all: &[T], word: fn(T) -> &'static str) -> Result<T, Refusal> {
     all.iter().copied().find(|one| word(*one).eq_ignore_ascii_case(text.trim())).ok_or_else(|| {
         let words: Vec<&str> = all.iter().copied().map(word).collect();
-        invalid(format!("unknown {what} `{}`", text.escape_debug()))
+        Refusal::invalid(format!("unknown {what} `{}`", text.escape_debug()))
             .hint(format!("the {what}s are {}", words.join(", ")))
     })
 }

@@ -18,7 +18,9 @@ use tokio::net::TcpStream;
 use url::{Position, Url};
 
 use narun_core::confinement::{Network, Protocol};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_engine::view::{InstanceView, View};
 use narun_node::logs::parse_instance;
 use narun_spec::ServiceSpec;
@@ -26,7 +28,7 @@ use narun_sys::cause::why;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, invalid};
+use crate::server::error::ApiError;
 
 /// Timeout for a program's metrics. Prometheus waits for ten seconds.
 const TOLD_WITHIN: Duration = Duration::from_secs(9);
@@ -50,17 +52,18 @@ struct Endpoint {
 pub(crate) async fn metrics(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Response, ApiError> {
     let endpoint = find(&state.node.view(), &name)?;
     let asked = tokio::time::timeout(TOLD_WITHIN, fetch(&endpoint)).await;
-    let told = asked.unwrap_or_else(|_| Err("timed out".to_owned()));
-    let (kind, page) = told
-        .map_err(|why| Refusal::new(RefusalCode::Unavailable, format!("cannot read the metrics of `{name}`: {why}")))?;
+    let told = asked.unwrap_or_else(|_| Err(temporary!("timed out")));
+    let (kind, page) =
+        told.map_err(|why| Refusal::unavailable(format!("cannot read the metrics of `{name}`: {why}")))?;
     Ok(([(CONTENT_TYPE, kind)], Body::from(page)).into_response())
 }
 
 /// The metrics endpoint of an instance on this node.
 fn find(view: &View, name: &str) -> Result<Endpoint, Refusal> {
-    let not_found = |text: String| Refusal::new(RefusalCode::NotFound, text);
+    let not_found = |text: String| Refusal::not_found(text);
     let id = parse_instance(name);
-    let id = id.ok_or_else(|| invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
+    let id =
+        id.ok_or_else(|| Refusal::invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
     let is_it = |one: &&InstanceView| one.service == id.service && one.index == id.index && one.pid.is_some();
     let all: Vec<&InstanceView> = view.instances.iter().filter(is_it).collect();
     let own = all.iter().find(|one| one.node_key == view.me.key);
@@ -75,7 +78,7 @@ fn find(view: &View, name: &str) -> Result<Endpoint, Refusal> {
     };
     if spec.confinement.network != Network::Host {
         let text = format!("`{name}` has its own network namespace, which this node cannot reach");
-        return Err(Refusal::new(RefusalCode::Unavailable, text));
+        return Err(Refusal::unavailable(text));
     }
     let own_network = own.enforced.address.map(|address| vec![address.into()]);
     let addresses = match passed_addresses(spec, metrics.port).or(own_network) {
@@ -83,7 +86,7 @@ fn find(view: &View, name: &str) -> Result<Endpoint, Refusal> {
         // Otherwise a specification could have the node read from any local port, with the node's privileges.
         None if spec.confinement.user.is_some() && !own.pid.is_some_and(|pid| listens_as(metrics.port, pid)) => {
             let text = format!("`{name}` has no metrics: no program of its user listens on port {}", metrics.port);
-            return Err(Refusal::new(RefusalCode::Unavailable, text));
+            return Err(Refusal::unavailable(text));
         }
         None => {
             let checked = spec.http_request().and_then(|request| request.address).filter(IpAddr::is_loopback);
@@ -125,31 +128,28 @@ fn listens_as(port: u16, pid: u32) -> bool {
     !owners.is_empty() && owners.iter().all(|owner| Some(owner.as_str()) == user)
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
 /// Fetches the content type and the body of a program's metrics.
-async fn fetch(endpoint: &Endpoint) -> Result<(String, Bytes), String> {
+async fn fetch(endpoint: &Endpoint) -> Result<(String, Bytes), ShellError> {
     let mut stream = connect(&endpoint.addresses).await?;
-    let address = stream.peer_addr().map_err(text)?;
-    let mut url = Url::parse(&format!("http://{address}{}", endpoint.path)).map_err(text)?;
+    let address = stream.peer_addr().map_err(ShellError::temporary)?;
+    let mut url = Url::parse(&format!("http://{address}{}", endpoint.path)).map_err(ShellError::temporary)?;
     for _ in 0..=REDIRECTS_MAX {
         let response = get(stream, address, &url).await?;
         let (status, headers) = (response.status(), response.headers());
         if status.is_success() {
             let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("text/plain").to_owned();
-            let page = Limited::new(response.into_body(), PAGE_LEN_MAX).collect().await.map_err(text)?;
+            let page =
+                Limited::new(response.into_body(), PAGE_LEN_MAX).collect().await.map_err(ShellError::temporary)?;
             return Ok((kind, page.to_bytes()));
         }
         let location = headers.get(LOCATION).filter(|_| status.is_redirection());
-        let location = location.ok_or_else(|| format!("it responded with HTTP status {status}"))?;
+        let location = location.ok_or_else(|| temporary!("it responded with HTTP status {status}"))?;
         // The message omits the location, which is a program's text and has not been redacted.
         url = redirected(&url, &String::from_utf8_lossy(location.as_bytes()))
-            .ok_or_else(|| format!("it redirects away from `http://{address}`, where the node does not follow"))?;
+            .ok_or_else(|| temporary!("it redirects away from `http://{address}`, where the node does not follow"))?;
         stream = connect(&[address]).await?;
     }
-    Err(format!("it redirects more than {REDIRECTS_MAX} times"))
+    Err(temporary!("it redirects more than {REDIRECTS_MAX} times"))
 }
 
 /// The target of a redirect, unless it is another server. A program must not direct the node's requests.
@@ -161,7 +161,7 @@ fn redirected(from: &Url, location: &str) -> Option<Url> {
     (to.origin() == from.origin()).then_some(to)
 }
 
-async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
+async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, ShellError> {
     let mut first = None;
     for address in addresses {
         match TcpStream::connect(address).await {
@@ -170,19 +170,19 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
             Err(error) => drop(first.get_or_insert_with(|| format!("port {}: {}", address.port(), why(&error)))),
         }
     }
-    Err(first.unwrap_or_default())
+    Err(ShellError::Temporary(first.unwrap_or_default()))
 }
 
-async fn get(stream: TcpStream, address: SocketAddr, url: &Url) -> Result<hyper::Response<Incoming>, String> {
+async fn get(stream: TcpStream, address: SocketAddr, url: &Url) -> Result<hyper::Response<Incoming>, ShellError> {
     let mut client = http1::Builder::new();
     client.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
-    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(text)?;
+    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(ShellError::temporary)?;
     tokio::spawn(connection);
     let request = hyper::Request::get(&url[Position::BeforePath..Position::AfterQuery])
         .header(HOST, address.to_string())
         .header(ACCEPT, "application/openmetrics-text, text/plain")
         .body(Empty::<Bytes>::new());
-    sender.send_request(request.map_err(text)?).await.map_err(text)
+    sender.send_request(request.map_err(ShellError::temporary)?).await.map_err(ShellError::temporary)
 }
 
 #[cfg(test)]

@@ -9,17 +9,16 @@ use zeroize::Zeroizing;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::{PlainSecret, SecretsExport, SecretsExported};
 use narun_core::ids::SecretName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
-use narun_engine::effect::Response;
-use narun_engine::input::{NewSecret, Request};
+use narun_engine::input::NewSecret;
 use narun_engine::view::View;
 use narun_secrets::export::{Lock, lock};
+use narun_sys::blocking;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body};
 
 /// How long to wait for other nodes to share the secrets that this node cannot read.
 const GIVEN_WITHIN: Duration = Duration::from_secs(15);
@@ -34,17 +33,14 @@ pub(crate) async fn secrets(
             Lock::Passphrase(passphrase.expose().to_owned().into())
         }
         (None, recipients) if !recipients.is_empty() => Lock::Recipients(recipients),
-        _ => return Err(invalid("expected exactly one of `recipients` and `passphrase`").into()),
+        _ => return Err(Refusal::invalid("expected exactly one of `recipients` and `passphrase`").into()),
     };
     let names: Vec<SecretName> = state.node.view().secrets.iter().map(|secret| secret.name.clone()).collect();
     let names: Vec<SecretName> =
         names.into_iter().filter(|name| !asked.without.iter().any(|one| one == name.as_str())).collect();
     // Request all secrets first, because some must come from other nodes.
     for name in &names {
-        match state.node.request(Request::AskForSecret { name: name.clone() }).await? {
-            Response::SecretStored { .. } => {}
-            other => return Err(unexpected(&other).into()),
-        }
+        state.node.ask_for_secret(name.clone()).await?;
     }
     let is_readable = |view: &View, name: &SecretName| {
         let secret = view.secrets.iter().find(|secret| secret.name == *name);
@@ -56,7 +52,7 @@ pub(crate) async fn secrets(
         let missing: Vec<String> =
             names.iter().filter(|name| !is_readable(&view, name)).map(|name| format!("`{name}`")).collect();
         let text = format!("this node cannot read {}, and no node that can has responded", missing.join(", "));
-        return Err(Refusal::new(RefusalCode::Unavailable, text)
+        return Err(Refusal::unavailable(text)
             .hint("`narun secret list -o json` shows which nodes can read a secret; `--without-secret NAME` omits it")
             .into());
     }
@@ -68,22 +64,18 @@ pub(crate) async fn secrets(
         plain.push(PlainSecret { name: name.to_string(), value_base64 });
     }
     let count = plain.len();
-    let text = Zeroizing::new(serde_json::to_vec(&plain).map_err(invalid)?);
+    let text = Zeroizing::new(serde_json::to_vec(&plain).map_err(Refusal::invalid)?);
     // Stretching a passphrase takes about a second.
-    let sealed = tokio::task::spawn_blocking(move || lock(&text, &lock_with)).await;
-    let sealed = sealed.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?.map_err(invalid)?;
+    let sealed = blocking(move || lock(&text, &lock_with)).await.map_err(Refusal::invalid)?;
     Ok(Json(SecretsExported { sealed: BASE64.encode(&sealed), count }))
 }
 
 /// The value of a secret, or `None` if it has been deleted in the meantime.
 pub(crate) async fn value_of(state: &ApiState, name: SecretName) -> Result<Option<SecretValue>, Refusal> {
     let text = name.to_string();
-    let unchanged = NewSecret { name, description: None, services: None, nodes: None };
-    let current = match state.node.request(Request::SealFor(Box::new(unchanged))).await? {
-        Response::ToSeal { current, .. } => current,
-        other => return Err(unexpected(&other)),
-    };
+    let unchanged = NewSecret::unchanged(name);
+    let current = state.node.seal_for(unchanged).await?.current;
     let Some((version, sealed)) = current else { return Ok(None) };
     let opened = state.vault.open(&text, version, &sealed);
-    opened.map(Some).map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot read `{text}`: {error}")))
+    opened.map(Some).map_err(|error| Refusal::unavailable(format!("cannot read `{text}`: {error}")))
 }

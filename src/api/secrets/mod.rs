@@ -14,18 +14,14 @@ use narun_client::wire::{NewSecret, Part, Secret, SecretDeleted, SecretDeletion,
 use narun_core::ids::{NodeName, SecretName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::{SecretValue, VALUE_LEN_MAX};
-use narun_crdt::secret::Reader;
-use narun_engine::effect;
-use narun_engine::input::{self, Request, SealedSecret};
+use narun_engine::input::{self};
 use narun_engine::view::{SecretView, ServiceView, View};
-use narun_secrets::vault::seal;
 use narun_spec::{OnChange, RunMode};
 
 use crate::ApiState;
 use crate::access::{Access, State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
-use crate::services::unexpected;
 
 /// Maximum attempts to store a value when another client writes the same secret concurrently.
 const TRIES_MAX: usize = 5;
@@ -48,13 +44,9 @@ pub(crate) async fn set(
 /// Whether a secret is known to have the value in a request. False if this node cannot decrypt it.
 pub(crate) async fn has_value(state: &ApiState, asked: &NewSecret) -> Result<bool, Refusal> {
     let (new, value) = (new_secret(asked)?, value_of(asked)?);
-    match state.node.request(Request::SealFor(Box::new(new))).await? {
-        effect::Response::ToSeal { current, .. } => {
-            let there = current.and_then(|(version, sealed)| state.vault.open(&asked.name, version, &sealed).ok());
-            Ok(there.is_some() && there == value)
-        }
-        other => Err(unexpected(&other)),
-    }
+    let current = state.node.seal_for(new).await?.current;
+    let there = current.and_then(|(version, sealed)| state.vault.open(&asked.name, version, &sealed).ok());
+    Ok(there.is_some() && there == value)
 }
 
 pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretStored, Refusal> {
@@ -63,18 +55,15 @@ pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretS
     let Some(value) = value_of(asked)? else {
         return match has_settings {
             true => change(state, new).await,
-            false => Err(invalid("expected `value` or `value_base64`")),
+            false => Err(Refusal::invalid("expected `value` or `value_base64`")),
         };
     };
     let mut tries = 0;
     loop {
         tries += 1;
-        let (version, readers, current) = match state.node.request(Request::SealFor(Box::new(new.clone()))).await? {
-            effect::Response::ToSeal { version, readers, current } => (version, readers, current),
-            other => return Err(unexpected(&other)),
-        };
+        let mut to_seal = state.node.seal_for(new.clone()).await?;
         // Scripts may set the same value at each run, which must not restart services.
-        let same = current.filter(|(version, sealed)| {
+        let same = to_seal.current.take().filter(|(version, sealed)| {
             state.vault.open(new.name.as_str(), *version, sealed).is_ok_and(|there| there == value)
         });
         if let Some((version, _)) = same {
@@ -84,12 +73,9 @@ pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretS
             };
         }
         crate::certificates::check_value(&state.node.view(), &new.name, &value)?;
-        let sealed = sealed(new.clone(), version, value.clone(), readers).await?;
-        match state.node.request(Request::PutSecret(Box::new(sealed))).await {
-            Ok(effect::Response::SecretStored { version }) => {
-                return Ok(stored(state, &new.name, version, true));
-            }
-            Ok(other) => return Err(unexpected(&other)),
+        let sealed = to_seal.seal(new.clone(), value.clone()).await?;
+        match state.node.put_secret(sealed).await {
+            Ok(version) => return Ok(stored(state, &new.name, version, true)),
             Err(refusal) if refusal.code == RefusalCode::Conflict && tries < TRIES_MAX => {}
             Err(refusal) => return Err(refusal),
         }
@@ -98,10 +84,8 @@ pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretS
 
 async fn change(state: &ApiState, new: input::NewSecret) -> Result<SecretStored, Refusal> {
     let name = new.name.clone();
-    match state.node.request(Request::ChangeSecret(Box::new(new))).await? {
-        effect::Response::SecretStored { version } => Ok(stored(state, &name, version, false)),
-        other => Err(unexpected(&other)),
-    }
+    let version = state.node.change_secret(new).await?;
+    Ok(stored(state, &name, version, false))
 }
 
 fn stored(state: &ApiState, name: &SecretName, version: u32, changed: bool) -> SecretStored {
@@ -120,11 +104,9 @@ pub(crate) async fn rotate(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<SecretRenewed>, ApiError> {
-    let secret = SecretName::new(&name).map_err(invalid)?;
-    match state.node.request(Request::RenewSecret { name: secret }).await? {
-        effect::Response::SecretRenewed { sealing } => Ok(Json(SecretRenewed { name, sealing })),
-        other => Err(unexpected(&other).into()),
-    }
+    let secret = SecretName::new(&name).map_err(Refusal::invalid)?;
+    let sealing = state.node.renew_secret(secret).await?;
+    Ok(Json(SecretRenewed { name, sealing }))
 }
 
 /// `DELETE /v1/secrets/{name}`
@@ -133,45 +115,14 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(SecretDeletion { force }): Params<SecretDeletion>,
 ) -> Result<Json<SecretDeleted>, ApiError> {
-    let secret = SecretName::new(&name).map_err(invalid)?;
-    match state.node.request(Request::DeleteSecret { name: secret, force }).await? {
-        effect::Response::Deleted { existed } => Ok(Json(SecretDeleted { name, existed })),
-        other => Err(unexpected(&other).into()),
-    }
-}
-
-/// Encrypts the next value of an internal secret.
-pub(crate) async fn seal_internal(
-    state: &ApiState,
-    name: SecretName,
-    value: SecretValue,
-) -> Result<SealedSecret, Refusal> {
-    let new = input::NewSecret { name, description: None, services: None, nodes: None };
-    match state.node.request(Request::SealFor(Box::new(new.clone()))).await? {
-        effect::Response::ToSeal { version, readers, .. } => sealed(new, version, value, readers).await,
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// Encrypts on a blocking thread: for many nodes this takes milliseconds.
-async fn sealed(
-    new: input::NewSecret,
-    version: u32,
-    value: SecretValue,
-    readers: Vec<(Reader, String)>,
-) -> Result<SealedSecret, Refusal> {
-    let sealed = tokio::task::spawn_blocking(move || {
-        let keys = readers.iter().map(|(_, key)| key.as_str());
-        let sealed = seal(new.name.as_str(), version, &value, keys)?;
-        Ok(SealedSecret { new, version, readers: readers.into_iter().map(|(reader, _)| reader).collect(), sealed })
-    });
-    let failed = |error: String| Refusal::new(RefusalCode::Unavailable, format!("cannot encrypt the value: {error}"));
-    sealed.await.map_err(|error| failed(error.to_string()))?.map_err(failed)
+    let secret = SecretName::new(&name).map_err(Refusal::invalid)?;
+    let existed = state.node.delete_secret(secret, force).await?;
+    Ok(Json(SecretDeleted { name, existed }))
 }
 
 /// The value of the request, if it has one.
 fn value_of(asked: &NewSecret) -> Result<Option<SecretValue>, Refusal> {
-    let refused = |text: String| Refusal::new(RefusalCode::Invalid, text);
+    let refused = |text: String| Refusal::invalid(text);
     let value = match (&asked.value, &asked.value_base64) {
         (Some(text), None) => SecretValue::new(text.expose().as_bytes().to_vec()),
         (None, Some(text)) => match BASE64.decode(text.expose().as_bytes()) {
@@ -186,8 +137,7 @@ fn value_of(asked: &NewSecret) -> Result<Option<SecretValue>, Refusal> {
         1..=VALUE_LEN_MAX => Ok(Some(value)),
         len => {
             let text = format!("the value of `{}` is {len} bytes long: the limit is {VALUE_LEN_MAX}", asked.name);
-            Err(Refusal::new(RefusalCode::Limit, text)
-                .hint("`narun files add` stores large content that is not secret"))
+            Err(Refusal::limit(text).hint("`narun files add` stores large content that is not secret"))
         }
     }
 }
@@ -196,10 +146,10 @@ fn new_secret(asked: &NewSecret) -> Result<input::NewSecret, Refusal> {
     let services = |names: &Vec<String>| names.iter().map(|name| ServiceName::new(name)).collect::<Result<_, _>>();
     let nodes = |names: &Vec<String>| names.iter().map(|name| NodeName::new(name)).collect::<Result<_, _>>();
     Ok(input::NewSecret {
-        name: SecretName::new(&asked.name).map_err(invalid)?,
+        name: SecretName::new(&asked.name).map_err(Refusal::invalid)?,
         description: asked.description.clone(),
-        services: asked.services.as_ref().map(services).transpose().map_err(invalid)?,
-        nodes: asked.nodes.as_ref().map(nodes).transpose().map_err(invalid)?,
+        services: asked.services.as_ref().map(services).transpose().map_err(Refusal::invalid)?,
+        nodes: asked.nodes.as_ref().map(nodes).transpose().map_err(Refusal::invalid)?,
     })
 }
 

@@ -30,6 +30,12 @@ impl From<Refusal> for ApiError {
     }
 }
 
+impl From<narun_snapshots::Error> for ApiError {
+    fn from(error: narun_snapshots::Error) -> Self {
+        Self(error.into())
+    }
+}
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let Refusal { code, message, hint } = self.0;
@@ -52,11 +58,6 @@ pub(crate) fn status(code: RefusalCode) -> StatusCode {
     }
 }
 
-/// A refusal of an invalid request.
-pub(crate) fn invalid(message: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, message)
-}
-
 /// Extracts a JSON body, and rejects an invalid one in narun's error format.
 pub(crate) struct Body<T>(pub(crate) T);
 
@@ -67,7 +68,8 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
         let refused = |refusal: Refusal| ApiError(refusal).into_response();
         let (mut body, mut bytes, mut len) = (request.into_body(), Vec::new(), 0);
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| refused(invalid(format!("cannot read the request: {error}"))))?;
+            let frame =
+                frame.map_err(|error| refused(Refusal::invalid(format!("cannot read the request: {error}"))))?;
             let Ok(data) = frame.into_data() else { continue };
             len += data.len();
             if len <= REQUEST_LEN_MAX {
@@ -78,18 +80,18 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
         }
         if len > REQUEST_LEN_MAX {
             let text = format!("the request is too large: the limit is {REQUEST_LEN_MAX} bytes");
-            let mut response = refused(invalid(text));
+            let mut response = refused(Refusal::invalid(text));
             *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
             return Err(response);
         }
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
         // serde would accept an array as the fields of a struct, in order.
         if !bytes.trim_ascii_start().starts_with(b"{") {
-            return Err(refused(invalid("the request body must be a JSON object")));
+            return Err(refused(Refusal::invalid("the request body must be a JSON object")));
         }
         serde_json::from_slice(bytes)
             .map(Self)
-            .map_err(|error| refused(invalid(format!("invalid request body: {error}"))))
+            .map_err(|error| refused(Refusal::invalid(format!("invalid request body: {error}"))))
     }
 }
 
@@ -103,7 +105,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
         let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
         let filtered = without_unknown_keys::<T>(&parts.method, route, &parts.uri);
         let Query(value) = Query::try_from_uri(filtered.as_ref().unwrap_or(&parts.uri))
-            .map_err(|rejection| invalid(format!("invalid query string: {}", rejection.body_text())))?;
+            .map_err(|rejection| Refusal::invalid(format!("invalid query string: {}", rejection.body_text())))?;
         Ok(Self(value))
     }
 }

@@ -4,7 +4,7 @@
 //! nodes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -13,11 +13,12 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
-use super::error::{ApiError, REQUEST_LEN_MAX, invalid};
+use super::error::{ApiError, REQUEST_LEN_MAX};
 
 pub(crate) const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -78,14 +79,14 @@ impl Repeats {
         // Spawned, so that the request completes even if the client disconnects and retries.
         let work = tokio::spawn(carry_out(answered, request, next));
         let stopped = |_| {
-            let refusal = Refusal::new(RefusalCode::Unavailable, "the request did not complete");
+            let refusal = Refusal::unavailable("the request did not complete");
             (ApiError(refusal).into_response(), false)
         };
         work.await.unwrap_or_else(stopped)
     }
 
     fn answered(&self, key: Key) -> Result<Answered, Refusal> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         let Answers { by_key, order, counts } = &mut *kept;
         while let Some((_, old)) = order.pop_front_if(|(since, _)| since.elapsed() >= KEPT_FOR) {
             by_key.remove(&old);
@@ -102,7 +103,7 @@ impl Repeats {
         let count = counts.entry(key.0.clone()).or_default();
         if *count >= KEPT_MAX {
             let text = format!("too many requests with an `Idempotency-Key`: the limit is {KEPT_MAX} in ten minutes");
-            return Err(Refusal::new(RefusalCode::Limit, text));
+            return Err(Refusal::limit(text));
         }
         *count += 1;
         order.push_back((Instant::now(), key.clone()));
@@ -115,7 +116,7 @@ pub(crate) fn key_of(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let Some(value) = headers.get(KEY_HEADER) else { return Ok(None) };
     match value.to_str() {
         Ok(text) if (1..=KEY_LEN_MAX).contains(&text.len()) => Ok(Some(text.to_owned())),
-        _ => Err(invalid(format!("`Idempotency-Key` must be 1 to {KEY_LEN_MAX} ASCII characters"))),
+        _ => Err(Refusal::invalid(format!("`Idempotency-Key` must be 1 to {KEY_LEN_MAX} ASCII characters"))),
     }
 }
 
@@ -123,7 +124,9 @@ async fn carry_out(answered: Answered, request: Request, next: Next) -> (Respons
     let (parts, body) = request.into_parts();
     let body = match to_bytes(body, REQUEST_LEN_MAX).await {
         Ok(body) => body,
-        Err(error) => return (ApiError(invalid(format!("cannot read the request: {error}"))).into_response(), false),
+        Err(error) => {
+            return (ApiError(Refusal::invalid(format!("cannot read the request: {error}"))).into_response(), false);
+        }
     };
     let asked = blake3::hash(&body);
     let mut answered = answered.lock().await;
@@ -136,7 +139,7 @@ async fn carry_out(answered: Answered, request: Request, next: Next) -> (Respons
     }
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, usize::MAX).await else {
-        let refusal = Refusal::new(RefusalCode::Unavailable, "the response ended early");
+        let refusal = Refusal::unavailable("the response ended early");
         return (ApiError(refusal).into_response(), false);
     };
     let kind = parts.headers.get(CONTENT_TYPE).cloned();
@@ -147,7 +150,7 @@ async fn carry_out(answered: Answered, request: Request, next: Next) -> (Respons
 
 impl Kept {
     fn again(&self, asked: blake3::Hash) -> Response {
-        let conflict = |text: &str| ApiError(Refusal::new(RefusalCode::Conflict, text)).into_response();
+        let conflict = |text: &str| ApiError(Refusal::conflict(text)).into_response();
         if asked != self.asked {
             return conflict("this `Idempotency-Key` was already used for a different request");
         }
@@ -201,7 +204,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_refused_is_tried_again() {
         use narun_core::refusal::{Refusal, RefusalCode};
-        let api = Api::start(view(), |_| Err(Refusal::new(RefusalCode::Unavailable, "not now"))).await;
+        let api = Api::start(view(), |_| Err(Refusal::unavailable("not now"))).await;
         let request = "POST /v1/services/web/restart HTTP/1.0\r\nhost: n\r\nidempotency-key: a\r\n\r\n";
         for _ in 0..2 {
             assert_eq!((api.raw(request).await.0, api.asked().len()), (503, 1));

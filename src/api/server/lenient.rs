@@ -126,10 +126,10 @@ mod tests {
 
     #[tokio::test]
     async fn routes_of_0_4_0_ignore_unknown_query_keys() {
-        let api = Api::start(view(), |_| Err(Refusal::new(RefusalCode::NotFound, "nothing is there"))).await;
+        let api = Api::start(view(), |_| Err(Refusal::not_found("nothing is there"))).await;
         let status = async |request: &str| api.raw(&format!("{request} HTTP/1.0\r\nhost: n\r\n\r\n")).await.0;
         assert_eq!(status("GET /v1/logs?_=1&&%61pp=web&x&grep=a%26b").await, 200);
-        let query = api.queries.lock().unwrap().remove(0);
+        let query = api.queries.lock().remove(0);
         assert_eq!((query.service.unwrap().as_str(), query.grep.as_deref()), ("web", Some("a&b")));
         for request in [
             "GET /v1/logs?tial=1",

@@ -8,7 +8,7 @@ use nix::unistd::{Uid, User};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_exec::peer::{self, PeerError};
 
 use super::https::Connection;
@@ -107,6 +107,6 @@ fn user_of(uid: u32) -> String {
 }
 
 fn not_allowed(reason: &str) -> Refusal {
-    Refusal::new(RefusalCode::NotAllowed, format!("this process may not use the node's socket: {reason}"))
+    Refusal::not_allowed(format!("this process may not use the node's socket: {reason}"))
         .hint("a workflow can use a `deploy` step; other programs need `NARUN_API` and `NARUN_TOKEN`")
 }

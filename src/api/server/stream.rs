@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use narun_client::wire::ErrorWords;
 use narun_core::refusal::Refusal;
 
-use super::error::{ApiError, invalid};
+use super::error::ApiError;
 use super::peer::{Caller, Origin};
 use crate::access::Access;
 use crate::access::sign_in::PROTOCOL;
@@ -145,7 +145,7 @@ impl Form {
 
 /// The refusal of a request that is not a valid WebSocket handshake.
 pub(crate) fn no_websocket(rejection: WebSocketUpgradeRejection) -> Refusal {
-    invalid(format!(
+    Refusal::invalid(format!(
         "this request requires a WebSocket ({}); a proxy must use HTTP/1.1 and pass on the headers `Upgrade` and \
          `Connection`",
         rejection.body_text()

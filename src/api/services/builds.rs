@@ -13,21 +13,19 @@ use narun_client::wire::releases::{Build, NewBuild};
 use narun_client::wire::sessions::JobEvents;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::{Blob, Built, Release};
 use narun_describe::images::image_ref;
-use narun_engine::effect;
-use narun_engine::input::{Request, Submission};
+use narun_engine::input::Submission;
 use narun_engine::services::releases;
 use narun_ledger::job::{Job, JobState, NewJob};
 use narun_spec::ServiceSpec;
 
 use super::images::{expect_image, images_of};
-use super::unexpected;
 use crate::access::{State, Subject};
 use crate::blobs::containers::with_container;
 use crate::jobs::{self, find, job_of, revision_of, sessions, spec_of};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::{ApiState, Ending};
 
 /// `POST /v1/builds`
@@ -35,17 +33,13 @@ pub(crate) async fn start(
     State(state): State<ApiState>,
     Body(asked): Body<NewBuild>,
 ) -> Result<(Extension<Subject>, Json<Vec<Build>>), ApiError> {
-    let (spec, images) = (ServiceSpec::parse(&asked.spec).map_err(invalid)?, sources(&asked)?);
+    let (spec, images) = (ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?, sources(&asked)?);
     let images = with_container(&state, &spec, images).await?;
     for image in &images {
         expect_image(&state, image).await?;
     }
     let subject = Subject(Some(spec.name.to_string()));
-    let request = Request::PrepareBuilds(Box::new(Submission { spec, images, files: Vec::new() }));
-    let prepared = match state.node.request(request).await? {
-        effect::Response::Builds(builds) => builds,
-        other => return Err(unexpected(&other).into()),
-    };
+    let prepared = state.node.prepare_builds(Submission { spec, images, files: Vec::new() }).await?;
     let mut builds = Vec::new();
     for build in prepared {
         let platform = match &build {
@@ -102,8 +96,7 @@ pub(crate) async fn cancel(
 async fn find_build(state: &ApiState, id: &str) -> Result<(Job, ServiceSpec), Refusal> {
     let job = find(state, id).await?;
     let spec = Some(spec_of(&job.new.body)?).filter(ServiceSpec::is_build);
-    let spec =
-        spec.ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("the job `{}` is not a build", job.run.id)))?;
+    let spec = spec.ok_or_else(|| Refusal::not_found(format!("the job `{}` is not a build", job.run.id)))?;
     Ok((job, spec))
 }
 

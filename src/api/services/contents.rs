@@ -7,12 +7,13 @@ use axum::extract::Path;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use narun_client::wire::releases::{FilesWanted, RevisionFile};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 use narun_describe::files::{of_mounted_file, of_mounted_folder, of_release};
 use narun_engine::view::{RevisionView, ServiceView};
 use narun_folders::release::{INDEX_LEN_MAX, Index};
 use narun_spec::Source;
+use narun_sys::blocking;
 
 use super::find;
 use crate::ApiState;
@@ -38,10 +39,7 @@ pub(crate) async fn list(
 fn revision<'a>(service: &'a ServiceView, id: &str) -> Result<&'a RevisionView, Refusal> {
     let found = service.history.iter().find(|it| !it.is_released && (it.id == id || it.number.to_string() == id));
     found.ok_or_else(|| {
-        Refusal::new(
-            RefusalCode::NotFound,
-            format!("the files of revision `{id}` of `{}` are not retained", service.name),
-        )
+        Refusal::not_found(format!("the files of revision `{id}` of `{}` are not retained", service.name))
     })
 }
 
@@ -79,8 +77,6 @@ async fn read(
     let holders = view.nodes.iter().filter(|node| holders.contains(&node.name) && node.key != view.me.key);
     let content = state.blobs.read(hash, size, holders.map(|node| node.key).collect()).await?;
     let mut content = SyncIoBridge::new(StreamReader::new(content));
-    let listed = tokio::task::spawn_blocking(move || list(&mut content)).await.map_err(io::Error::other).flatten();
-    listed.map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot read blob `{}`: {error}", hash.short()))
-    })
+    let listed = blocking(move || list(&mut content)).await;
+    listed.map_err(|error| Refusal::unavailable(format!("cannot read blob `{}`: {error}", hash.short())))
 }

@@ -8,13 +8,12 @@ use narun_client::wire::{ImageRef, releases as wire};
 use narun_core::ids::NodeKey;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::{Blob, Built, PARTS_MAX, Release};
 use narun_engine::view::View;
 
 use crate::ApiState;
 use crate::blobs::containers::forms::container_of;
-use crate::server::error::invalid;
 
 /// How long to wait for a member to report the result of a build, or a layer. The ledger and the catalog can be faster.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
@@ -28,7 +27,7 @@ pub(crate) fn images_of(asked: &[ImageRef]) -> Result<Vec<Image>, Refusal> {
         let platform = Platform::new(&image.os, &image.arch);
         if let Some(same) = images.iter().find(|other| other.platform == platform) {
             let (first, second) = (&same.file_name, &image.file_name);
-            return Err(invalid(format!(
+            return Err(Refusal::invalid(format!(
                 "`{first}` and `{second}` are both for {platform}: only one binary per platform is allowed"
             )));
         }
@@ -38,7 +37,7 @@ pub(crate) fn images_of(asked: &[ImageRef]) -> Result<Vec<Image>, Refusal> {
 }
 
 pub(crate) fn image_of(asked: &ImageRef) -> Result<Image, Refusal> {
-    let (platform, hash) = (Platform::new(&asked.os, &asked.arch), asked.hash.parse().map_err(invalid)?);
+    let (platform, hash) = (Platform::new(&asked.os, &asked.arch), asked.hash.parse().map_err(Refusal::invalid)?);
     let release = asked.release.as_ref().map(release_of).transpose()?;
     Ok(match asked.container.as_deref().map(container_of).transpose()? {
         Some(container) if release.is_none() => Image::of_container(platform, container),
@@ -51,9 +50,11 @@ pub(crate) fn image_of(asked: &ImageRef) -> Result<Image, Refusal> {
 
 fn release_of(asked: &wire::Release) -> Result<Release, Refusal> {
     if asked.parts.len() > PARTS_MAX {
-        return Err(invalid(format!("a release has at most {PARTS_MAX} parts")));
+        return Err(Refusal::invalid(format!("a release has at most {PARTS_MAX} parts")));
     }
-    let blob = |blob: &wire::ReleaseBlob| blob.hash.parse().map(|hash| Blob { hash, size: blob.size }).map_err(invalid);
+    let blob = |blob: &wire::ReleaseBlob| {
+        blob.hash.parse().map(|hash| Blob { hash, size: blob.size }).map_err(Refusal::invalid)
+    };
     let built =
         |built: &wire::Built| blob(&built.source).map(|source| Built { source, command: built.command.clone() });
     Ok(Release {
@@ -74,7 +75,9 @@ pub(crate) async fn expect_image(state: &ApiState, image: &Image) -> Result<(), 
 async fn expect_blob(state: &ApiState, image: &Image, Blob { hash, size }: Blob) -> Result<(), Refusal> {
     match state.blobs.size(hash).await? {
         Some(found) if found == size => return Ok(()),
-        Some(found) => return Err(invalid(format!("`{}` has {found} bytes, expected {size}", image.file_name))),
+        Some(found) => {
+            return Err(Refusal::invalid(format!("`{}` has {found} bytes, expected {size}", image.file_name)));
+        }
         None => {}
     }
     let holders = |view: &View| {
@@ -87,7 +90,7 @@ async fn expect_blob(state: &ApiState, image: &Image, Blob { hash, size }: Blob)
     let within = if is_built || image.container.is_some() { HEARD_WITHIN } else { Duration::ZERO };
     let Ok(Some(holders)) = tokio::time::timeout(within, state.node.when(holders)).await else {
         let text = format!("the content of `{}`, blob `{}`, is not on this node", image.file_name, hash.short());
-        return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it to this node before the deploy"));
+        return Err(Refusal::not_found(text).hint("upload it to this node before the deploy"));
     };
     // `read` stores the whole blob before it returns the stream.
     state.blobs.read(hash, size, holders).await.map(drop)

@@ -5,14 +5,14 @@ use axum::extract::Path;
 use futures::StreamExt;
 
 use narun_client::wire::{InstanceRestart, InstanceRestarted};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_engine::view::InstanceView;
 use narun_node::logs::parse_instance;
 use narun_node::sessions::{Answer, Question, Session};
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, invalid};
+use crate::server::error::{ApiError, Body};
 
 /// `POST /v1/instances/{instance}/restart`: restarts immediately, skipping any backoff
 pub(crate) async fn restart(
@@ -21,7 +21,7 @@ pub(crate) async fn restart(
     Body(asked): Body<InstanceRestart>,
 ) -> Result<Json<InstanceRestarted>, ApiError> {
     let instance = parse_instance(&name)
-        .ok_or_else(|| invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
+        .ok_or_else(|| Refusal::invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
     let view = state.node.view();
     let is_meant = |one: &&InstanceView| {
         one.index == instance.index && asked.node.as_ref().is_none_or(|node| one.node.as_str() == node)
@@ -30,24 +30,23 @@ pub(crate) async fn restart(
     let one = match &found[..] {
         [one] => one,
         [] => {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no instance `{name}`"))
+            return Err(Refusal::not_found(format!("there is no instance `{name}`"))
                 .hint(format!("`narun service info {}` lists the instances", instance.service))
                 .into());
         }
         [one, other, ..] => {
             let text = format!("`{name}` exists on both nodes `{}` and `{}`", one.node, other.node);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("select one with `--node`").into());
+            return Err(Refusal::conflict(text).hint("select one with `--node`").into());
         }
     };
-    let unanswered = |why: &dyn std::fmt::Display| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot reach node `{}`: {why}", one.node))
-    };
+    let unanswered =
+        |why: &dyn std::fmt::Display| Refusal::unavailable(format!("cannot reach node `{}`: {why}", one.node));
     let question = Question::Restart { instance };
     let session = Session::ask(&*state.sessions, one.node_key, &question).await;
     let mut answers = session.map_err(|why| unanswered(&why))?.answers;
     match answers.next().await {
         Some(Ok(Answer::Refused(message, hint))) => {
-            let refusal = Refusal::new(RefusalCode::Conflict, message);
+            let refusal = Refusal::conflict(message);
             Err(hint.into_iter().fold(refusal, Refusal::hint).into())
         }
         Some(Ok(_)) => Ok(Json(InstanceRestarted { instance: name, node: one.node.to_string() })),

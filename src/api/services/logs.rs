@@ -18,7 +18,7 @@ use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, req
 
 use super::runs::{self, Seen};
 use crate::access::State;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Params};
 use crate::server::lenient::unknown_keys;
 use crate::server::stream::{Form, Piece};
 use crate::{ApiState, Ending};
@@ -39,7 +39,7 @@ pub(crate) async fn query(
 ) -> Result<Response, ApiError> {
     let mut query = query_of(&asked)?;
     if let Some(last) = &form.last {
-        let last: u64 = last.parse().map_err(|_| invalid(format!("invalid log line ID `{last}`")))?;
+        let last: u64 = last.parse().map_err(|_| Refusal::invalid(format!("invalid log line ID `{last}`")))?;
         (query.since_ns, query.tail) = (Some(last.saturating_sub(MARGIN_NS)), None);
     }
     let (access, is_visible) = (state.access.clone(), visible(&state, &query).await?);
@@ -141,31 +141,31 @@ fn ns_of(timestamp: &str) -> Option<u64> {
 fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
     let instance = asked.instance.as_deref().map(|text| {
         parse_instance(text)
-            .ok_or_else(|| invalid(format!("invalid instance name `{text}`: expected `<service>-<index>`")))
+            .ok_or_else(|| Refusal::invalid(format!("invalid instance name `{text}`: expected `<service>-<index>`")))
     });
     let stream = asked.stream.as_deref().map(|word| {
         Stream::of_word(word)
-            .ok_or_else(|| invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
+            .ok_or_else(|| Refusal::invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
     });
     let run = asked.run.as_deref().map(|digits| match digits {
-        "" => Err(invalid("the run ID is empty: expected an ID or a prefix of one")),
+        "" => Err(Refusal::invalid("the run ID is empty: expected an ID or a prefix of one")),
         _ if digits.len() <= 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
             Ok(digits.to_ascii_lowercase())
         }
-        _ => Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))),
+        _ => Err(Refusal::invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))),
     });
     if asked.grep.as_ref().is_some_and(|text| text.len() > GREP_LEN_MAX) {
-        return Err(invalid(format!("the search string is too long: the limit is {GREP_LEN_MAX} bytes")));
+        return Err(Refusal::invalid(format!("the search string is too long: the limit is {GREP_LEN_MAX} bytes")));
     }
     if asked.access && (instance.is_some() || run.is_some() || stream.is_some()) {
-        return Err(invalid("the access log cannot be filtered by instance, run or stream"));
+        return Err(Refusal::invalid("the access log cannot be filtered by instance, run or stream"));
     }
-    let service = asked.app.as_deref().map(ServiceName::new).transpose().map_err(invalid)?;
+    let service = asked.app.as_deref().map(ServiceName::new).transpose().map_err(Refusal::invalid)?;
     let (service, requests_of) = if asked.access { (Some(proxy_instance().service), service) } else { (service, None) };
     Ok(LogQuery {
         service,
         requests_of,
-        node: asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
+        node: asked.node.as_deref().map(NodeName::new).transpose().map_err(Refusal::invalid)?,
         instance: instance.transpose()?,
         run: run.transpose()?,
         stream: stream.transpose()?.or(asked.access.then_some(Stream::Stdout)),

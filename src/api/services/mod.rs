@@ -24,24 +24,24 @@ use bytes::Bytes;
 use narun_client::wire::{self, Deleted, Instance, Part, Placement, Revised, Revision, Service, Waited, states};
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_describe::images::image_ref;
 use narun_describe::words::nearest;
-use narun_engine::effect::{Obstacle, Response};
-use narun_engine::input::{self, Request};
+use narun_engine::effect::Obstacle;
+use narun_engine::input::{self};
 use narun_engine::view::{
     InstanceState, InstanceView, RevisionHealth, RevisionStatus, RevisionView, ServiceView, View,
 };
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
+use narun_node::requests::{self, DryRun};
 use narun_spec::inherit::Given;
 use narun_spec::{RunMode, ServiceSpec};
+use narun_sys::clock;
 
 use self::images::{expect_image, images_of};
 use crate::access::{Detail, State, Subject};
 use crate::blobs::containers;
 use crate::explain::wait;
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::part;
 use crate::{ApiState, files};
 use failures::{Lines, failure_of};
@@ -108,9 +108,11 @@ pub(crate) async fn deploy(
     State(state): State<ApiState>,
     Body(asked): Body<wire::Deploy>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<Revised>), ApiError> {
-    let mut spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
+    let mut spec = ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?;
     if asked.acks == 0 {
-        return Err(invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into());
+        return Err(
+            Refusal::invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into()
+        );
     }
     let (service, tag) = (spec.name.clone(), spec.tag.to_string());
     let (images, files) = program_of(&mut spec, &asked.images, &asked.files)?;
@@ -123,7 +125,7 @@ pub(crate) async fn deploy(
             expect_image(&state, image).await?;
         }
     }
-    let request = Request::Deploy(Box::new(input::Deploy {
+    let deploy = input::Deploy {
         spec,
         images,
         acks: asked.acks,
@@ -140,9 +142,15 @@ pub(crate) async fn deploy(
             must_be_new: asked.create,
         },
         files,
-    }));
+    };
     let subject = Extension(Subject((!asked.dry_run).then(|| service.to_string())));
-    let revised = revise(&state, service, request).await?;
+    let (stored, dry_run) = state.node.deploy(deploy).await?;
+    let mut revised = revised(&state, &service, stored);
+    if let Some(DryRun { obstacles, spec, notes }) = dry_run {
+        let obstacles =
+            obstacles.into_iter().map(|Obstacle { node, reason }| wire::Obstacle { node, reason }).collect();
+        revised.0 = Revised { id: None, obstacles, spec: Some(spec), notes, ..revised.0 };
+    }
     let unchanged = if revised.changed { "" } else { ", unchanged" };
     Ok((subject, Extension(Detail(format!("tag {tag}, revision {}{unchanged}", revised.revision))), revised))
 }
@@ -158,7 +166,7 @@ pub(crate) fn program_of(
     files: &[wire::NewFile],
 ) -> Result<(Vec<Image>, Vec<input::NewFile>), Refusal> {
     let mut images = images_of(images)?;
-    let mounted = spec.resolve_command(&mut images).map_err(invalid)?;
+    let mounted = spec.resolve_command(&mut images).map_err(Refusal::invalid)?;
     let mounted = mounted.into_iter().map(|(name, image)| {
         Ok(input::NewFile {
             name,
@@ -188,10 +196,8 @@ pub(crate) async fn delete(
     Params(wire::Deletion { keep_data }): Params<wire::Deletion>,
 ) -> Result<Json<Deleted>, ApiError> {
     let service = service_name(&name)?;
-    match state.node.request(Request::Delete { service: service.clone(), keep_data }).await? {
-        Response::Deleted { existed } => Ok(Json(Deleted { service: service.to_string(), existed })),
-        other => Err(unexpected(&other).into()),
-    }
+    let existed = state.node.delete_service(service.clone(), keep_data).await?;
+    Ok(Json(Deleted { service: service.to_string(), existed }))
 }
 
 /// `POST /v1/services/{name}/scale`
@@ -201,10 +207,10 @@ pub(crate) async fn scale(
     Body(asked): Body<wire::Scale>,
 ) -> Result<(Extension<Detail>, Json<Revised>), ApiError> {
     let service = service_name(&name)?;
-    let node = asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?;
+    let node = asked.node.as_deref().map(NodeName::new).transpose().map_err(Refusal::invalid)?;
     let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-    let request = Request::Scale { service: service.clone(), node, replicas: asked.replicas };
-    Ok((Extension(Detail(format!("replicas {}{place}", asked.replicas))), revise(&state, service, request).await?))
+    let scaled = state.node.scale(service.clone(), node, asked.replicas).await?;
+    Ok((Extension(Detail(format!("replicas {}{place}", asked.replicas))), revised(&state, &service, scaled)))
 }
 
 /// `POST /v1/services/{name}/stop`
@@ -214,17 +220,18 @@ pub(crate) async fn stop(
     Params(wire::ServiceStop { cancel_runs }): Params<wire::ServiceStop>,
 ) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    let request = match cancel_runs {
-        true => Request::StopWithRuns { service: service.clone() },
-        false => Request::Stop { service: service.clone() },
+    let stopped = if cancel_runs {
+        state.node.stop_with_runs(service.clone()).await
+    } else {
+        state.node.stop(service.clone()).await
     };
-    revise(&state, service, request).await
+    Ok(revised(&state, &service, stopped?))
 }
 
 /// `POST /v1/services/{name}/start`
 pub(crate) async fn start(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Start { service }).await
+    Ok(revised(&state, &service, state.node.start(service.clone()).await?))
 }
 
 /// `POST /v1/services/{name}/restart`
@@ -233,13 +240,13 @@ pub(crate) async fn restart(
     Path(name): Path<String>,
 ) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Restart { service }).await
+    Ok(revised(&state, &service, state.node.restart(service.clone()).await?))
 }
 
 /// `POST /v1/services/{name}/reload`
 pub(crate) async fn reload(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Reload { service }).await
+    Ok(revised(&state, &service, state.node.reload(service.clone()).await?))
 }
 
 /// `POST /v1/services/{name}/restore`: restores a deleted service
@@ -249,7 +256,7 @@ pub(crate) async fn restore(
     Body(wire::Restoration { revision }): Body<wire::Restoration>,
 ) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::Restore { service, revision }).await
+    Ok(revised(&state, &service, state.node.restore(service.clone(), revision).await?))
 }
 
 /// `POST /v1/services/{name}/rollback`: rolls back to an earlier revision
@@ -259,7 +266,7 @@ pub(crate) async fn roll_back(
     Body(wire::Rollback { revision }): Body<wire::Rollback>,
 ) -> Result<Json<Revised>, ApiError> {
     let service = service_name(&name)?;
-    revise(&state, service.clone(), Request::RollBack { service, revision }).await
+    Ok(revised(&state, &service, state.node.roll_back(service.clone(), revision).await?))
 }
 
 /// `GET /v1/services/{name}/wait`: responds when the revision has rolled out or failed, or when the timeout expires
@@ -269,13 +276,13 @@ pub(crate) async fn wait(
     Params(asked): Params<wire::WaitFor>,
 ) -> Result<Json<Waited>, ApiError> {
     let service = service_name(&name)?;
-    let id = asked.id.or_else(|| wait::recent_id(&state.node.view(), &service, asked.revision, SystemClock.now().wall));
+    let id = asked.id.or_else(|| wait::recent_id(&state.node.view(), &service, asked.revision, clock::now()));
     let look = |view: &View| wait::progress(view, &service, asked.revision, id.as_deref());
     let settled = state.node.when(|view| Some(look(view)).filter(|found| found.verdict != wait::Verdict::Waiting));
     let timeout = Duration::from_millis(asked.timeout_ms).min(WAIT_MAX);
     let progress = match tokio::time::timeout(timeout, settled).await {
         Ok(Some(progress)) => progress,
-        Ok(None) => return Err(Refusal::new(RefusalCode::Unavailable, "this node is stopping").into()),
+        Ok(None) => return Err(Refusal::unavailable("this node is stopping").into()),
         Err(_) => look(&state.node.view()),
     };
     let wait::Progress { verdict, desired, ready, running, reasons } = progress;
@@ -283,47 +290,20 @@ pub(crate) async fn wait(
     Ok(Json(Waited { outcome: verdict.word().into(), desired, ready, running, reasons, failure }))
 }
 
-pub(crate) async fn revise(
-    state: &ApiState,
-    service: ServiceName,
-    request: Request,
-) -> Result<Json<Revised>, ApiError> {
-    let revised = |revision, changed| Revised {
-        service: service.to_string(),
-        revision,
-        id: None,
-        changed,
-        obstacles: Vec::new(),
-        spec: None,
-        notes: Vec::new(),
-    };
-    match state.node.request(request).await? {
-        Response::Revised { revision, changed } => {
-            let id = wait::id_of(&state.node.view(), &service, revision, changed);
-            Ok(Json(Revised { id, ..revised(revision, changed) }))
-        }
-        Response::Checked { revision, changed, obstacles, spec, notes } => {
-            let obstacle = |Obstacle { node, reason }| wire::Obstacle { node, reason };
-            let obstacles = obstacles.into_iter().map(obstacle).collect();
-            Ok(Json(Revised { obstacles, spec: Some(spec.to_yaml()), notes, ..revised(revision, changed) }))
-        }
-        other => Err(unexpected(&other).into()),
-    }
-}
-
-/// The engine sent a response of the wrong type. That is a bug, but no reason to stop the node.
-pub(crate) fn unexpected(response: &Response) -> Refusal {
-    tracing::error!(?response, "unexpected response from the engine");
-    Refusal::new(RefusalCode::Unavailable, "internal error: unexpected response; see the node's log")
+/// The response to a request that may have added a revision.
+pub(crate) fn revised(state: &ApiState, service: &ServiceName, revised: requests::Revised) -> Json<Revised> {
+    let requests::Revised { revision, changed } = revised;
+    let (id, service) = (wait::id_of(&state.node.view(), service, revision, changed), service.to_string());
+    Json(Revised { service, revision, id, changed, obstacles: Vec::new(), spec: None, notes: Vec::new() })
 }
 
 pub(crate) fn service_name(text: &str) -> Result<ServiceName, Refusal> {
-    ServiceName::new(text).map_err(invalid)
+    ServiceName::new(text).map_err(Refusal::invalid)
 }
 
 pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a ServiceView, Refusal> {
     view.service(name).ok_or_else(|| {
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("no service `{name}`"));
+        let refusal = Refusal::not_found(format!("no service `{name}`"));
         let names = view.services.iter().map(|service| service.name.as_str());
         match nearest(name, names) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),

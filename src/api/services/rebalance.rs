@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use axum::{Extension, Json};
 
 use narun_client::wire::rebalance::{Move, Rebalance, Rebalanced};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::services::rebalance as engine;
 
-use super::{service_name, unexpected};
+use super::service_name;
 use crate::ApiState;
 use crate::access::{State, Subject};
 use crate::explain::wait;
@@ -24,10 +22,7 @@ pub(crate) async fn rebalance(
         true => state.node.view().services.iter().map(|service| service.name.clone()).collect(),
         false => named.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?,
     };
-    let mut results = match state.node.request(Request::Rebalance { services, dry_run }).await? {
-        Response::Rebalanced(results) => results,
-        other => return Err(unexpected(&other).into()),
-    };
+    let mut results = state.node.rebalance(services, dry_run).await?;
     results.retain(|result| !named.is_empty() || !result.moves.is_empty());
     let changed: Vec<&str> = results.iter().filter(|it| it.revision.is_some()).map(|it| it.service.as_str()).collect();
     let subject = Subject((!changed.is_empty()).then(|| changed.join(" ")));

@@ -22,7 +22,7 @@ use narun_node::logs::{LogItem, LogQuery, is_of_run};
 use narun_spec::RunMode;
 
 use crate::ApiState;
-use crate::cron::{JOBS_AT_ONCE, jobs_of, own_runs};
+use crate::cron::{JOBS_AT_ONCE, jobs_of};
 use crate::explain::wait::has_process;
 
 /// How often the ledger is polled about an active run. Users do not notice the delay, and a query costs a voter
@@ -181,7 +181,7 @@ async fn of_job(state: &ApiState, cron_job: CronKey, digits: &str) -> (CronKey, 
     let standing = match state.ledger.ask(Question::History { cron_job: cron_job.clone() }).await {
         Answer::History(account) => of_runs(account.iter().flat_map(|account| &account.runs), digits),
         // No voter responds, but this node knows its own runs.
-        _ => match own_runs(state, &cron_job.name).await {
+        _ => match state.node.own_runs(cron_job.name.clone()).await {
             Ok(own) => match of_runs(own.iter().map(|own| &own.run), digits) {
                 RunState::Unknown => RunState::Unanswered,
                 standing => standing,

@@ -7,6 +7,7 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use serde::Deserialize;
 
+use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::state::{KEY_AREA, STATE_LEN_MAX};
 use narun_secrets::vault::{Vault, seal};
@@ -32,10 +33,10 @@ struct Resource {
 
 impl Outline {
     /// The error quotes nothing from the file, which holds secrets.
-    pub(super) fn of(file: &[u8]) -> Result<Self, String> {
+    pub(super) fn of(file: &[u8]) -> Result<Self, Refusal> {
         let outline = serde_json::from_slice::<Self>(file).map_err(|error| match error.is_data() {
-            true => "expected a JSON object with `serial` and `lineage`".to_owned(),
-            false => format!("invalid JSON at line {}, column {}", error.line(), error.column()),
+            true => Refusal::invalid("expected a JSON object with `serial` and `lineage`"),
+            false => Refusal::invalid(format!("invalid JSON at line {}, column {}", error.line(), error.column())),
         })?;
         check_word("`lineage`", &outline.lineage).map(|()| outline)
     }
@@ -48,24 +49,24 @@ impl Outline {
 }
 
 /// Checks a text that is stored on every node, and shown in tables and errors.
-pub(super) fn check_word(what: &str, word: &str) -> Result<(), String> {
+pub(super) fn check_word(what: &str, word: &str) -> Result<(), Refusal> {
     match word.len() <= WORD_LEN_MAX && word.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
         true => Ok(()),
-        false => Err(format!("{what} must be at most {WORD_LEN_MAX} printable ASCII characters")),
+        false => Err(Refusal::invalid(format!("{what} must be at most {WORD_LEN_MAX} printable ASCII characters"))),
     }
 }
 
 /// Compresses and encrypts a file.
-pub(super) fn to_blob(file: &[u8], key: &Vault) -> Result<Vec<u8>, String> {
+pub(super) fn to_blob(file: &[u8], key: &Vault) -> Result<Vec<u8>, Refusal> {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-    let compressed = encoder.write_all(file).and_then(|()| encoder.finish()).map_err(|error| error.to_string())?;
-    seal(KEY_AREA, 1, &SecretValue::new(compressed), [key.recipient()])
+    let compressed = encoder.write_all(file).and_then(|()| encoder.finish()).map_err(Refusal::invalid)?;
+    seal(KEY_AREA, 1, &SecretValue::new(compressed), [key.recipient()]).map_err(Refusal::invalid)
 }
 
-pub(super) fn of_blob(blob: &[u8], key: &Vault) -> Result<Vec<u8>, String> {
-    let (compressed, mut file) = (key.open(KEY_AREA, 1, blob).map_err(|error| error.to_string())?, Vec::new());
+pub(super) fn of_blob(blob: &[u8], key: &Vault) -> Result<Vec<u8>, Refusal> {
+    let (compressed, mut file) = (key.open(KEY_AREA, 1, blob).map_err(Refusal::invalid)?, Vec::new());
     let read = DeflateDecoder::new(compressed.expose()).take(STATE_LEN_MAX as u64).read_to_end(&mut file);
-    read.map(|_| file).map_err(|error| error.to_string())
+    read.map(|_| file).map_err(Refusal::invalid)
 }
 
 #[cfg(test)]
@@ -89,7 +90,7 @@ mod tests {
         assert_eq!(of(r#"{"serial": 1, "lineage": "a", "encrypted_data": "AA=="}"#), Ok(None));
         for wrong in [r#"{"serial": "hunter2", "lineage": "a"}"#, "hunter2", r#"{"serial": 1, "lineage": "hunter2\n"}"#]
         {
-            assert!(!of(wrong).unwrap_err().contains("hunter2"), "{wrong}");
+            assert!(!of(wrong).unwrap_err().to_string().contains("hunter2"), "{wrong}");
         }
     }
 }

@@ -20,16 +20,16 @@ use narun_core::ids::{BlobHash, SecretName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::{STATE_LEN_MAX, StateContent, Version};
-use narun_engine::effect;
-use narun_engine::input::{NewSecret, Request, SealedSecret};
-use narun_engine::states::{StateRequest, StateResponse, StateView, Which, Write};
+use narun_engine::input::NewSecret;
+use narun_engine::states::{StateView, Which, Write};
 use narun_ledger::states::StateLock;
-use narun_secrets::vault::{Vault, seal};
+use narun_node::requests::StateKey;
+use narun_secrets::vault::Vault;
+use narun_sys::blocking;
 
 use crate::ApiState;
 use crate::access::{Detail, State};
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body, Params};
 use file::{Outline, check_word};
 
 /// `GET /v1/states`
@@ -46,7 +46,7 @@ pub(crate) async fn info(
     Path(name): Path<String>,
 ) -> Result<Json<TerraformState>, ApiError> {
     let found = described(&state, Some(name_of(&name)?)).await?.pop();
-    Ok(Json(found.ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("there is no state `{name}`")))?))
+    Ok(Json(found.ok_or_else(|| Refusal::not_found(format!("there is no state `{name}`")))?))
 }
 
 /// `GET /v1/states/{name}/content`: the state file. This is the `address` of the `http` backend
@@ -59,18 +59,15 @@ pub(crate) async fn pull(
         (None, false) => Which::Current,
         (Some(number), false) => Which::Number(number),
         (None, true) => Which::Unsaved,
-        (Some(_), true) => return Err(invalid("expected `version` or `unsaved`, not both").into()),
+        (Some(_), true) => return Err(Refusal::invalid("expected `version` or `unsaved`, not both").into()),
     };
-    let (content, key, holders) = match ask(&state, StateRequest::Read(name_of(&name)?, which)).await? {
-        StateResponse::Found { version, key, holders } => (version.content, opened(&state, &key)?, holders),
-        other => return Err(not_expected(other).into()),
-    };
+    let (version, key, holders) = state.node.read_state(name_of(&name)?, which).await?;
+    let (content, key) = (version.content, opened(&state, &key)?);
     // The tools take status 404 for an empty state, and would create everything again.
-    let failed =
-        |error: String| Refusal::new(RefusalCode::Unavailable, format!("cannot read the state `{name}`: {error}"));
+    let failed = |error: String| Refusal::unavailable(format!("cannot read the state `{name}`: {error}"));
     let blob = state.blobs.read(content.blob, content.blob_size, holders).await.map_err(|it| failed(it.message))?;
     let blob = blob.try_collect::<Vec<Bytes>>().await.map_err(|error| failed(error.to_string()))?.concat();
-    let file = blocking(move || file::of_blob(&blob, &key)).await.map_err(failed)?;
+    let file = blocking(move || file::of_blob(&blob, &key)).await.map_err(|it| failed(it.message))?;
     Ok(([(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")], file).into_response())
 }
 
@@ -83,12 +80,12 @@ pub(crate) async fn push(
 ) -> Result<Response, ApiError> {
     let name = name_of(&name)?;
     let file = axum::body::to_bytes(body, STATE_LEN_MAX).await;
-    let file =
-        file.map_err(|error| invalid(format!("cannot read a state of at most {STATE_LEN_MAX} bytes: {error}")))?;
+    let file = file
+        .map_err(|error| Refusal::invalid(format!("cannot read a state of at most {STATE_LEN_MAX} bytes: {error}")))?;
     let (key_name, key) = key_for_writing(&state, &name).await?;
     let (size, digest) = (file.len() as u64, BlobHash::of(&file));
-    let converted = blocking(move || Ok((Outline::of(&file)?, file::to_blob(&file, &key)?))).await;
-    let (outline, blob) = converted.map_err(|error| invalid(format!("invalid state: {error}")))?;
+    let converted = blocking(move || Ok::<_, Refusal>((Outline::of(&file)?, file::to_blob(&file, &key)?))).await;
+    let (outline, blob) = converted.map_err(|error| Refusal::invalid(format!("invalid state: {error}")))?;
     let (blob, blob_size) = state.blobs.import(futures::stream::iter([Ok(Bytes::from(blob))]).boxed()).await?;
     let (resources, Outline { serial, lineage, .. }) = (outline.resources(), outline);
     let content = StateContent { blob, blob_size, key: key_name, digest, size, serial, lineage, resources };
@@ -111,16 +108,15 @@ async fn write(
     StateWrite { lock, force }: StateWrite,
 ) -> Result<Response, ApiError> {
     let lock = lock.filter(|id| !id.is_empty());
-    check_word("`ID`", lock.as_deref().unwrap_or_default()).map_err(invalid)?;
+    check_word("`ID`", lock.as_deref().unwrap_or_default())?;
     let write = Write { content, lock, force, by: state.access.person() };
-    match ask(state, StateRequest::Write(name.clone(), write)).await? {
-        StateResponse::Written { number, changed } => {
+    match state.node.write_state(name.clone(), write).await? {
+        Ok((number, changed)) => {
             let detail = Detail(format!("version {number}{}", if force { ", forced" } else { "" }));
             let written = StateWritten { name: name.to_string(), version: number, changed };
             Ok((axum::Extension(detail), Json(written)).into_response())
         }
-        StateResponse::Locked(lock) => Ok(locked(&name, &lock)),
-        other => Err(not_expected(other).into()),
+        Err(lock) => Ok(locked(&name, &lock)),
     }
 }
 
@@ -130,14 +126,14 @@ pub(crate) async fn lock(
     Path(name): Path<String>,
     Body(StateLocking { id, operation }): Body<StateLocking>,
 ) -> Result<Response, ApiError> {
-    check_word("`ID`", &id).and_then(|()| check_word("`Operation`", &operation)).map_err(invalid)?;
+    check_word("`ID`", &id).and_then(|()| check_word("`Operation`", &operation))?;
     if id.is_empty() {
-        return Err(invalid("`ID` is missing").into());
+        return Err(Refusal::invalid("`ID` is missing").into());
     }
     let (name, operation) = (name_of(&name)?, operation.trim_start_matches("OperationType").to_ascii_lowercase());
-    match ask(&state, StateRequest::Lock { name: name.clone(), id, operation, by: state.access.person() }).await {
-        Ok(StateResponse::Locked(lock)) => Ok(locked(&name, &lock)),
-        Ok(_) => Ok(Json(StateLocked { name: name.to_string(), locked: true }).into_response()),
+    match state.node.lock_state(name.clone(), id, operation, state.access.person()).await {
+        Ok(Some(lock)) => Ok(locked(&name, &lock)),
+        Ok(None) => Ok(Json(StateLocked { name: name.to_string(), locked: true }).into_response()),
         // The tools show nothing of an error response but the description of a lock. Without an ID, they do not wait.
         Err(refusal) if refusal.code == RefusalCode::Conflict => Ok(refused_as_lock(refusal, json!({"ID": ""}))),
         Err(refusal) => Err(refusal.into()),
@@ -150,11 +146,11 @@ pub(crate) async fn unlock(
     Path(name): Path<String>,
     Body(StateLocking { id, .. }): Body<StateLocking>,
 ) -> Result<Response, ApiError> {
-    check_word("`ID`", &id).map_err(invalid)?;
+    check_word("`ID`", &id)?;
     let name = name_of(&name)?;
-    match ask(&state, StateRequest::Unlock(name.clone(), Some(id).filter(|id| !id.is_empty()))).await? {
-        StateResponse::Locked(lock) => Ok(locked(&name, &lock)),
-        _ => Ok(Json(StateLocked { name: name.to_string(), locked: false }).into_response()),
+    match state.node.unlock_state(name.clone(), Some(id).filter(|id| !id.is_empty())).await? {
+        Some(lock) => Ok(locked(&name, &lock)),
+        None => Ok(Json(StateLocked { name: name.to_string(), locked: false }).into_response()),
     }
 }
 
@@ -163,7 +159,7 @@ fn locked(name: &ServiceName, StateLock { id, operation, by, at, step }: &StateL
         Some(step) => format!("the lock ends with the job `{}`", step.job),
         None => format!("if that client has stopped, `narun state unlock {name}` releases the lock"),
     };
-    let refusal = Refusal::new(RefusalCode::Conflict, format!("the state `{name}` is locked by {by} since {at}"));
+    let refusal = Refusal::conflict(format!("the state `{name}` is locked by {by} since {at}"));
     let lock = json!({"ID": id, "Operation": operation, "Who": by, "Created": at.to_string(), "Path": name.as_str()});
     refused_as_lock(refusal.hint(hint), lock)
 }
@@ -177,31 +173,25 @@ fn refused_as_lock(Refusal { code, message, hint }: Refusal, mut lock: serde_jso
 
 /// The key for a new version, with its name. Creates the key if the cluster has none.
 async fn key_for_writing(state: &ApiState, name: &ServiceName) -> Result<(SecretName, Vault), Refusal> {
-    match ask(state, StateRequest::Key(name.clone())).await? {
-        StateResponse::Key(sealed) => Ok((sealed.name.clone(), opened(state, &sealed)?)),
-        StateResponse::NewKey { name: key_name, version, readers } => {
+    match state.node.state_key(name.clone()).await? {
+        StateKey::Existing(sealed) => Ok((sealed.name.clone(), opened(state, &sealed)?)),
+        StateKey::Missing(secret, to_seal) => {
             let key = Vault::generate();
-            let sealed = seal(key_name.as_str(), version, &key.to_key(), readers.iter().map(|(_, key)| key.as_str()));
-            let sealed = sealed.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
-            let new = NewSecret { name: key_name.clone(), description: None, services: None, nodes: None };
-            let readers = readers.into_iter().map(|(reader, _)| reader).collect();
-            ask(state, StateRequest::PutKey(name.clone(), SealedSecret { new, version, readers, sealed })).await?;
-            Ok((key_name, key))
+            let sealed = to_seal.seal(NewSecret::unchanged(secret.clone()), key.to_key()).await?;
+            state.node.put_state_key(name.clone(), sealed).await?;
+            Ok((secret, key))
         }
-        other => Err(not_expected(other)),
     }
 }
 
 fn opened(state: &ApiState, Sealed { name, version, bytes }: &Sealed) -> Result<Vault, Refusal> {
     let key = state.vault.open(name.as_str(), *version, bytes).ok().and_then(|key| Vault::of_key(&key));
-    key.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "this node cannot decrypt the key of the states"))
+    key.ok_or_else(|| Refusal::unavailable("this node cannot decrypt the key of the states"))
 }
 
 async fn described(state: &ApiState, name: Option<ServiceName>) -> Result<Vec<TerraformState>, Refusal> {
-    match ask(state, StateRequest::List(name)).await? {
-        StateResponse::Listed { states, has_locks } => Ok(states.into_iter().map(|one| told(one, has_locks)).collect()),
-        other => Err(not_expected(other)),
-    }
+    let (states, has_locks) = state.node.states(name).await?;
+    Ok(states.into_iter().map(|one| told(one, has_locks)).collect())
 }
 
 fn told(
@@ -241,22 +231,6 @@ fn told(
     }
 }
 
-async fn ask(state: &ApiState, request: StateRequest) -> Result<StateResponse, Refusal> {
-    match state.node.request(Request::States(Box::new(request))).await? {
-        effect::Response::States(response) => Ok(*response),
-        other => Err(unexpected(&other)),
-    }
-}
-
-fn not_expected(response: StateResponse) -> Refusal {
-    unexpected(&effect::Response::States(Box::new(response)))
-}
-
 fn name_of(text: &str) -> Result<ServiceName, Refusal> {
-    ServiceName::new(text).map_err(|error| invalid(format!("invalid state name: {error}")))
-}
-
-/// A large state takes a second to convert.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+    ServiceName::new(text).map_err(|error| Refusal::invalid(format!("invalid state name: {error}")))
 }

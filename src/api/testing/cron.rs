@@ -1,10 +1,11 @@
 //! A fake ledger with one cron job.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::refusal::Refusal;
@@ -47,13 +48,13 @@ impl FakeLedger {
     }
 
     pub fn asked(&self) -> Vec<Question> {
-        self.0.lock().unwrap().as_mut().map(|held| std::mem::take(&mut held.asked)).unwrap_or_default()
+        self.0.lock().as_mut().map(|held| std::mem::take(&mut held.asked)).unwrap_or_default()
     }
 }
 
 impl LedgerBackend for FakeLedger {
     fn ask(&self, question: Question) -> BoxFuture<'_, Answer> {
-        let mut held = self.0.lock().unwrap();
+        let mut held = self.0.lock();
         let answer = match held.as_mut() {
             None => Answer::NotLeader { leader: None },
             Some(held) => held.answer(question),

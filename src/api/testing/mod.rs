@@ -7,13 +7,14 @@ pub use apps::{app, app_revision};
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -31,6 +32,8 @@ use narun_core::image::Image;
 use narun_core::plan::Ended;
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::testing::some_capacity;
 use narun_core::time::Wall;
 use narun_crdt::admission::Founding;
@@ -45,7 +48,8 @@ use narun_exec::usage::{Pressure, Usage};
 use narun_identity::Identity;
 use narun_ledger::question::{Answer as LedgerAnswer, LedgerStatus, Question};
 use narun_node::handle::{Command, NodeHandle};
-use narun_node::logs::{Duplex, LocalLine, LogItem, LogQuery, LogRecord, Stream};
+use narun_node::logs::{LocalLine, LogItem, LogQuery, LogRecord, Stream};
+use narun_node::peers::Duplex;
 use narun_node::sessions::SessionBackend;
 use narun_node::stores::StoreReport;
 use narun_node::usage::{InstanceUsage, ServiceUsage};
@@ -82,8 +86,8 @@ pub fn own_identity() -> OwnIdentity {
 struct NoSessions;
 
 impl SessionBackend for NoSessions {
-    fn open(&self, _: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
-        Box::pin(async { Err("nobody is there".to_owned()) })
+    fn open(&self, _: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+        Box::pin(async { Err(temporary!("nobody is there")) })
     }
 }
 
@@ -164,11 +168,11 @@ impl Api {
                 }
                 // Only the engine can tell an impact. Clients treat this like a node of an earlier release.
                 if matches!(command.request, Request::Impact(_)) {
-                    let _ = command.reply.send(Err(Refusal::new(RefusalCode::NotFound, "no impact")));
+                    let _ = command.reply.send(Err(Refusal::not_found("no impact")));
                     continue;
                 }
                 let response = answer(&command.request);
-                seen.lock().unwrap().push(command.request);
+                seen.lock().push(command.request);
                 let _ = command.reply.send(response);
             }
         });
@@ -210,7 +214,7 @@ impl Api {
     }
 
     pub fn asked(&self) -> Vec<Request> {
-        std::mem::take(&mut *self.asked.lock().unwrap())
+        std::mem::take(&mut *self.asked.lock())
     }
 
     /// Shuts the API down, as a stopping node does.
@@ -244,17 +248,14 @@ impl BlobBackend for Store {
         async move {
             let mut bytes = Vec::new();
             while let Some(piece) = content.next().await {
-                let piece = piece.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
+                let piece = piece.map_err(Refusal::unavailable)?;
                 bytes.extend_from_slice(&piece);
                 if bytes.len() > 1024 * 1024 {
-                    return Err(Refusal::new(
-                        RefusalCode::Unavailable,
-                        "cannot store the upload: no space left on device",
-                    ));
+                    return Err(Refusal::unavailable("cannot store the upload: no space left on device"));
                 }
             }
             let stored = (BlobHash::of(&bytes), bytes.len() as u64);
-            self.blobs.lock().unwrap().insert(stored.0, stored.1);
+            self.blobs.lock().insert(stored.0, stored.1);
             Ok(stored)
         }
         .boxed()
@@ -266,14 +267,14 @@ impl BlobBackend for Store {
 
     fn open_part(&self, _: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
         // Respond as 0.4.0 does.
-        async { Err(Refusal::new(RefusalCode::NotFound, "no resource `/v1/uploads`")) }.boxed()
+        async { Err(Refusal::not_found("no resource `/v1/uploads`")) }.boxed()
     }
 
     fn finish(&self, _: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>> {
         unreachable!("no part was opened")
     }
 
-    fn clean(&self, _: NodeKey, _: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>> {
+    fn clean(&self, _: NodeKey, _: Cleanup) -> BoxFuture<'_, Result<StoreReport, ShellError>> {
         async { Ok(StoreReport::default()) }.boxed()
     }
 
@@ -282,7 +283,7 @@ impl BlobBackend for Store {
     }
 
     fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>> {
-        let size = self.blobs.lock().unwrap().get(&hash).copied();
+        let size = self.blobs.lock().get(&hash).copied();
         async move { Ok(size) }.boxed()
     }
 
@@ -306,7 +307,7 @@ impl LogBackend for Lines {
         let follow = query.follow;
         let is_kept =
             query.run.as_deref().is_none_or(|digits| "abab".starts_with(digits)) && query.service != Some(name("wbe"));
-        self.queries.lock().unwrap().push(query);
+        self.queries.lock().push(query);
         let instance = InstanceId { service: name("web"), index: 0 };
         let line = |seq, bytes: &[u8]| {
             LogItem::Line(LogRecord {

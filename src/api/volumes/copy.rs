@@ -20,11 +20,12 @@ use narun_engine::view::{NodeStatus, VolumeState, VolumeView};
 use narun_folders::exchange::inside;
 use narun_node::volume_copy::{Pieces, VolumePath, Writing, produce};
 use narun_snapshots::{Error, Kind, Listed, Snapshot};
+use narun_sys::blocking;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Params, invalid};
-use crate::transfers::{instance_id, request};
+use crate::server::error::{ApiError, Params};
+use crate::transfers::instance_id;
 
 /// Maximum number of pieces of an upload that wait for the disk or another node. A piece is one socket read.
 const PIECES_MAX: usize = 8;
@@ -50,10 +51,10 @@ pub(crate) async fn upload(
     let write = async {
         let (instance, keeps, snapshot) = (instance_id(&instance)?, wanted.keep, wanted.snapshot.clone());
         let (node, to) = locate(&state, &instance, wanted).await?;
-        let transfers = request(&state, TransferRequest::List).await?;
+        let transfers = state.node.transfer(TransferRequest::List).await?;
         if let Some(open) = transfers.iter().find(|it| it.instance == instance && it.stage.is_open()) {
             let text = format!("a {} of `{instance}` is in progress, and would discard the files", open.kind.word());
-            return Err(Refusal::new(RefusalCode::Conflict, text));
+            return Err(Refusal::conflict(text));
         }
         let (how, content) = match snapshot {
             // Only the node supplies owners and attributes. A client could otherwise create set-user-ID files.
@@ -64,11 +65,11 @@ pub(crate) async fn upload(
             None => (Writing::Archive { keeps_replaced: keeps }, archive.boxed()),
         };
         let files = state.volumes.write(node, to, how, content).await.map_err(refusal)?;
-        let mut later = request(&state, TransferRequest::List).await?;
+        let mut later = state.node.transfer(TransferRequest::List).await?;
         later.retain(|it| it.instance == instance && transfers.iter().all(|earlier| earlier.id != it.id));
         if let Some(new) = later.first() {
             let text = format!("a {} of `{instance}` began during the copy, and may discard files", new.kind.word());
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("copy them again once it has finished"));
+            return Err(Refusal::conflict(text).hint("copy them again once it has finished"));
         }
         Ok(files)
     };
@@ -94,7 +95,7 @@ async fn transfer_of(state: &ApiState, snapshot: &str, path: &str) -> Result<(Wr
     let (snapshot, path) =
         open(state, id, &SnapshotFilesWanted { volume, path: path.to_owned(), format: None }).await?;
     if path.as_os_str().is_empty() {
-        return Err(invalid("the path names the whole volume").hint("restore the instance instead"));
+        return Err(Refusal::invalid("the path names the whole volume").hint("restore the instance instead"));
     }
     snapshot.stat(&path)?;
     let how = Writing::Restore { owner: snapshot.owner()? };
@@ -112,7 +113,7 @@ pub(crate) async fn snapshot_files(
         Listed { kind: Kind::Folder, .. } => snapshot.list(&path),
         file => Ok(vec![file]),
     };
-    let listed = tokio::task::spawn_blocking(list).await.map_err(|error| refusal(error.into()))?;
+    let listed = blocking(list).await;
     let file = |Listed { name, kind, size, mode, modified }| SnapshotFile {
         name: name.display().to_string(),
         kind: match kind {
@@ -136,9 +137,11 @@ pub(crate) async fn snapshot_content(
 ) -> Result<Response, ApiError> {
     let format = wanted.format.clone().unwrap_or(SnapshotFormat::Tar);
     if let SnapshotFormat::Other(word) = &format {
-        return Err(
-            invalid(format!("invalid format `{}`: expected `tar`, `raw` or `narun`", word.escape_debug())).into()
-        );
+        return Err(Refusal::invalid(format!(
+            "invalid format `{}`: expected `tar`, `raw` or `narun`",
+            word.escape_debug()
+        ))
+        .into());
     }
     let (snapshot, path) = open(&state, &id, &wanted).await?;
     let content = produce(move |sink| {
@@ -154,9 +157,9 @@ pub(crate) async fn snapshot_content(
 }
 
 async fn open(state: &ApiState, id: &str, wanted: &SnapshotFilesWanted) -> Result<(Snapshot, PathBuf), Refusal> {
-    let path = inside(wanted.path.as_ref()).map_err(invalid)?;
+    let path = inside(wanted.path.as_ref()).map_err(Refusal::invalid)?;
     let source = crate::snapshots::find(state, id, wanted.volume.as_deref())?;
-    request(state, TransferRequest::Authorize(source.snapshot.volume.instance.service.clone())).await?;
+    state.node.transfer(TransferRequest::Authorize(source.snapshot.volume.instance.service.clone())).await?;
     state.authorize(Intent::UseVolume(source.snapshot.volume.clone())).await?;
     Ok((state.snapshots.open(&source).await?, path))
 }
@@ -167,8 +170,8 @@ async fn locate(
     instance: &InstanceId,
     VolumeFilesWanted { volume, node, path, .. }: VolumeFilesWanted,
 ) -> Result<(NodeKey, VolumePath), Refusal> {
-    inside(path.as_ref()).map_err(invalid)?;
-    request(state, TransferRequest::Authorize(instance.service.clone())).await?;
+    inside(path.as_ref()).map_err(Refusal::invalid)?;
+    state.node.transfer(TransferRequest::Authorize(instance.service.clone())).await?;
     let view = state.node.view();
     let is_named = |one: &&VolumeView| {
         one.id.instance == *instance
@@ -180,10 +183,10 @@ async fn locate(
         view.volumes.iter().filter(is_named).filter(|one| states.contains(&one.state)).collect()
     };
     match &states.into_iter().map(in_states).find(|found| !found.is_empty()).unwrap_or_default()[..] {
-        [] => Err(Refusal::new(RefusalCode::NotFound, format!("`{instance}` has no such volume"))
+        [] => Err(Refusal::not_found(format!("`{instance}` has no such volume"))
             .hint("volumes are created when the instance first starts; see `narun volume list`")),
         [one] if view.nodes.iter().any(|node| node.key == one.node_key && node.status == NodeStatus::Down) => {
-            Err(Refusal::new(RefusalCode::Unavailable, format!("`{}` is on `{}`, which is down", one.id, one.node))
+            Err(Refusal::unavailable(format!("`{}` is on `{}`, which is down", one.id, one.node))
                 .hint(format!("`narun volume restore {instance} --to DIR` copies its newest snapshot")))
         }
         [one] => {
@@ -192,7 +195,8 @@ async fn locate(
         }
         several => {
             let names: Vec<String> = several.iter().map(|one| format!("`{}` on `{}`", one.id, one.node)).collect();
-            Err(invalid(format!("several volumes match: {}", names.join(", "))).hint("name the volume and its node"))
+            Err(Refusal::invalid(format!("several volumes match: {}", names.join(", ")))
+                .hint("name the volume and its node"))
         }
     }
 }

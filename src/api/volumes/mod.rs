@@ -14,15 +14,14 @@ use narun_client::wire::volumes::{
 use narun_core::ids::{NodeName, ServiceName, VolumeId, VolumeName};
 use narun_core::layout::Layout;
 use narun_core::refusal::Refusal;
-use narun_engine::effect::Response;
-use narun_engine::input::{Request, WhichVolumes};
+use narun_engine::input::WhichVolumes;
 use narun_engine::view::{View, VolumeState, VolumeView};
 use narun_node::usage::VolumeUsage;
 
 use crate::ApiState;
 use crate::access::State;
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::{service_name, unexpected};
+use crate::server::error::{ApiError, Body, Params};
+use crate::services::service_name;
 
 /// Number of services queried concurrently.
 const ASKED_AT_ONCE: usize = 16;
@@ -53,7 +52,7 @@ pub(crate) async fn delete(
 ) -> Result<Json<VolumesDeleted>, ApiError> {
     let VolumeDeletion { index, volume, node, unused, now } = asked;
     let which = which(&service, index, (volume, node), unused)?;
-    Ok(Json(VolumesDeleted { deleted: change(&state, Request::DeleteVolumes { which, now }).await? }))
+    Ok(Json(VolumesDeleted { deleted: changed(state.node.delete_volumes(which, now).await?) }))
 }
 
 /// `POST /v1/volumes/{service}/undelete`
@@ -63,7 +62,7 @@ pub(crate) async fn undelete(
     Body(VolumeUndeletion { index, volume, node }): Body<VolumeUndeletion>,
 ) -> Result<Json<VolumesUndeleted>, ApiError> {
     let which = which(&service, index, (volume, node), false)?;
-    Ok(Json(VolumesUndeleted { undeleted: change(&state, Request::UndeleteVolumes(which)).await? }))
+    Ok(Json(VolumesUndeleted { undeleted: changed(state.node.undelete_volumes(which).await?) }))
 }
 
 pub(crate) fn which(
@@ -75,22 +74,19 @@ pub(crate) fn which(
     Ok(WhichVolumes {
         service: service_name(service)?,
         index,
-        name: volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?,
-        node: node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
+        name: volume.as_deref().map(VolumeName::new).transpose().map_err(Refusal::invalid)?,
+        node: node.as_deref().map(NodeName::new).transpose().map_err(Refusal::invalid)?,
         unused,
     })
 }
 
-async fn change(state: &ApiState, request: Request) -> Result<Vec<DeletedVolume>, Refusal> {
+fn changed(volumes: Vec<(NodeName, VolumeId)>) -> Vec<DeletedVolume> {
     let changed = |(node, id): (NodeName, VolumeId)| DeletedVolume {
         volume: id.name.to_string(),
         instance: id.instance.to_string(),
         node: node.to_string(),
     };
-    match state.node.request(request).await? {
-        Response::VolumesChanged(volumes) => Ok(volumes.into_iter().map(changed).collect()),
-        other => Err(unexpected(&other)),
-    }
+    volumes.into_iter().map(changed).collect()
 }
 
 fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume {

@@ -11,19 +11,19 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
 use narun_client::wire::workflows::WebhookIgnored;
-use narun_core::refusal::{Refusal, RefusalCode};
-use narun_engine::input::{self, Cause, StartWorkflow};
+use narun_core::refusal::Refusal;
+use narun_engine::input::{Cause, StartWorkflow};
 use narun_ledger::workflow_run::commit::RunCommit;
 use narun_spec::workflow::triggers::NoRun;
 use narun_spec::workflow::triggers::delivery::{self, Delivery};
 
 use super::find_workflow;
-use super::runs::{start, starter};
+use super::runs::{started, starter};
 use crate::ApiState;
 use crate::access::deliveries::{self, header};
 use crate::access::signature::{Signature, delivery_key};
 use crate::access::{Detail, State, Subject};
-use crate::server::error::{ApiError, invalid};
+use crate::server::error::ApiError;
 
 /// How long a delivery waits for the ledger's upgrade. Gitea gives up after five seconds, and does not try again.
 const UPGRADED_WITHIN: Duration = Duration::from_secs(4);
@@ -42,20 +42,20 @@ pub(crate) async fn hook(
     let Some((outline, webhook)) = known.outline.as_ref().and_then(|it| Some((it, it.triggers.webhook.as_ref()?)))
     else {
         let text = format!("workflow `{name}` does not accept webhooks");
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("add `on: {webhook: true}` to its file").into());
+        return Err(Refusal::conflict(text).hint("add `on: {webhook: true}` to its file").into());
     };
     let signature = parts.extensions.remove::<Signature>();
     if webhook.secret.is_some() && signature.is_none() {
         let text = format!("workflow `{name}` accepts only signed deliveries");
         let hint = "give the webhook the value of `on.webhook.secret`, or start a run with `narun workflow run`";
-        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(hint).into());
+        return Err(Refusal::not_allowed(text).hint(hint).into());
     }
     let is_for_forges = webhook.is_for_forges();
     let follows_0_12 = state.node.view().settings.own.follows_0_12();
     let (len, webhook, inputs, headers) = (body.len(), webhook.clone(), outline.inputs.clone(), parts.headers);
     let read = move || {
         let (header, payload) = (|name: &str| header(&headers, name), delivery::payload(&body));
-        let delivery = Delivery::read(&header, &payload).map_err(invalid)?;
+        let delivery = Delivery::read(&header, &payload).map_err(Refusal::invalid)?;
         let (inputs, key) =
             (webhook.inputs_for(&delivery, &inputs, follows_0_12), delivery_key(&header, signature.as_ref(), &payload));
         let commit = delivery.commit.map(|commit| Box::new(RunCommit::new(commit, webhook.status.is_some())));
@@ -66,12 +66,10 @@ pub(crate) async fn hook(
     let inputs = match inputs {
         _ if known.file.is_paused && is_from_forge => return Ok(ignored(&name, paused())),
         _ if known.file.is_paused => {
-            return Err(Refusal::new(RefusalCode::Conflict, paused())
-                .hint("`narun workflow resume` resumes it")
-                .into());
+            return Err(Refusal::conflict(paused()).hint("`narun workflow resume` resumes it").into());
         }
         Err(NoRun::Incomplete(why)) if !is_from_forge => {
-            return Err(invalid(why).hint("send that field, or give the input a default").into());
+            return Err(Refusal::invalid(why).hint("send that field, or give the input a default").into());
         }
         Err(NoRun::Unwanted(why) | NoRun::Incomplete(why)) => return Ok(ignored(&name, why)),
         Ok(inputs) => Ok(inputs),
@@ -82,7 +80,7 @@ pub(crate) async fn hook(
     let detail = commit.as_ref().map(|it| format!("commit {} of {}", it.commit.sha, it.commit.reference));
     let (by, cause) = (starter(&state.access), Cause::Webhook(commit));
     let new = StartWorkflow { name: known.name.clone(), inputs, key, by, cause };
-    let (subject, begun) = start(&state, &name, input::Request::StartWorkflow(Box::new(new))).await?;
+    let (subject, begun) = started(&state, &name, state.node.start_workflow(new).await?).await?;
     Ok((subject, Extension(Detail(detail.unwrap_or_default())), begun).into_response())
 }
 
@@ -91,7 +89,7 @@ async fn await_upgrade(state: &ApiState) -> Result<(), Refusal> {
     let upgraded = state.node.when(|view| view.is_ledger_upgraded.then_some(()));
     tokio::time::timeout(UPGRADED_WITHIN, upgraded).await.ok().flatten().ok_or_else(|| {
         let text = "the ledger cannot store the run's commit until all members have upgraded it";
-        Refusal::new(RefusalCode::Unavailable, text).hint("deliver the request again in a moment")
+        Refusal::unavailable(text).hint("deliver the request again in a moment")
     })
 }
 

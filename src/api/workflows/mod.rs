@@ -13,21 +13,20 @@ use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::workflows::{
     LastRun, NewWorkflow, Workflow, WorkflowDeleted, WorkflowDeployed, WorkflowDeployer, WorkflowInput,
 };
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_describe::images::image_ref;
 use narun_describe::words::nearest;
 use narun_engine::access::Intent;
-use narun_engine::effect;
-use narun_engine::input::Request;
 use narun_engine::view::{View, WorkflowView};
 use narun_ledger::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
+use narun_node::requests::Revised;
 use narun_spec::workflow;
 
 use crate::ApiState;
 use crate::access::{Access, State, Subject, tokens};
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::{service_name, unexpected};
+use crate::server::error::{ApiError, Body, Params};
+use crate::services::service_name;
 
 /// The maximum length of an imported token ID, which is far more than a real one has.
 const TOKEN_ID_LEN_MAX: usize = 64;
@@ -37,7 +36,7 @@ pub(crate) async fn deploy(
     State(state): State<ApiState>,
     Body(asked): Body<NewWorkflow>,
 ) -> Result<(Extension<Subject>, Json<WorkflowDeployed>), ApiError> {
-    let parsed = workflow::Workflow::parse(&asked.spec).map_err(invalid)?;
+    let parsed = workflow::Workflow::parse(&asked.spec).map_err(Refusal::invalid)?;
     crate::monitoring::events::kinds_of(Some(&parsed.triggers.events.join(",")))?;
     let imported = asked.deployer.clone().map(deployer_of).transpose()?.map(Box::new);
     let name = parsed.name.clone();
@@ -52,7 +51,7 @@ pub(crate) async fn deploy(
     let images = crate::blobs::containers::of_workflow(&state, &parsed, &sent).await?;
     drop(parsed);
     // Only a warning, because what the workflow needs may be added later.
-    let checked = state.node.request(Request::CheckWorkflow { text: text.clone() }).await;
+    let checked = state.node.check_workflow(text.clone()).await;
     let warning = checked.err().map(|refusal| refusal.message);
     let deployed = |revision: u32, changed: bool| {
         let subject = Subject(Some(name.to_string()).filter(|_| changed && !asked.dry_run));
@@ -66,28 +65,19 @@ pub(crate) async fn deploy(
         let is_same = known.as_ref().is_some_and(|known| known.text == asked.spec && known.images == images);
         return deployed(known.map_or(0, |known| known.number) + u32::from(!is_same), !is_same);
     }
-    let request = Request::PutWorkflow {
-        name: name.clone(),
-        text,
-        by: state.access.who.clone(),
-        images,
-        is_paused: asked.paused,
-        imported,
-    };
-    match state.node.request(request).await? {
-        effect::Response::Revised { revision, changed } => deployed(revision, changed),
-        other => Err(unexpected(&other).into()),
-    }
+    let Revised { revision, changed } =
+        state.node.put_workflow(name.clone(), text, state.access.who.clone(), images, asked.paused, imported).await?;
+    deployed(revision, changed)
 }
 
 fn deployer_of(
     WorkflowDeployer { token_id, role, run_as, scope, allow }: WorkflowDeployer,
 ) -> Result<Deployer, Refusal> {
     let grant = tokens::grant_of(&role, run_as, scope, allow)?;
-    grant.check().map_err(|(message, _)| invalid(format!("`deployer`: {message}")))?;
+    grant.check().map_err(|(message, _)| Refusal::invalid(format!("`deployer`: {message}")))?;
     match token_id.len() <= TOKEN_ID_LEN_MAX && token_id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         true => Ok(Deployer { token_id, grant }),
-        false => Err(invalid("`deployer`: invalid token ID")),
+        false => Err(Refusal::invalid("`deployer`: invalid token ID")),
     }
 }
 
@@ -135,7 +125,7 @@ pub(crate) async fn history(
 
 fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
     view.workflows.iter().find(|known| known.name.as_str() == name).cloned().ok_or_else(|| {
-        let refusal = Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
+        let refusal = Refusal::not_found(format!("no workflow `{name}`"));
         match nearest(name, view.workflows.iter().map(|known| known.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
             None => refusal.hint("`narun workflow list` lists the workflows; `narun workflow deploy FILE` creates one"),
@@ -179,15 +169,11 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
 ) -> Result<Json<WorkflowDeleted>, ApiError> {
     let workflow = service_name(&name)?;
-    match state.node.request(Request::DeleteWorkflow { name: workflow.clone() }).await? {
-        effect::Response::Deleted { existed } => {
-            if existed {
-                runs::cancel_queued(&state, workflow).await?;
-            }
-            Ok(Json(WorkflowDeleted { workflow: name, existed }))
-        }
-        other => Err(unexpected(&other).into()),
+    let existed = state.node.delete_workflow(workflow.clone()).await?;
+    if existed {
+        runs::cancel_queued(&state, workflow).await?;
     }
+    Ok(Json(WorkflowDeleted { workflow: name, existed }))
 }
 
 /// `POST /v1/workflows/{name}/pause`: disables the workflow's triggers
@@ -208,15 +194,6 @@ pub(crate) async fn resume(
 
 async fn set_paused(state: &ApiState, name: &str, is_paused: bool) -> Result<Json<WorkflowDeployed>, ApiError> {
     let known = find_workflow(&state.node.view(), name)?;
-    let request = Request::PauseWorkflow { name: known.name.clone(), is_paused };
-    match state.node.request(request).await? {
-        effect::Response::Revised { revision, changed } => Ok(Json(WorkflowDeployed {
-            workflow: known.name.to_string(),
-            revision,
-            changed,
-            warning: None,
-            notes: Vec::new(),
-        })),
-        other => Err(unexpected(&other).into()),
-    }
+    let Revised { revision, changed } = state.node.pause_workflow(known.name.clone(), is_paused).await?;
+    Ok(Json(WorkflowDeployed { workflow: known.name.to_string(), revision, changed, warning: None, notes: Vec::new() }))
 }

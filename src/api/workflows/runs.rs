@@ -13,9 +13,9 @@ use narun_client::wire::workflows::{
     WorkflowRuns, WorkflowStep, WorkflowWait,
 };
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
-use narun_engine::effect;
-use narun_engine::input::{Cause, Request, StartWorkflow, Starter};
+use narun_core::ids::WorkflowRunId;
+use narun_core::refusal::Refusal;
+use narun_engine::input::{Cause, StartWorkflow, Starter};
 use narun_engine::view::View;
 use narun_ledger::command::Command;
 use narun_ledger::job::{PAGE_MAX, Watched};
@@ -23,20 +23,19 @@ use narun_ledger::question::{Answer, Question};
 use narun_ledger::workflow_run::approval::{self, ApprovalRequest};
 use narun_ledger::workflow_run::commit::RunCommit;
 use narun_ledger::workflow_run::{ApprovalDecision, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 use narun_spec::workflow;
 use narun_spec::workflow::recipe::Archive;
 use narun_spec::workflow::triggers::delivery::Commit;
+use narun_sys::clock;
 
 use super::find_workflow;
 use crate::access::{Access, Detail, State, Subject, audit};
 use crate::blobs::give;
 use crate::cluster::ledger::name_of;
 use crate::ledger_client::{propose, propose_until_known, refused};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::idempotency::key_of;
-use crate::services::{service_name, unexpected};
+use crate::services::service_name;
 use crate::{ApiState, Ending};
 
 /// Default number of runs listed.
@@ -63,7 +62,7 @@ pub(crate) async fn run(
     let known = find_workflow(&state.node.view(), &name)?;
     let (key, by) = (asked.request_id.or(key_of(&headers)?), starter(&state.access));
     let new = StartWorkflow { name: known.name, inputs: Ok(asked.inputs), key, by, cause: Cause::User };
-    start(&state, &name, Request::StartWorkflow(Box::new(new))).await
+    started(&state, &name, state.node.start_workflow(new).await?).await
 }
 
 /// The steps were authorized at deploy, so the starter needs no further rights.
@@ -72,21 +71,16 @@ pub(super) fn starter(access: &Access) -> Starter {
 }
 
 /// Sends the engine a request that starts or retries a run.
-pub(super) async fn start(
+pub(super) async fn started(
     state: &ApiState,
     name: &str,
-    request: Request,
+    id: WorkflowRunId,
 ) -> Result<(Extension<Subject>, Json<WorkflowBegun>), ApiError> {
-    match state.node.request(request).await? {
-        effect::Response::WorkflowStarted(id) => {
-            // The run has started, even if it cannot be read now.
-            let run = find(state, &id.to_string()).await;
-            let warnings = run.map(|run| approval::warnings(&run, state.access.is_admin())).unwrap_or_default();
-            let begun = WorkflowBegun { run_id: id.to_string(), warnings };
-            Ok((Extension(Subject(Some(format!("{name} {id}")))), Json(begun)))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    // The run has started, even if it cannot be read now.
+    let run = find(state, &id.to_string()).await;
+    let warnings = run.map(|run| approval::warnings(&run, state.access.is_admin())).unwrap_or_default();
+    let begun = WorkflowBegun { run_id: id.to_string(), warnings };
+    Ok((Extension(Subject(Some(format!("{name} {id}")))), Json(begun)))
 }
 
 /// Queries the ledger's leader for the runs that are in the caller's scope.
@@ -122,7 +116,7 @@ fn subject_of(run: &WorkflowRun) -> Extension<Subject> {
 pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, Refusal> {
     let digits = digits.trim().to_ascii_lowercase();
     if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
+        return Err(Refusal::invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun workflow runs` lists the runs"));
     }
     let mut found = page(state, WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() })
@@ -131,11 +125,11 @@ pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, 
     match (found.pop(), found.pop()) {
         (Some(workflow_run), None) => Ok(workflow_run),
         (Some(_), Some(_)) => {
-            Err(Refusal::new(RefusalCode::Conflict, format!("several run IDs start with `{digits}`"))
-                .hint("give more digits"))
+            Err(Refusal::conflict(format!("several run IDs start with `{digits}`")).hint("give more digits"))
         }
-        (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no run `{digits}`"))
-            .hint("`narun workflow runs` lists the retained runs")),
+        (None, _) => {
+            Err(Refusal::not_found(format!("no run `{digits}`")).hint("`narun workflow runs` lists the retained runs"))
+        }
     }
 }
 
@@ -148,7 +142,9 @@ pub(crate) async fn list(
     let states: Vec<String> = states.map(str::to_owned).collect();
     let known: Vec<&str> = ["queued", "running", "waiting", "succeeded", "failed", "cancelled", "rejected"].into();
     if let Some(wrong) = states.iter().find(|state| !known.contains(&state.as_str())) {
-        return Err(invalid(format!("invalid run state `{wrong}`: expected one of `{}`", known.join("`, `"))).into());
+        return Err(
+            Refusal::invalid(format!("invalid run state `{wrong}`: expected one of `{}`", known.join("`, `"))).into()
+        );
     }
     let query = WorkflowRunQuery {
         id: None,
@@ -258,9 +254,9 @@ pub(crate) async fn retry(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<(Extension<Subject>, Json<WorkflowBegun>), ApiError> {
-    let before = Box::new(find(&state, &id).await?);
+    let before = find(&state, &id).await?;
     let name = before.new.workflow.to_string();
-    start(&state, &name, Request::RetryWorkflow { before, by: starter(&state.access) }).await
+    started(&state, &name, state.node.retry_workflow(before, starter(&state.access)).await?).await
 }
 
 /// `GET /v1/workflow-runs/{id}/artifacts`: a step's artifacts, as a tar archive
@@ -280,17 +276,15 @@ pub(crate) async fn artifacts(
         [(_, archive)] => *archive,
         [] if found.is_empty() => {
             let text = format!("run `{}` produced no artifacts, or they are no longer kept", workflow_run.new.id);
-            return Err(Refusal::new(RefusalCode::NotFound, text).into());
+            return Err(Refusal::not_found(text).into());
         }
         [] => {
             let text = format!("no artifacts for step `{}`", asked.step.unwrap_or_default());
-            return Err(Refusal::new(RefusalCode::NotFound, text)
-                .hint(format!("these steps have artifacts: `{}`", names()))
-                .into());
+            return Err(Refusal::not_found(text).hint(format!("these steps have artifacts: `{}`", names())).into());
         }
         _ => {
             let text = format!("several steps have artifacts: `{}`", names());
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("name one of them").into());
+            return Err(Refusal::conflict(text).hint("name one of them").into());
         }
     };
     let content = give(&state, &state.node.view(), archive.hash, archive.size, Some(archive.author)).await?;
@@ -338,7 +332,7 @@ async fn decide(state: &ApiState, id: &str, asked: &Decision, is_approved: bool)
     let (name, rule) =
         workflow_run.steps.get(step as usize).map(|it| (it.name.clone(), &it.rule)).expect("the step waits");
     let person = rule.as_ref().map(|_| access.person());
-    let (by, at) = (access.who.clone(), SystemClock.now().wall);
+    let (by, at) = (access.who.clone(), clock::now());
     let decision = ApprovalDecision { workflow_run: workflow_run.new.id, step, is_approved, by, at, person };
     access.ended().map_or(Ok(()), Err)?;
     let answer = propose_until_known(&*state.ledger, Command::Approval(decision.clone())).await;

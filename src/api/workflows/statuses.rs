@@ -7,15 +7,16 @@ use futures::StreamExt;
 
 use narun_client::web::{self, WebError};
 use narun_core::ids::ServiceName;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_engine::view::View;
 use narun_ledger::command::Command;
 use narun_ledger::job::{PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::workflow_run::commit::StatusNote;
 use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 use narun_spec::workflow::triggers::status::{CommitState, StatusTarget};
+use narun_sys::clock;
 
 use crate::ApiState;
 use crate::access::deliveries::secret_of;
@@ -67,19 +68,19 @@ fn target_of<'a>(view: &'a View, workflow: &ServiceName) -> Option<&'a StatusTar
 async fn report(state: &ApiState, runs: &[WorkflowRun]) {
     for run in runs {
         let view = state.node.view();
-        let Some((wanted, _)) = run.status_to_send().filter(|(_, due)| *due <= SystemClock.now().wall) else {
+        let Some((wanted, _)) = run.status_to_send().filter(|(_, due)| *due <= clock::now()) else {
             continue;
         };
         let error = match target_of(&view, &run.new.workflow) {
             Some(target) if !is_reporter(state, &view, target) => return,
             Some(target) => send(state, target, run, wanted).await.err(),
-            None => Some("the workflow has no `on.webhook.status` any more".to_owned()),
+            None => Some(ShellError::permanent("the workflow has no `on.webhook.status` any more")),
         };
         if let Some(error) = &error {
-            tracing::warn!(workflow = %run.new.workflow, run = %run.new.id, error, "cannot set a commit status");
+            tracing::warn!(workflow = %run.new.workflow, run = %run.new.id, %error, "cannot set a commit status");
         }
-        let has_failed = error.is_some();
-        let note = StatusNote { workflow_run: run.new.id, state: wanted, at: SystemClock.now().wall, error };
+        let (has_failed, error) = (error.is_some(), error.map(|error| error.to_string()));
+        let note = StatusNote { workflow_run: run.new.id, state: wanted, at: clock::now(), error };
         // Without the note, the request is repeated.
         if propose(state, Command::NoteStatus(Box::new(note)), "the status was not recorded").await.is_err()
             || has_failed
@@ -90,18 +91,23 @@ async fn report(state: &ApiState, runs: &[WorkflowRun]) {
 }
 
 /// The error has nothing of the response's body, which could repeat the token.
-async fn send(state: &ApiState, target: &StatusTarget, run: &WorkflowRun, wanted: CommitState) -> Result<(), String> {
+async fn send(
+    state: &ApiState,
+    target: &StatusTarget,
+    run: &WorkflowRun,
+    wanted: CommitState,
+) -> Result<(), ShellError> {
     let (workflow, secret) = (&run.new.workflow, &target.secret);
     let value = secret_of(state, workflow, secret).await?;
-    let token = std::str::from_utf8(value.expose()).map_err(|_| format!("the secret `{secret}` is not text"))?;
+    let token = std::str::from_utf8(value.expose()).map_err(|_| temporary!("the secret `{secret}` is not text"))?;
     let sha = run.new.commit.as_ref().map_or("", |it| &it.commit.sha);
     let (url, body) = target.request(workflow, run.shown_in_status().0, sha, wanted);
     match tokio::time::timeout(SENT_WITHIN, web::post(&url, token.trim(), &body)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ WebError::Status(status))) if matches!(status.as_u16(), 401 | 403 | 404) => {
-            Err(format!("{error}; check `url`, and that the token in `{secret}` may set statuses there"))
+            Err(narun_core::permanent!("{error}; check `url`, and that the token in `{secret}` may set statuses there"))
         }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no response within {} s", SENT_WITHIN.as_secs())),
+        Ok(Err(error)) => Err(ShellError::temporary(error)),
+        Err(_) => Err(temporary!("no response within {} s", SENT_WITHIN.as_secs())),
     }
 }

@@ -1,6 +1,7 @@
 //! What the blob store reports to the engine. Pure.
 
 use narun_core::ids::{BlobHash, RunId};
+use narun_core::shell_error::ShellError;
 
 /// What the blob store reports.
 #[derive(Clone, Debug)]
@@ -22,7 +23,7 @@ pub enum BlobEvent {
     /// The executable could not be created, for the given reason.
     ExecutableFailed(BlobHash, String),
     /// The result of storing an archive as a blob: its hash and size in bytes, or the error.
-    ArchiveStored(RunId, Result<(BlobHash, u64), String>),
+    ArchiveStored(RunId, Result<(BlobHash, u64), ShellError>),
     /// The result of a build is stored as a release, whose index precedes its parts, or storing it failed.
-    BuildStored(RunId, Result<Vec<narun_core::release::Blob>, String>),
+    BuildStored(RunId, Result<Vec<narun_core::release::Blob>, ShellError>),
 }

@@ -15,6 +15,7 @@ use narun_crdt::target::Location;
 use narun_describe::backups::{credentials, stored};
 use narun_folders::beneath::Folder;
 use narun_snapshots::{Bucket, Error, Restore, Totals};
+use narun_sys::blocking;
 
 use super::export::{key_file, passphrase_for};
 use super::target::print_stored;
@@ -114,7 +115,8 @@ impl Extract {
             let bucket = Bucket::unlock(&location, &credentials, &passphrase)?;
             id.map_or_else(|| bucket.snapshots(), |id| bucket.find(&id)).map(|labels| (bucket, labels))
         })
-        .await?;
+        .await
+        .map_err(Failure::failed)?;
         let Some(to) = self.to else { return print_stored(&labels.iter().map(stored).collect::<Vec<_>>(), output) };
 
         labels.retain(|label| match &self.volume {
@@ -150,7 +152,7 @@ impl Extract {
             }
         };
         bar.done();
-        let Totals { files, bytes } = result.map_err(|failure| match counter.files() {
+        let Totals { files, bytes } = result.map_err(Failure::failed).map_err(|failure| match counter.files() {
             0 => failure,
             _ => failure.hint(format!("`{}` is incomplete; do not use it", to.display())),
         })?;
@@ -159,10 +161,6 @@ impl Extract {
             format!("restored {files} ({}) of snapshot {id} to {}\n", words::size(bytes), to.display())
         })
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(Failure::failed)?.map_err(Failure::failed)
 }
 
 /// Creates a private directory, or opens an empty one.

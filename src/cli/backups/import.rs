@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use clap::Args;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use narun_client::Client;
@@ -599,7 +600,7 @@ impl Package {
         let file = Mutex::new(self.file.try_clone().map_err(Failure::failed)?);
         let source: Source = Arc::new(move |sink| {
             // An interrupted attempt may still be reading.
-            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = file.lock();
             file.seek(SeekFrom::Start(at))?;
             copy(Read::take(&*file, len), sink)
         });

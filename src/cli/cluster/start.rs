@@ -18,6 +18,7 @@ use tracing_subscriber::{Layer as _, fmt, registry};
 use narun_blobs::limits::{Limit, Limits};
 use narun_core::cidr::Cidr;
 use narun_core::ids::{NAME_LEN_MAX, NodeName};
+use narun_core::shell_error::ShellError;
 use narun_crdt::node_settings::is_address;
 use narun_crdt::ticket::{PREFIX as TICKET_PREFIX, Ticket};
 use narun_daemon::binary::{self, Arrival, Process, Successor};
@@ -393,8 +394,8 @@ fn label(text: &str) -> Result<(String, String), Failure> {
 }
 
 /// Executes another binary with this command line. `consumed` is what this process has read from standard input.
-fn hand_over(binary: &Path, consumed: Option<String>) -> Result<(), String> {
-    let failed = |error: io::Error| format!("cannot run `{}`: {error}", binary.display());
+fn hand_over(binary: &Path, consumed: Option<String>) -> Result<(), ShellError> {
+    let failed = |error: io::Error| narun_core::permanent!("cannot run `{}`: {error}", binary.display());
     let mut command = std::process::Command::new(binary);
     if let Some(text) = consumed {
         // A pipe holds `CONFIG_LEN_MAX` bytes.

@@ -5,7 +5,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use narun_core::ids::BlobHash;
+use narun_core::permanent;
 use narun_core::platform::Platform;
+use narun_core::shell_error::ShellError;
 use narun_spec::platform::{HEAD_LEN, PlatformError, detect};
 
 use super::send::check_size;
@@ -72,17 +74,17 @@ fn clash(others: &[Binary], binary: &Binary) -> Option<String> {
     Some(format!("{first} and {second} are both for {platform}: only one binary per platform is allowed"))
 }
 
-fn look(path: &Path, has_interpreter: bool) -> Result<Binary, String> {
+fn look(path: &Path, has_interpreter: bool) -> Result<Binary, ShellError> {
     let told = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => "no such file".to_owned(),
         _ => error.to_string(),
     };
     let found = std::fs::metadata(path).map_err(told)?;
     if found.is_dir() {
-        return Err("it is a directory; specify the program's file".to_owned());
+        return Err(permanent!("it is a directory; specify the program's file"));
     }
     if !found.is_file() {
-        return Err("it is not a regular file".to_owned());
+        return Err(permanent!("it is not a regular file"));
     }
     check_size(found.len())?;
     let mut file = File::open(path).map_err(told)?;
@@ -90,7 +92,7 @@ fn look(path: &Path, has_interpreter: bool) -> Result<Binary, String> {
     (&mut file).take(HEAD_LEN as u64).read_to_end(&mut head).map_err(told)?;
     let platforms = match detect(&head) {
         Err(PlatformError::NoExecutable(_)) if has_interpreter => vec![Platform::any()],
-        detected => detected.map_err(|error| error.to_string())?.platforms,
+        detected => detected.map_err(ShellError::permanent)?.platforms,
     };
     let line = head.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"));
     let first_line = line.and_then(|line| Some(std::str::from_utf8(line).ok()?.trim_end().to_owned()));

@@ -15,6 +15,8 @@ use narun_blobs::swarm::Portion;
 use narun_client::wire::stores::Upload;
 use narun_client::{Client, ClientError, Content};
 use narun_core::ids::BlobHash;
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -38,9 +40,9 @@ const NOTED_LEN_MIN: u64 = 1 << 20;
 pub(crate) type Source = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
 /// Fails if content of this size cannot be stored. Call it before reading the content, which can take hours.
-pub(crate) fn check_size(size: u64) -> Result<(), String> {
+pub(crate) fn check_size(size: u64) -> Result<(), ShellError> {
     match size > BLOB_LEN_MAX {
-        true => Err(format!("its size is {}; the limit is {}", words::size(size), words::size(BLOB_LEN_MAX))),
+        true => Err(permanent!("its size is {}; the limit is {}", words::size(size), words::size(BLOB_LEN_MAX))),
         false => Ok(()),
     }
 }

@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use narun_sys::blocking;
+
 use crate::deploy::ignore::{self, Reason, Rules};
 
 /// The shortest interval between two scans. An editor or a checkout writes its files in less.
@@ -41,7 +43,7 @@ impl Watch {
 }
 
 async fn scan(folder: PathBuf) -> u64 {
-    tokio::task::spawn_blocking(move || fingerprint(&folder)).await.expect("a scan does not panic")
+    blocking(move || fingerprint(&folder)).await
 }
 
 /// A hash of the names, sizes and times of the files that a deploy reads.

@@ -24,7 +24,7 @@ pub(super) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, Str
         Some(StoredProgram { image, object_name, used_by, modified })
     };
     let found = names::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name);
-    let found = found.map_err(|error| container.unwrap_or(error))?;
+    let found = found.map_err(|error| container.unwrap_or(error.message))?;
     Ok(found.iter().map(image_ref).collect())
 }
 

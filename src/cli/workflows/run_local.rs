@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
 use chrono::Utc;
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use narun_client::wire::states::StepState;
 use narun_client::wire::workflows::{WorkflowPhase, WorkflowPlan, WorkflowRun, WorkflowStep};
@@ -175,7 +176,7 @@ impl DryRunOptions {
                 None => Now::Waiting,
             });
             let now: Vec<Now> = now.collect();
-            let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).is_cancelled;
+            let is_cancelled = running.lock().is_cancelled;
             let context = |step: u32| context_of(&parsed.steps, &links, &done, &inputs, step);
             let moves = next(&links, &now, is_cancelled, &LocalFacts { steps: &parsed.steps, context: &context });
             for number in &moves.skips {
@@ -236,7 +237,7 @@ impl DryRunOptions {
                         let received = conflicts::check(step.takes.iter().map(|from| &done[*from as usize].artifacts));
                         if let Err(error) = received {
                             note(format!("{}: failed: {error}", step.title()));
-                            done[number as usize] = failed(Some(Utc::now()), error);
+                            done[number as usize] = failed(Some(Utc::now()), error.to_string());
                             continue;
                         }
                         let context = context_of(&parsed.steps, &links, &done, &inputs, number);
@@ -265,7 +266,7 @@ impl DryRunOptions {
                 }
                 done[number as usize] = result;
                 for other in busy.iter().filter(|other| fail_fast_cause(&parsed.steps, &done, **other).is_some()) {
-                    running.lock().unwrap_or_else(PoisonError::into_inner).stop(*other);
+                    running.lock().stop(*other);
                 }
             }
         };
@@ -440,7 +441,7 @@ fn watch_signals(running: Running) {
     let _ = signals.thread_block();
     std::thread::spawn(move || {
         while let Ok(received) = signals.wait() {
-            let mut running = running.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut running = running.lock();
             let signal = match (running.is_cancelled, received) {
                 (false, _) => {
                     note("cancelling; press Ctrl-C again to stop the running steps without cleanup");
@@ -514,7 +515,7 @@ impl Job {
         let mut done = Done::default();
         for _ in 0..self.attempts {
             done = self.attempt(number, running);
-            let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).is_stopping(number);
+            let is_cancelled = running.lock().is_stopping(number);
             if done.outcome != Some(Outcome::Failed) || is_cancelled {
                 break;
             }
@@ -536,7 +537,7 @@ impl Job {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         // Hold the lock until the process ID is recorded, so that no signal misses the process.
-        let mut known = running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = running.lock();
         if (known.is_cancelled && !self.is_always) || known.stopped.contains(&number) {
             return Done { outcome: Some(Outcome::Cancelled), ..Done::default() };
         }
@@ -553,11 +554,11 @@ impl Job {
             scope.spawn(|| self.copy(stderr, std::io::stderr()));
         });
         let status = child.wait();
-        running.lock().unwrap_or_else(PoisonError::into_inner).pids.remove(&number);
+        running.lock().pids.remove(&number);
         let report = std::fs::read_to_string(self.root.join(Path::new(REPORT_FILE)));
         let report = report.ok().and_then(|text| Report::read(&text)).unwrap_or_default();
         let code = status.ok().and_then(|status| status.code());
-        let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).is_stopping(number);
+        let is_cancelled = running.lock().is_stopping(number);
         let outcome =
             report.own_outcome(code).unwrap_or(if is_cancelled { Outcome::Cancelled } else { Outcome::Failed });
         Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report, ..Done::default() }

@@ -1,7 +1,5 @@
 //! Serves airunner's calls by the Connect protocol and by gRPC. A shell.
 
-use std::time::SystemTime;
-
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -11,6 +9,8 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use serde_json::json;
 use tokio::net::TcpListener;
+
+use narun_sys::clock;
 
 use super::messages::{EnqueueJobRequest, StreamJobEventsResponse};
 use super::protocol::{Code, END_OF_STREAM, ENQUEUE, EVENTS, Form, Framing, LIST, Status, envelope, grpc_message};
@@ -105,7 +105,7 @@ impl Airunner {
         let credentials = text(headers, "authorization").and_then(|header| header.split_once(' '));
         let (_, token) =
             credentials.filter(|(it, _)| it.eq_ignore_ascii_case("bearer")).ok_or("missing bearer token")?;
-        key.verify(token.trim(), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()).map(Some)
+        key.verify(token.trim(), clock::since_epoch()).map(Some)
     }
 }
 

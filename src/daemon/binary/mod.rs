@@ -17,6 +17,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::version::Version;
 use narun_engine::upgrades::task::{Boot, Trial};
 use narun_exec::keeper::KeeperDir;
@@ -58,10 +60,10 @@ pub struct Process {
 }
 
 /// The binary that an upgrade has brought, if it is newer than this one. The error explains why it cannot be used.
-pub fn newer(data_dir: &Path) -> Result<Option<PathBuf>, String> {
+pub fn newer(data_dir: &Path) -> Result<Option<PathBuf>, ShellError> {
     let shelf = Shelf::of(&Layout::new(data_dir));
     let Some(current) = shelf.state().newer_than(&Version::own()).cloned() else { return Ok(None) };
-    let unusable = |error| format!("cannot use `{}`: {}", shelf.binary(&current.version).display(), why(&error));
+    let unusable = |error| temporary!("cannot use `{}`: {}", shelf.binary(&current.version).display(), why(&error));
     shelf.verified(&current).map(Some).map_err(unusable)
 }
 

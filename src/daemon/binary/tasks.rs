@@ -8,11 +8,14 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::version::Version;
 use narun_engine::input::Input;
 use narun_engine::upgrades::task::{Candidate, Outcome, Task};
 use narun_exec::replace;
 use narun_node::shells::Upgrades;
+use narun_sys::blocking;
 use narun_sys::cause::why;
 
 use super::Successor;
@@ -44,13 +47,14 @@ impl Upgrades for UpgradeTasks {
                 Task::Switch(trial) => return drop(successors.send(Successor::New(trial)).await),
                 Task::FallBack { reason } => return drop(successors.send(Successor::Previous { reason }).await),
                 Task::Restart => return drop(successors.send(Successor::Same).await),
-                Task::Test(candidate) => {
-                    Outcome::Tested { upgrade: candidate.upgrade, error: test(&layout, candidate).await.err() }
-                }
+                Task::Test(candidate) => Outcome::Tested {
+                    upgrade: candidate.upgrade,
+                    error: test(&layout, candidate).await.err().map(|error| error.to_string()),
+                },
                 Task::Confirm => confirm(Shelf::of(&layout)).await,
                 Task::PowerOff => match power_off().await {
                     Ok(()) => return,
-                    Err(error) => Outcome::StaysOn { error },
+                    Err(error) => Outcome::StaysOn { error: error.to_string() },
                 },
             };
             let _ = inputs.send(Input::Upgrade(outcome)).await;
@@ -59,17 +63,16 @@ impl Upgrades for UpgradeTasks {
 }
 
 /// Keeps the binary, and has it found a cluster of its own in an empty directory, with a keeper, and stop again.
-async fn test(layout: &Layout, candidate: Candidate) -> Result<(), String> {
+async fn test(layout: &Layout, candidate: Candidate) -> Result<(), ShellError> {
     let (shelf, executable) = (Shelf::of(layout), layout.executable(&candidate.hash));
     let scratch = shelf.scratch();
-    let kept = spawn_blocking(move || {
+    let kept = blocking(move || {
         shelf.tidy(&Version::own());
         let _ = std::fs::remove_dir_all(shelf.scratch());
         shelf.keep_own(&Version::own())?;
         shelf.keep(&candidate, &executable)
     });
-    let binary =
-        kept.await.expect("it does not panic").map_err(|error| format!("cannot store the binary: {}", why(&error)))?;
+    let binary = kept.await.map_err(|error| temporary!("cannot store the binary: {}", why(&error)))?;
     let mut command = Command::new(binary);
     command.args(["start", "--self-test", "--name", "self-test", "--listen", "127.0.0.1:0", "--http", "off"]);
     command.arg("--data-dir").arg(scratch.join("data")).env("NARUN_LOG", "error").env_remove("NOTIFY_SOCKET");
@@ -79,9 +82,9 @@ async fn test(layout: &Layout, candidate: Candidate) -> Result<(), String> {
     let _ = tokio::fs::remove_dir_all(scratch).await;
     match ended {
         Ok(Ok(output)) if output.status.success() => Ok(()),
-        Ok(Ok(output)) => Err(format!("the self-test of the binary failed {}", last_words(&output))),
-        Ok(Err(error)) => Err(format!("cannot run the binary: {}", why(&error))),
-        Err(_) => Err(format!("the self-test of the binary did not finish in {} s", TESTED_WITHIN.as_secs())),
+        Ok(Ok(output)) => Err(temporary!("the self-test of the binary failed {}", last_words(&output))),
+        Ok(Err(error)) => Err(temporary!("cannot run the binary: {}", why(&error))),
+        Err(_) => Err(temporary!("the self-test of the binary did not finish in {} s", TESTED_WITHIN.as_secs())),
     }
 }
 
@@ -105,7 +108,7 @@ async fn confirm(shelf: Shelf) -> Outcome {
 }
 
 /// The init system then stops this node like any other service.
-async fn power_off() -> Result<(), String> {
+async fn power_off() -> Result<(), ShellError> {
     tracing::warn!("powering off the host");
     let error = match Command::new(POWER_OFF).stdin(Stdio::null()).output().await {
         // The shutdown itself may end the program with a signal.
@@ -114,7 +117,7 @@ async fn power_off() -> Result<(), String> {
         Err(error) => format!("cannot run `{POWER_OFF}`: {}", why(&error)),
     };
     tracing::error!("{error}");
-    Err(error)
+    Err(ShellError::Temporary(error))
 }
 
 /// The exit status of a program, and the last two lines of its standard error: a message and its hint.

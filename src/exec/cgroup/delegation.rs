@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd;
 
+use narun_core::shell_error::ShellError;
+use narun_core::{permanent, temporary};
 use narun_sys::cause::why;
 
 use super::error::GroupError;
@@ -110,21 +112,21 @@ fn make_beneath(parent: &Path, way: &[&Path], name: &str, wanted: &[Controller])
     for controller in wanted {
         let handed = way.iter().copied().chain([base.as_path()]).try_for_each(|group| hand_down(group, *controller));
         if let Err(reason) = handed {
-            lacking.insert(*controller, reason);
+            lacking.insert(*controller, reason.to_string());
         }
     }
     Ok(Delegated { base, lacking })
 }
 
 /// Enables a controller for the children of `group`, or returns the reason why that is impossible.
-fn hand_down(group: &Path, controller: Controller) -> Result<(), String> {
+fn hand_down(group: &Path, controller: Controller) -> Result<(), ShellError> {
     let (file, name) = (group.join("cgroup.subtree_control"), controller.name());
     let lists = |file: &Path| read(file).is_some_and(|text| text.split_whitespace().any(|word| word == name));
     if lists(&file) {
         return Ok(());
     }
     if !lists(&group.join("cgroup.controllers")) {
-        return Err(format!("the cgroup `{}` does not have the controller `{name}`; {HINT}", group.display()));
+        return Err(permanent!("the cgroup `{}` does not have the controller `{name}`; {HINT}", group.display()));
     }
     // The kernel would not refuse: it accepts `cpu` and `pids` for a cgroup with processes and makes it a threaded
     // root, whose children cannot hold processes.
@@ -132,7 +134,7 @@ fn hand_down(group: &Path, controller: Controller) -> Result<(), String> {
         empty(group)?;
     }
     write(&file, &format!("+{name}"))
-        .map_err(|cause| format!("cannot write `+{name}` to `{}`: {}; {HINT}", file.display(), why(&cause)))
+        .map_err(|cause| permanent!("cannot write `+{name}` to `{}`: {}; {HINT}", file.display(), why(&cause)))
 }
 
 /// Whether a cgroup is the hierarchy's root, the only one without `cgroup.type`. In a container, the topmost visible
@@ -142,7 +144,7 @@ fn is_root(group: &Path) -> bool {
 }
 
 /// Moves narun's processes from a cgroup into its leaf, provided the cgroup contains no other processes.
-fn empty(group: &Path) -> Result<(), String> {
+fn empty(group: &Path) -> Result<(), ShellError> {
     let leaf = group.join(LEAF_NAME);
     for _ in 0..EMPTYING_ROUNDS_MAX {
         let members = members(group);
@@ -151,25 +153,25 @@ fn empty(group: &Path) -> Result<(), String> {
         }
         if let Some(outsider) = members.iter().find(|pid| !is_narun(**pid)) {
             let name = read(Path::new(&format!("/proc/{outsider}/comm"))).unwrap_or_default();
-            return Err(format!(
+            return Err(temporary!(
                 "the cgroup `{}` contains processes that are not narun's, such as {outsider} (`{}`), so its children cannot \
                  have controllers; {HINT}",
                 group.display(),
                 name.trim_end(),
             ));
         }
-        make(&leaf).map_err(|error| error.to_string())?;
+        make(&leaf).map_err(ShellError::temporary)?;
         for pid in members {
             match write(&leaf.join("cgroup.procs"), &pid.to_string()) {
                 // The process has already exited.
                 Err(cause) if cause.raw_os_error() == Some(libc::ESRCH) => {}
                 moved => moved.map_err(|cause| {
-                    format!("cannot move process {pid} into the cgroup `{}`: {}", leaf.display(), why(&cause))
+                    temporary!("cannot move process {pid} into the cgroup `{}`: {}", leaf.display(), why(&cause))
                 })?,
             }
         }
     }
-    Err(format!("cannot empty the cgroup `{}`: its processes keep forking", group.display()))
+    Err(temporary!("cannot empty the cgroup `{}`: its processes keep forking", group.display()))
 }
 
 /// Whether a process is a node or a keeper: this process, its parent, or another process with the same executable.
@@ -211,7 +213,7 @@ mod tests {
         assert_eq!(hand_down(dir.path(), Controller::Pids), Ok(()));
         let reason = hand_down(dir.path(), Controller::Memory).unwrap_err();
         let path = dir.path().display();
-        assert_eq!(reason, format!("the cgroup `{path}` does not have the controller `memory`; {HINT}"));
+        assert_eq!(reason.to_string(), format!("the cgroup `{path}` does not have the controller `memory`; {HINT}"));
         hand_down(dir.path(), Controller::Cpu).unwrap();
         let asked = fs::read_to_string(dir.path().join("cgroup.subtree_control")).unwrap();
         assert!(asked.starts_with("+cpu"), "{asked}");
@@ -226,7 +228,7 @@ mod tests {
         let emptied = empty(dir.path());
         outsider.kill().and_then(|()| outsider.wait()).unwrap();
         let reason = emptied.unwrap_err();
-        assert!(reason.contains(&format!("are not narun's, such as {other} (")), "{reason}");
+        assert!(reason.to_string().contains(&format!("are not narun's, such as {other} (")), "{reason}");
         assert!(!dir.path().join(LEAF_NAME).exists());
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use nix::sys::epoll::EpollFlags;
 use nix::sys::resource::rlim_t;
@@ -18,8 +18,11 @@ use nix::unistd::Pid;
 use narun_core::confinement::Enforced;
 use narun_core::network::Names;
 use narun_core::plan::{Ended, Kept, LaunchPlan, Notified, Probe, Stop};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_sys::cause::Cause;
+use narun_sys::clock;
 
 use super::redaction::Redaction;
 use super::report::{Report, Reported};
@@ -212,7 +215,7 @@ impl Instance {
             told: None,
             descriptors_max: context.open_files.1,
             stage: Stage::Starting { failure: None },
-            started_at: wall_now(),
+            started_at: clock::now(),
             enforced: Enforced { missing, ..Enforced::default() },
             early_signal: None,
             asked: None,
@@ -233,7 +236,7 @@ impl Instance {
         let variables = plan.run_variables();
         let is_sent = self.report.as_ref().is_some_and(|report| report.release(&variables));
         self.plan.set_run_variables(variables);
-        (self.plan.run, self.started_at) = (plan.run, wall_now());
+        (self.plan.run, self.started_at) = (plan.run, clock::now());
         is_sent
     }
 
@@ -482,7 +485,7 @@ impl Instance {
             }
         }
         self.stage = Stage::Running;
-        self.started_at = wall_now();
+        self.started_at = clock::now();
         if let Some(signal) = self.early_signal.take() {
             self.signal(signal);
         }
@@ -780,13 +783,13 @@ impl Instance {
     }
 
     /// Starts to freeze the run's processes, or thaws them.
-    pub(super) fn set_frozen(&mut self, is_frozen: bool) -> Result<(), String> {
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) -> Result<(), ShellError> {
         if let Some(told) = self.told.as_mut().filter(|_| !is_frozen) {
             told.state.reset_watchdog(boot_clock());
         }
         let without = "this node has no cgroups, so it cannot freeze an instance; use `consistency: stop`";
-        let Watched { group, .. } = self.tree.group.as_ref().ok_or(without)?;
-        group.set_frozen(is_frozen).map_err(|cause| format!("cannot write `cgroup.freeze`: {cause}"))
+        let Watched { group, .. } = self.tree.group.as_ref().ok_or_else(|| ShellError::permanent(without))?;
+        group.set_frozen(is_frozen).map_err(|cause| temporary!("cannot write `cgroup.freeze`: {cause}"))
     }
 
     pub(super) fn is_frozen(&self) -> bool {
@@ -856,12 +859,7 @@ fn ended(status: i32) -> Ended {
     Ended {
         code: libc::WIFEXITED(status).then(|| libc::WEXITSTATUS(status)),
         signal: libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status)),
-        at: wall_now(),
+        at: clock::now(),
         ..Ended::default()
     }
-}
-
-fn wall_now() -> Wall {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -14,6 +14,8 @@ use nix::sys::socket::SockType;
 use narun_core::confinement::Protocol;
 use narun_core::ids::ServiceName;
 use narun_core::plan::{GivenSocket, LaunchPlan};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::traffic;
 use narun_sys::cause::why_not_bound;
 use narun_sys::inet::{self, Versions};
@@ -27,9 +29,9 @@ pub(super) struct Sockets(BTreeMap<ServiceName, Vec<(GivenSocket, OwnedFd)>>);
 impl Sockets {
     /// Opens the plan's missing sockets, and closes those that the service does not need any more. `own` lists the
     /// service's processes; if one of them has bound a port itself, it is about to be replaced.
-    pub(super) fn open(&mut self, plan: &LaunchPlan, own: &[i32]) -> Result<(), String> {
+    pub(super) fn open(&mut self, plan: &LaunchPlan, own: &[i32]) -> Result<(), ShellError> {
         if plan.sockets.len() > SOCKETS_MAX {
-            return Err(format!("too many sockets: {}, the limit is {SOCKETS_MAX}", plan.sockets.len()));
+            return Err(temporary!("too many sockets: {}, the limit is {SOCKETS_MAX}", plan.sockets.len()));
         }
         let service = &plan.instance.service;
         if plan.check.is_some() {
@@ -41,7 +43,7 @@ impl Sockets {
             let mut missing = missing.into_iter();
             return missing.try_for_each(|asked| match new(asked, &plan.sockets) {
                 Ok(_) => Ok(()),
-                Err(errno) => Err(self.not_opened(asked, errno, &[])),
+                Err(errno) => Err(ShellError::Temporary(self.not_opened(asked, errno, &[]))),
             });
         }
         if plan.sockets.is_empty() {
@@ -62,7 +64,7 @@ impl Sockets {
             match if is_local { inet::listen_on_loopback(asked.address.port()) } else { new(asked, &plan.sockets) } {
                 Ok(socket) => held.push((asked.clone(), socket)),
                 Err(errno) => {
-                    outcome = Err(self.not_opened(asked, errno, own));
+                    outcome = Err(ShellError::Temporary(self.not_opened(asked, errno, own)));
                     break;
                 }
             }
@@ -184,9 +186,9 @@ mod tests {
         let told = format!(
             "cannot listen on tcp `{address}` (`http`): address already in use; `ss -ltnup` shows which process is using it"
         );
-        assert_eq!(error, told);
+        assert_eq!(error, ShellError::Temporary(told));
         let own = [std::process::id().cast_signed()];
-        assert!(sockets.open(&plan, &own).unwrap_err().ends_with("stop the service and start it again"));
+        assert!(sockets.open(&plan, &own).unwrap_err().to_string().ends_with("stop the service and start it again"));
         let check = Check { placeholder: None, refresh: None, probe: None };
         sockets.open(&LaunchPlan { check: Some(check), ..plan.clone() }, &own).unwrap();
         drop(free);

@@ -14,6 +14,7 @@ use nix::unistd::{self, Pid};
 
 use narun_core::confinement::Network;
 use narun_core::plan::LaunchPlan;
+use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 
 use super::report::Report;
@@ -497,7 +498,7 @@ pub(super) enum SpawnError {
     #[error("cannot create a terminal: {0}")]
     Terminal(Cause),
     #[error("{0}")]
-    Sockets(String),
+    Sockets(ShellError),
     #[error("cannot create the start report socket: {0}")]
     Report(Cause),
 }

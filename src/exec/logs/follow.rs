@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use futures::Stream as FuturesStream;
 use futures::stream;
 
 use narun_core::ids::RunId;
+use narun_sys::clock;
 
 use super::frame::Stream;
 use super::reader::{Entry, LogReader};
@@ -76,7 +77,7 @@ impl LogQuery {
     }
 
     fn is_past_until(&self) -> bool {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let now = clock::since_epoch().as_nanos();
         self.until_ns.is_some_and(|until| now > u128::from(until))
     }
 }

@@ -33,6 +33,9 @@ pub mod tail;
 
 use std::os::unix::fs::DirBuilderExt;
 
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
+
 pub use follow::{LogQuery, Start, lines};
 pub use frame::Stream;
 pub use lines::LogLine;
@@ -61,13 +64,13 @@ pub fn is_unredacted(dir: &std::path::Path) -> bool {
 
 /// Marks the log of a run that shows its secrets, so that the node neither copies nor exports the log by default. The
 /// mark stays, because a log holds the runs of all revisions.
-pub(crate) fn mark_if_unredacted(plan: &narun_core::plan::LaunchPlan) -> Result<(), String> {
+pub(crate) fn mark_if_unredacted(plan: &narun_core::plan::LaunchPlan) -> Result<(), ShellError> {
     if !plan.shows_secrets || plan.check.is_some() {
         return Ok(());
     }
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&plan.log_dir);
     let marked = created.and_then(|()| std::fs::write(plan.log_dir.join(UNREDACTED_NAME), ""));
-    marked.map_err(|error| format!("cannot mark its log as unredacted: {}", narun_sys::cause::why(&error)))
+    marked.map_err(|error| temporary!("cannot mark its log as unredacted: {}", narun_sys::cause::why(&error)))
 }
 
 /// A segment's file name.

@@ -9,13 +9,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use narun_core::ids::RunId;
 use narun_sys::cause::why;
+use narun_sys::clock::now_ns;
 
 use super::frame::{CHUNK_LEN_MAX, Frame, Kind, Open, Parsed, SEGMENT_HEADER, Stream};
 use super::happened::Happened;
@@ -345,11 +345,6 @@ fn create(path: &Path, first: Option<&Frame<'_>>) -> io::Result<(File, u64)> {
         return Err(e);
     }
     Ok((file, bytes.len() as u64))
-}
-
-fn now_ns() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ use narun_core::ids::{InstanceId, RunId};
 use narun_core::network::{Names, OwnNetwork};
 use narun_core::plan::LaunchPlan;
 use narun_core::ports::GivenPort;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 
 use super::failed;
 use crate::keeper::socket::Socket;
@@ -105,22 +107,22 @@ impl NetworkHandle {
 
     /// Waits for the network and moves this process, the run's child, into it. Returns the run's address, and adds any
     /// warnings to `missing`.
-    pub(crate) fn enter(&self, missing: &mut Vec<String>, report: &OwnedFd) -> Result<Ipv4Addr, String> {
+    pub(crate) fn enter(&self, missing: &mut Vec<String>, report: &OwnedFd) -> Result<Ipv4Addr, ShellError> {
         // After a timeout or an error, there is nothing to receive.
         let _ = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], RESPONSE_WAIT_MS);
         let (address, warnings, namespace) = match self.socket.receive_with() {
             Ok(Some((Response::Ready { address, warnings }, mut given))) if !given.is_empty() => {
                 (address, warnings, given.remove(0))
             }
-            Ok(Some((Response::Failed(error), _))) => return Err(error),
+            Ok(Some((Response::Failed(error), _))) => return Err(ShellError::Temporary(error)),
             _ => {
-                return Err(
-                    "cannot create the instance's network: the network worker failed; see `keeper.log`".to_owned()
-                );
+                return Err(temporary!(
+                    "cannot create the instance's network: the network worker failed; see `keeper.log`"
+                ));
             }
         };
         setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| failed("enter it")(errno).to_string())?;
-        forward_to_host(report, &self.forwarded).map_err(|error| error.to_string())?;
+        forward_to_host(report, &self.forwarded).map_err(ShellError::temporary)?;
         missing.extend(warnings);
         Ok(address)
     }

@@ -40,6 +40,8 @@ use nix::unistd::{self, ForkResult, Pid};
 
 use narun_core::network::subnet::RANGES;
 use narun_core::plan::LaunchPlan;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_sys::cause::{Cause, why};
 
 use crate::keeper::socket::Socket;
@@ -80,7 +82,7 @@ enum NetworkError {
     #[error("cannot write `{}`: {cause}", path.display())]
     Write { path: PathBuf, cause: Cause },
     #[error("{0}")]
-    Port(String),
+    Port(ShellError),
 }
 
 const USE_HOST: &str = "with `network: host`, the instance uses the host's network instead";
@@ -117,12 +119,12 @@ impl Networks {
 
     /// Requests the network of a plan without waiting for it. Returns `None` if the run gets no network of its own.
     /// The calling process must be single-threaded.
-    pub(crate) fn request(&mut self, plan: &LaunchPlan) -> Result<Option<NetworkHandle>, String> {
+    pub(crate) fn request(&mut self, plan: &LaunchPlan) -> Result<Option<NetworkHandle>, ShellError> {
         let Some(network) = plan.network.as_ref().filter(|_| plan.check.is_none() && is_available()) else {
             return Ok(None);
         };
         let dir = self.keeper_dir.join(FILES_NAME);
-        let failed = |error: io::Error| format!("cannot request the instance's network: {}", why(&error));
+        let failed = |error: io::Error| temporary!("cannot request the instance's network: {}", why(&error));
         let worker = match self.worker.take() {
             Some(worker) => worker,
             None => start_worker(&dir).map_err(failed)?,

@@ -15,6 +15,7 @@ use narun_core::confinement::Protocol;
 use narun_core::ids::InstanceId;
 use narun_core::ports::GivenPort;
 use narun_core::reason::Reason;
+use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 use narun_sys::inet::{self, Versions};
 
@@ -42,14 +43,19 @@ struct Claim {
 
 impl Ports {
     /// Reserves the ports of the run with this address. After a failure, the caller releases the address.
-    pub(super) fn claim(&mut self, instance: &InstanceId, run: Ipv4Addr, ports: &[GivenPort]) -> Result<(), String> {
+    pub(super) fn claim(
+        &mut self,
+        instance: &InstanceId,
+        run: Ipv4Addr,
+        ports: &[GivenPort],
+    ) -> Result<(), ShellError> {
         for given in ports {
             let (Some(published), Some(port), Some(inner)) = (given.published, given.port, given.inner()) else {
                 continue;
             };
             let failed = |errno| match errno {
-                Errno::EADDRINUSE => Reason::PortInUse { port, name: given.name.clone() }.to_string(),
-                _ => format!("cannot publish port {port} (`{}`): {}", given.name, Cause::from(errno)),
+                Errno::EADDRINUSE => ShellError::temporary(Reason::PortInUse { port, name: given.name.clone() }),
+                _ => narun_core::permanent!("cannot publish port {port} (`{}`): {}", given.name, Cause::from(errno)),
             };
             let address = match published.address.filter(|address| !address.is_unspecified()) {
                 Some(IpAddr::V6(_)) => return Err(failed(Errno::EAFNOSUPPORT)),
@@ -130,7 +136,10 @@ mod tests {
         let mut ports = Ports::default();
         ports.claim(&instance(0), old, &given).unwrap();
         ports.claim(&instance(0), new, &given).unwrap();
-        assert_eq!(ports.claim(&instance(1), other, &given).unwrap_err(), "port 0 (`http`) is in use on this node");
+        assert_eq!(
+            ports.claim(&instance(1), other, &given).unwrap_err().to_string(),
+            "port 0 (`http`) is in use on this node"
+        );
         assert_eq!(targets(&ports), [old]);
         ports.stopping(old);
         assert_eq!(targets(&ports), [new]);

@@ -12,6 +12,7 @@ use nix::unistd::{self, Gid, Group, Uid, User};
 
 use narun_core::confinement::Confinement;
 use narun_core::plan::Identity;
+use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 
 /// Why a user look-up failed.
@@ -51,8 +52,8 @@ pub(crate) fn look_up(user: &str, group: Option<&str>) -> Result<Identity, LookU
 }
 
 /// Fails with the error of a start, without its hint, if this host lacks the user. May block.
-pub fn check_user(user: &str) -> Result<(), String> {
-    look_up(user, None).map(drop).map_err(|error| error.to_string().lines().take(1).collect())
+pub fn check_user(user: &str) -> Result<(), ShellError> {
+    look_up(user, None).map(drop).map_err(|error| ShellError::Permanent(error.to_string().lines().take(1).collect()))
 }
 
 /// Whether a user of this host has narun's user ID, or root's user ID or group ID. May block.

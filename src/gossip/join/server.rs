@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use narun_core::ids::{ClusterId, NodeKey};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use super::{ANSWER_LEN_MAX, Answer, Asked, JOIN_MAX, REQUEST_LEN_MAX, Request};
 use crate::event::Admit;
@@ -82,7 +82,7 @@ where
             let (addresses, version) = (request.addresses, request.version);
             decide(Asked::Admit(Admit { key: from, name, addresses, secret, version })).await
         }
-        (Some(_), Err(message)) => Err(Refusal::new(RefusalCode::Invalid, message)),
+        (Some(_), Err(message)) => Err(Refusal::invalid(message)),
     };
     answer(stream, decision).await;
 }
@@ -90,18 +90,18 @@ where
 async fn read_request(stream: &mut Stream, cluster: ClusterId) -> Result<Request, (JoinFault, Refusal)> {
     let garbled = || {
         let message = "cannot decode the join request: it was sent by a different version of narun";
-        (JoinFault::Garbled, Refusal::new(RefusalCode::Invalid, message))
+        (JoinFault::Garbled, Refusal::invalid(message))
     };
     let length = stream.read_u32().await.map_err(|_| garbled())? as usize;
     if length > REQUEST_LEN_MAX {
         let message = format!("a request of {length} bytes is too long; the limit is {REQUEST_LEN_MAX}");
-        return Err((JoinFault::Oversized, Refusal::new(RefusalCode::Invalid, message)));
+        return Err((JoinFault::Oversized, Refusal::invalid(message)));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await.map_err(|_| garbled())?;
     let request = minicbor::decode::<Request>(&bytes).map_err(|_| garbled())?;
     if request.cluster != cluster {
-        let refusal = Refusal::new(RefusalCode::NotAllowed, "this ticket is for another cluster");
+        let refusal = Refusal::not_allowed("this ticket is for another cluster");
         return Err((JoinFault::OtherCluster, refusal));
     }
     Ok(request)
@@ -113,7 +113,7 @@ async fn answer(mut stream: Stream, decision: Result<Answer, Refusal>) {
     let mut bytes = minicbor::to_vec(&answer).expect("encoding into memory cannot fail");
     if bytes.len() > ANSWER_LEN_MAX {
         tracing::error!(length = bytes.len(), "the cluster is too large for a join response");
-        let refusal = Refusal::new(RefusalCode::Limit, "this cluster has too many members to fit in a join response");
+        let refusal = Refusal::limit("this cluster has too many members to fit in a join response");
         bytes = minicbor::to_vec(Answer::Refused(refusal.into())).expect("encoding into memory cannot fail");
     }
     let length = u32::try_from(bytes.len()).expect("bounded by ANSWER_LEN_MAX");
@@ -130,6 +130,5 @@ async fn answer(mut stream: Stream, decision: Result<Answer, Refusal>) {
 }
 
 fn busy() -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, "too many nodes are joining at the same time")
-        .hint("try again in a few seconds")
+    Refusal::unavailable("too many nodes are joining at the same time").hint("try again in a few seconds")
 }

@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use narun_core::refusal::RefusalCode;
 use narun_core::time::Wall;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, Role, Signed, Welcome};
 use narun_crdt::ticket::Ticket;
@@ -68,10 +67,10 @@ impl Maker {
                     let (identity, founding, answer) = (identity.clone(), founding.clone(), answer.clone());
                     async move {
                         let Asked::Admit(admit) = asked_for else {
-                            return Err(Refusal::new(RefusalCode::NotAllowed, "this node is not known here"));
+                            return Err(Refusal::not_allowed("this node is not known here"));
                         };
                         if admit.secret != SECRET {
-                            let refusal = Refusal::new(RefusalCode::NotAllowed, "this ticket is used up");
+                            let refusal = Refusal::not_allowed("this ticket is used up");
                             return Err(refusal.hint("make another with `narun ticket create`"));
                         }
                         Ok(Answer::Welcome(Box::new(answer(welcome(&identity, &founding, &admit)))))

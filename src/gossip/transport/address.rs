@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use libp2p::multiaddr::Protocol as Part;
 use libp2p::{Multiaddr, PeerId, identity};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use narun_core::ids::NodeKey;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_crdt::admission::ADDRESSES_MAX;
 
 /// Maximum number of addresses dialled for one member: those that it reports, those that users have set for it, and the
@@ -89,7 +92,7 @@ pub(super) fn tcp_port(address: &Multiaddr) -> Option<u16> {
 pub(super) struct Names(Arc<Mutex<BTreeMap<String, Name>>>);
 
 /// The result of a lookup, or `None` while it is in progress.
-type Answer = Option<Result<Vec<SocketAddr>, String>>;
+type Answer = Option<Result<Vec<SocketAddr>, ShellError>>;
 
 #[derive(Debug, Default)]
 struct Name {
@@ -119,7 +122,7 @@ impl Names {
         let (mut found, mut failures) = (Vec::new(), Vec::new());
         for (address, (last_good, answer)) in addresses.iter().zip(answers) {
             let hosts = answer.unwrap_or_else(|cause| {
-                failures.push(AddressFailure { address: address.clone(), cause, impostor: false });
+                failures.push(AddressFailure { address: address.clone(), cause: cause.to_string(), impostor: false });
                 last_good
             });
             for host in hosts {
@@ -132,16 +135,16 @@ impl Names {
         (found, failures)
     }
 
-    async fn look_up(&self, address: &str, patience: Duration) -> Result<Vec<SocketAddr>, String> {
+    async fn look_up(&self, address: &str, patience: Duration) -> Result<Vec<SocketAddr>, ShellError> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
         let mut answer = self.ask(address);
         match timeout(patience, answer.wait_for(Option::is_some)).await {
-            Ok(Ok(answer)) => answer.clone().unwrap_or_else(|| Err("the lookup was cancelled".to_owned())),
+            Ok(Ok(answer)) => answer.clone().unwrap_or_else(|| Err(temporary!("the lookup was cancelled"))),
             // The runtime is shutting down.
-            Ok(Err(_)) => Err("the lookup was cancelled".to_owned()),
-            Err(_) => Err("no name server has answered yet: see /etc/resolv.conf on this host".to_owned()),
+            Ok(Err(_)) => Err(temporary!("the lookup was cancelled")),
+            Err(_) => Err(temporary!("no name server has answered yet: see /etc/resolv.conf on this host")),
         }
     }
 
@@ -176,19 +179,19 @@ impl Names {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 /// Queries the system resolver.
-async fn system_lookup(address: &str) -> Result<Vec<SocketAddr>, String> {
+async fn system_lookup(address: &str) -> Result<Vec<SocketAddr>, ShellError> {
     match timeout(LOOKUP_MAX, tokio::net::lookup_host(address)).await {
         Ok(Ok(hosts)) => {
             let hosts: Vec<SocketAddr> = hosts.collect();
-            if hosts.is_empty() { Err("the name has no address".to_owned()) } else { Ok(hosts) }
+            if hosts.is_empty() { Err(temporary!("the name has no address")) } else { Ok(hosts) }
         }
-        Ok(Err(cause)) => Err(lookup_cause(&cause.to_string())),
-        Err(_) => Err(format!("no name server answered within {} s", LOOKUP_MAX.as_secs())),
+        Ok(Err(cause)) => Err(ShellError::Temporary(lookup_cause(&cause.to_string()))),
+        Err(_) => Err(temporary!("no name server answered within {} s", LOOKUP_MAX.as_secs())),
     }
 }
 

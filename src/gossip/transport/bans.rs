@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use narun_core::backoff::doubled;
 use narun_core::ids::NodeKey;
 
 /// Duration of the first ban. A one-off fault costs no more than a restart.
@@ -36,7 +37,7 @@ impl Bans {
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
         self.records.retain(|_, record| now < record.barred_until + FORGIVEN_AFTER);
         let record = self.records.entry(key).or_insert(Record { strikes: 0, barred_until: now });
-        let ban = BAN_MIN.saturating_mul(2_u32.saturating_pow(record.strikes)).min(BAN_MAX);
+        let ban = doubled(BAN_MIN, record.strikes, BAN_MAX);
         record.strikes += 1;
         record.barred_until = now + ban;
         record.barred_until

@@ -10,6 +10,8 @@ use std::time::Duration;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
+use narun_core::backoff::doubled;
+
 use super::AddressFailure;
 
 /// The backoff after the first failure. A restarting node is back within this time.
@@ -143,7 +145,7 @@ impl Dial {
     pub(super) fn pause(&mut self, now: Instant, chance: u32) {
         let percent = 100 - JITTER + chance % (2 * JITTER + 1);
         self.state = State::Waiting(now + self.pause * percent / 100);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = doubled(self.pause, 1, PAUSE_MAX);
     }
 
     /// Schedules the next attempt at `at`, abandoning any attempt in progress.

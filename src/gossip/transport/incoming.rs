@@ -1,8 +1,8 @@
 //! The acceptors of inbound streams, by protocol. Shell.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use narun_core::ids::NodeKey;
@@ -58,7 +58,7 @@ impl Acceptors {
         self.lock().clear();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Protocol, mpsc::Sender<(NodeKey, Stream)>>> {
-        self.takers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<Protocol, mpsc::Sender<(NodeKey, Stream)>>> {
+        self.takers.lock()
     }
 }

@@ -19,7 +19,7 @@ mod relays;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -320,8 +320,8 @@ impl Mesh {
         self.close_idle(now);
     }
 
-    fn outboxes(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeKey, mpsc::Sender<Vec<u8>>>> {
-        self.ends.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn outboxes(&self) -> parking_lot::MutexGuard<'_, BTreeMap<NodeKey, mpsc::Sender<Vec<u8>>>> {
+        self.ends.outboxes.lock()
     }
 }
 

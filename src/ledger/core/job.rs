@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::recipe::{Archive, Report};
@@ -137,7 +137,7 @@ pub fn check_resubmission(id: RunId, existing: &ServiceSpec, submitted: &Service
         return Ok(());
     }
     let text = format!("`request_id` was already used for job `{id}`, with a different specification");
-    Err(Refusal::new(RefusalCode::Conflict, text))
+    Err(Refusal::conflict(text))
 }
 
 /// A job and its progress.
@@ -501,6 +501,8 @@ pub enum Watched {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::refusal::RefusalCode;
+
     use super::*;
 
     #[test]

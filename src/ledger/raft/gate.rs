@@ -2,8 +2,10 @@
 //! suspended host. For tests.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 use super::runtime;
 
@@ -23,13 +25,13 @@ struct State {
 impl Gate {
     /// Pauses the tasks behind the gate.
     pub fn shut(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).is_shut = true;
+        self.state.lock().is_shut = true;
     }
 
     /// Resumes the tasks behind the gate.
     pub fn open(&self) {
         let waiting = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             state.is_shut = false;
             std::mem::take(&mut state.waiting)
         };
@@ -39,7 +41,7 @@ impl Gate {
 
 impl runtime::Gate for Gate {
     fn poll_open(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !state.is_shut {
             return Poll::Ready(());
         }

@@ -39,7 +39,7 @@ pub mod wire;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Raft;
@@ -60,6 +60,7 @@ use crate::voters::Candidate;
 use confirmations::Confirmations;
 use leader_task::{LeaderTask, Submission, SubmissionResult};
 use network::{Broken, Channel, Network, Wire};
+use parking_lot::{Mutex, MutexGuard};
 use rollback::{DiskState, RollbackCheck, RollbackGuard};
 use routes::{Routes, Tried};
 use runtime::scope;
@@ -668,7 +669,7 @@ impl Shared {
     }
 
     fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     /// Waits until this node knows of another leader.

@@ -5,11 +5,12 @@
 
 use std::ops::Deref;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use openraft::{OptionalSend, OptionalSync};
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 
 pub struct OrderedWatch;
@@ -29,11 +30,11 @@ struct Versioned<T> {
 
 impl<T> Shared<T> {
     fn read(&self) -> RwLockReadGuard<'_, Versioned<T>> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Versioned<T>> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 
@@ -165,7 +166,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -178,7 +179,7 @@ mod tests {
                 let (mut receiver, woken) = (receiver.clone(), woken.clone());
                 tokio::spawn(async move {
                     receiver.changed().await.unwrap();
-                    woken.lock().unwrap().push(number);
+                    woken.lock().push(number);
                 })
             });
             let waiting: Vec<_> = waiting.collect();
@@ -187,7 +188,7 @@ mod tests {
             for one in waiting {
                 one.await.unwrap();
             }
-            assert_eq!(*woken.lock().unwrap(), (0..16).collect::<Vec<_>>());
+            assert_eq!(*woken.lock(), (0..16).collect::<Vec<_>>());
         }
     }
 

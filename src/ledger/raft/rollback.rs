@@ -31,13 +31,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Raft, ReadPolicy};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -120,10 +121,6 @@ pub(super) struct RollbackGuard {
     woken: Notify,
 }
 
-fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RollbackGuard {
     pub(super) fn disk_state(&self) -> DiskState {
         *self.disk_state.borrow()
@@ -140,7 +137,7 @@ impl RollbackGuard {
 
     /// Whether Raft messages may be exchanged with another node.
     pub(super) fn takes_part_with(&self, other: NodeKey) -> bool {
-        let is_unheard = lock(&self.unheard).contains(&other);
+        let is_unheard = self.unheard.lock().contains(&other);
         if is_unheard {
             self.spoken.notify_waiters();
         }
@@ -149,7 +146,7 @@ impl RollbackGuard {
 
     /// Records a position that another node has acknowledged.
     pub(super) fn note(&self, node: NodeKey, position: Position) {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         let known = seen.entry(node).or_default();
         *known = (*known).max(position);
     }
@@ -158,7 +155,7 @@ impl RollbackGuard {
     /// have it on its own disk.
     pub(super) fn note_leader(&self, leader: NodeKey, position: Position) {
         self.note(leader, Position { last: None, ..position });
-        let mut led = lock(&self.led);
+        let mut led = self.led.lock();
         match *led {
             Some((node, _, since)) if node == leader && since.elapsed() < LED_WITHIN => return,
             Some((node, earlier, _)) if node == leader => self.note(node, earlier),
@@ -169,7 +166,7 @@ impl RollbackGuard {
 
     /// See [`super::Ledger::doubt`].
     pub(super) fn doubt(&self) {
-        *lock(&self.is_doubted) = true;
+        *self.is_doubted.lock() = true;
         self.woken.notify_one();
     }
 
@@ -183,7 +180,7 @@ impl RollbackGuard {
         match (self.disk_state(), request) {
             // This node's own state is incomplete, so it cannot report what it has seen.
             (DiskState::RolledBack(position), _) => Response::Forgot(position),
-            (_, Request::Recall) => Response::Recalled(lock(&self.seen).get(&from).copied()),
+            (_, Request::Recall) => Response::Recalled(self.seen.lock().get(&from).copied()),
             (DiskState::Unchecked, _) => {
                 Response::Refused("this node has not finished its own rollback check".to_owned())
             }
@@ -198,16 +195,16 @@ impl RollbackGuard {
             if !is_member || voters.iter().all(|voter| *voter == from) {
                 return Response::Outside;
             }
-            lock(&self.asked).insert(from, Instant::now());
+            self.asked.lock().insert(from, Instant::now());
             self.woken.notify_one();
             return Response::Answered(Answer::NotLeader { leader });
         }
         if raft.get_read_log_id(ReadPolicy::LeaseRead).await.is_err() {
-            lock(&self.asked).insert(from, Instant::now());
+            self.asked.lock().insert(from, Instant::now());
             self.woken.notify_one();
             return Response::Answered(Answer::NotLeader { leader: None });
         }
-        lock(&self.asked).remove(&from);
+        self.asked.lock().remove(&from);
         if !voters.contains(&from) {
             return Response::Released(applied);
         }
@@ -305,7 +302,7 @@ impl RollbackCheck {
             match self.guard.disk_state() {
                 DiskState::Unchecked => {
                     self.know_members().await;
-                    *lock(&self.guard.unheard) = self.other_voters();
+                    *self.guard.unheard.lock() = self.other_voters();
                     if timeout(CHECK_WITHIN, self.has_forgotten()).await == Ok(true) {
                         self.forget().await?;
                     } else {
@@ -315,7 +312,7 @@ impl RollbackCheck {
                 DiskState::Sound => tokio::select! {
                     biased;
                     () = self.guard.woken.notified() => {
-                        if std::mem::take(&mut *lock(&self.guard.is_doubted)) {
+                        if std::mem::take(&mut *self.guard.is_doubted.lock()) {
                             self.forget().await?;
                         } else if self.is_left_alone().await {
                             self.begin_alone().await?;
@@ -350,7 +347,7 @@ impl RollbackCheck {
         self.raft.runtime_config().elect(false);
         // If this node is the leader, the others must elect a new one.
         self.raft.runtime_config().heartbeat(false);
-        lock(&self.guard.unheard).clear();
+        self.guard.unheard.lock().clear();
         self.guard.disk_state.send_replace(DiskState::RolledBack(self.log.position()));
     }
 
@@ -381,13 +378,13 @@ impl RollbackCheck {
     /// Whether another voter has seen this node at a later position than its disk has. Everything that this process has
     /// acknowledged is on that disk.
     async fn has_forgotten(&self) -> bool {
-        let unheard = lock(&self.guard.unheard).clone();
+        let unheard = self.guard.unheard.lock().clone();
         let mut answers: FuturesUnordered<_> = unheard.into_iter().map(|voter| self.recalled_by(voter)).collect();
         while let Some((voter, seen)) = answers.next().await {
             if seen.is_some_and(|seen| seen > self.log.position()) {
                 return true;
             }
-            lock(&self.guard.unheard).remove(&voter);
+            self.guard.unheard.lock().remove(&voter);
         }
         false
     }
@@ -446,7 +443,7 @@ impl RollbackCheck {
     async fn is_left_alone(&self) -> bool {
         let (others, began, position) = (self.other_voters(), Instant::now(), self.log.position());
         let have_asked = {
-            let mut asked = lock(&self.guard.asked);
+            let mut asked = self.guard.asked.lock();
             asked.retain(|_, at| at.elapsed() < ASKED_LATELY);
             !others.is_empty() && others.iter().all(|voter| asked.contains_key(voter))
         };
@@ -472,7 +469,7 @@ impl RollbackCheck {
         let (vote, snapshot) = recover::alone(&self.log, &self.machines, self.own, now);
         self.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| io::Error::other(error.to_string()))?;
         self.log.mark_rolled_back(false).await?;
-        lock(&self.guard.asked).clear();
+        self.guard.asked.lock().clear();
         tracing::warn!(
             "the ledger continues from an earlier state of this node's disk: cron slots up to now are not run again, and all new fences are \
              greater than the earlier ones"

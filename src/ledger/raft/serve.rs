@@ -3,13 +3,14 @@
 //! Raft does not defend against lying voters. This module checks that a node sends messages only in its own name, and
 //! that openraft can safely handle them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use openraft::Raft;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteResponse};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use narun_core::ids::NodeKey;
@@ -89,7 +90,7 @@ impl RaftServer {
     /// Called when this node starts to lead. Returns the previous leader if it fell silent, and not if it transferred
     /// its leadership.
     pub(super) fn take_silent_leader(&self) -> Option<NodeKey> {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.lock();
         let heard = heard.as_mut()?;
         heard.leader.take().filter(|_| heard.at.elapsed() >= ELECTION_MIN)
     }
@@ -97,11 +98,11 @@ impl RaftServer {
     /// Records that Raft has accepted a leader's message.
     fn hear(&self, leader: NodeKey) {
         let heard = Heard { at: Instant::now(), wall: (self.clock)().wall, leader: Some(leader) };
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(heard);
+        *self.heard.lock() = Some(heard);
     }
 
     fn heard(&self) -> Option<Heard> {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.heard.lock()
     }
 
     /// Serves a request other than [`Request::Ask`].
@@ -184,7 +185,7 @@ impl RaftServer {
 
     /// Adds a part. Returns the complete snapshot after the last part.
     fn assemble(&self, from: NodeKey, covers: SnapshotMeta, part: &Part) -> Result<Option<Bytes>, Reason> {
-        let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut incoming = self.incoming.lock();
         if part.offset == 0 {
             *incoming = Some(Incoming { from, covers: covers.clone(), bytes: BytesMut::new() });
         }

@@ -5,9 +5,10 @@
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 tokio::task_local! {
@@ -62,7 +63,7 @@ impl SlowClock {
     }
 
     fn rate(&self) -> MutexGuard<'_, Rate> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

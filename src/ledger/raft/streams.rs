@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -60,7 +61,7 @@ impl Streams {
 
     /// Drops the streams to nodes that are not members any more.
     pub fn keep(&self, is_member: impl Fn(&NodeKey) -> bool) {
-        lock(&self.pools).retain(|(node, _), _| is_member(node));
+        self.pools.lock().retain(|(node, _), _| is_member(node));
     }
 
     fn pool(&self, to: NodeKey, channel: Channel) -> Arc<StreamPool> {
@@ -68,19 +69,15 @@ impl Streams {
             let (is_large, space) = (channel == Channel::Snapshot, Semaphore::new(streams_max(channel)));
             Arc::new(StreamPool { is_large, space, idle: Mutex::default() })
         };
-        lock(&self.pools).entry((to, channel)).or_insert_with(new).clone()
+        self.pools.lock().entry((to, channel)).or_insert_with(new).clone()
     }
-}
-
-fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl StreamPool {
     /// Takes an idle stream that is still open.
     fn take(&self) -> Option<Stream> {
         loop {
-            let mut stream = lock(&self.idle).pop()?;
+            let mut stream = self.idle.lock().pop()?;
             // An idle stream carries no data, so a readable one has been closed.
             if stream.read(&mut [0]).now_or_never().is_none() {
                 return Some(stream);
@@ -124,7 +121,7 @@ impl StreamPool {
         let answer: io::Result<Vec<u8>> = asked.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         // From here on the request may have arrived.
         let answer = answer.map_err(|error| Broken::Lost(error.to_string()))?;
-        lock(&self.idle).push(stream);
+        self.idle.lock().push(stream);
         Ok(answer)
     }
 }

@@ -1,10 +1,11 @@
 //! Measures how long other nodes take to respond, and stretches timeouts accordingly. Shell over `slowness`.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use narun_core::ids::NodeKey;
@@ -26,10 +27,6 @@ pub(super) struct Timing {
     abandoned: Mutex<BTreeSet<(NodeKey, Channel)>>,
 }
 
-fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Timing {
     pub(super) fn clock(&self) -> SlowClock {
         self.clock.clone()
@@ -42,17 +39,17 @@ impl Timing {
 
     /// The timeout for a request to a node.
     pub(super) fn stretched(&self, to: NodeKey, channel: Channel, usual: Duration) -> Duration {
-        usual * lock(&self.slowness).of(Instant::now(), (to, channel)).unwrap_or(1).max(self.stretch())
+        usual * self.slowness.lock().of(Instant::now(), (to, channel)).unwrap_or(1).max(self.stretch())
     }
 
     /// Records the factor in a leader's message.
     pub(super) fn follow(&self, factor: u32) {
-        lock(&self.slowness).follow(Instant::now(), factor);
+        self.slowness.lock().follow(Instant::now(), factor);
     }
 
     /// Sets the rate of Raft's clock. `configs` are the sets of voters, or `None` for a node outside the group.
     pub(super) fn review(&self, own: NodeKey, configs: Option<&[BTreeSet<NodeKey>]>) {
-        let factor = configs.map_or(1, |configs| lock(&self.slowness).of_group(Instant::now(), own, configs));
+        let factor = configs.map_or(1, |configs| self.slowness.lock().of_group(Instant::now(), own, configs));
         match (self.stretch(), factor) {
             (1, 2..) => tracing::info!(factor, "the ledger's voters respond slowly; stretching its timeouts"),
             (2.., 1) => tracing::info!("the ledger's timeouts are back to normal"),
@@ -81,7 +78,7 @@ impl Wire for AdaptiveWire {
         let asked = self.wire.ask(to, channel, request, within.max(MEASURED_WITHIN));
         let measured = Box::pin(async move {
             let response = asked.await?;
-            lock(&timing.slowness).note(Instant::now(), (to, channel), sent.elapsed(), usual);
+            timing.slowness.lock().note(Instant::now(), (to, channel), sent.elapsed(), usual);
             Ok(response)
         });
         let timing = self.timing.clone();
@@ -109,11 +106,11 @@ impl Drop for OpenRequest {
             return;
         };
         let (timing, to) = (self.timing.clone(), self.to);
-        let is_first = lock(&timing.abandoned).insert(to);
+        let is_first = timing.abandoned.lock().insert(to);
         if is_first {
             runtime.spawn(async move {
                 drop(measured.await);
-                lock(&timing.abandoned).remove(&to);
+                timing.abandoned.lock().remove(&to);
             });
         }
     }

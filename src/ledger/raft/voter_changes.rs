@@ -18,6 +18,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use narun_core::ids::NodeKey;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 
 use super::network::Wire;
 use super::runtime::SeededRuntime;
@@ -166,7 +168,7 @@ async fn carry_out(
     raft: &Raft<TypeConfig, MachineStore>,
     current: CurrentGroup,
     change: VoterChange,
-) -> Result<(), String> {
+) -> Result<(), ShellError> {
     for node in &change.join {
         let added = tokio::time::timeout(CATCH_UP_WITHIN, raft.add_learner(*node, (), true)).await;
         let failed = match added {
@@ -177,7 +179,7 @@ async fn carry_out(
         let learners = ChangeMembers::RemoveNodes(change.join.clone());
         // Report the first error. The next change removes any remaining learners.
         let _ = tokio::time::timeout(CHANGE_WITHIN, raft.change_membership(learners, false)).await;
-        return Err(failed);
+        return Err(ShellError::Temporary(failed));
     }
     let kept: BTreeSet<NodeKey> = current.voters.union(&change.join).copied().collect();
     let wanted: BTreeSet<NodeKey> = kept.difference(&change.leave).copied().collect();
@@ -191,7 +193,7 @@ async fn carry_out(
             tracing::info!(voters = %names.join(" "), "changed the ledger's voters");
             Ok(())
         }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no majority within {} s", CHANGE_WITHIN.as_secs())),
+        Ok(Err(error)) => Err(ShellError::temporary(error)),
+        Err(_) => Err(temporary!("no majority within {} s", CHANGE_WITHIN.as_secs())),
     }
 }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -147,7 +148,7 @@ impl Host {
         let store = match store {
             Ok(store) => store,
             Err(error) => {
-                let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut history = history.lock();
                 history.violations.push(format!("host {} cannot read what it has synced: {error}", self.number));
                 return;
             }
@@ -187,7 +188,7 @@ impl Host {
                 let _ = exits.send(exit);
             }),
         ));
-        ledger.wants(self.view.lock().unwrap_or_else(PoisonError::into_inner).wants.clone());
+        ledger.wants(self.view.lock().wants.clone());
         self.process = Some(Process { ledger, gate, inbox, steps_left, running, writer, node });
     }
 
@@ -249,7 +250,7 @@ impl Node {
                 let asked = self.runner.take_unjudged();
                 self.runner.set_offer(Some(jobs::offer(&mut self.classes, asked)));
             }
-            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let view = self.view.lock().clone();
             for act in self.runner.settle(self.clock.now(), &*view, &mut self.rng) {
                 if self.is_out_of_steps() {
                     return;
@@ -277,7 +278,7 @@ impl Node {
 
     /// Counts one step.
     fn is_out_of_steps(&self) -> bool {
-        match &mut *self.steps_left.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.steps_left.lock() {
             Some(0) => true,
             Some(left) => {
                 *left -= 1;

@@ -1,10 +1,10 @@
 //! Runs simulations: random ones, and one for every deliberate bug.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn promises_are_kept_whatever_happens() {
     let wanted = number("NARUN_TRIAL_SLOTS").unwrap_or(SLOTS);
     let only = number("NARUN_TRIAL_SEED");
     let sum = Mutex::new(Sum { next: only.unwrap_or(0), ..Sum::default() });
-    let lock = || sum.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || sum.lock();
     let take = || {
         let mut sum = lock();
         sum.next += 1;
@@ -76,8 +76,7 @@ fn promises_are_kept_whatever_happens() {
             scope.spawn(live_on);
         }
     });
-    let Sum { lives, lasted, took, verdict: sum, faults, .. } =
-        sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let Sum { lives, lasted, took, verdict: sum, faults, .. } = sum.into_inner();
     println!(
         "{lives} lives of {} s together: {} slots, {} of them within ten seconds of a fault, {} runs, {} programs started, {} runs \
          recorded as lost; {} slots of every tenth looked at were promised a run in time; {} faults: {faults:?}; in {took:?} of one core",

@@ -9,20 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
-use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use narun_core::ids::NodeKey;
+use narun_core::shell_error::ShellError;
 use narun_engine::compat::Feature;
 use narun_engine::view::{NodeStatus, NodeView, View};
+use narun_gossip::transport::Protocol;
+use narun_sys::blocking;
 
 use super::sources::{Gap, Sources};
 use super::store::{Files, Held, first_kept};
 use super::{AuditLog, Entry, RETRY_AFTER};
-use crate::logs::Duplex;
-use crate::logs::serve::{StreamError, read_frame};
+use crate::logs::serve::StreamError;
 use crate::logs::wire::encode;
+use crate::peers::{self, Duplex, Peers};
 
 /// The time limit of one request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -35,14 +36,9 @@ const RESPONSE_LEN: usize = 96 << 10;
 
 type Response = Vec<(NodeKey, Vec<Entry>)>;
 
-/// Opens streams of the protocol.
-pub trait Members: Send + Sync + 'static {
-    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
-}
-
 impl AuditLog {
     /// Stores the entries of all nodes until this node stops.
-    pub async fn keep_complete(self, members: impl Members) {
+    pub async fn keep_complete(self, members: impl Peers) {
         self.0.node.shows().await;
         let mut views = self.0.node.views();
         let (mut sources, mut turns) = (Sources::new(views.borrow().me.key), interval(ASK_IN_TURN_EVERY));
@@ -56,7 +52,12 @@ impl AuditLog {
             while let Some(node) = sources.take_next() {
                 match self.fetch(&members, node, wants_details).await {
                     Ok(()) => sources.fetched(node),
-                    Err(error) => tracing::debug!(peer = %node.short(), error, "cannot fetch audit entries"),
+                    Err(error) => {
+                        tracing::debug!(peer = %node.short(), %error, "cannot fetch audit entries");
+                        if !error.is_temporary() {
+                            sources.fetched(node);
+                        }
+                    }
                 }
                 sources.set_gaps(self.gaps().await);
             }
@@ -93,15 +94,11 @@ impl AuditLog {
     }
 
     /// Fetches what this node lacks, or with `wants_details` everything.
-    async fn fetch(&self, members: &impl Members, node: NodeKey, wants_details: bool) -> Result<(), String> {
+    async fn fetch(&self, members: &impl Peers, node: NodeKey, wants_details: bool) -> Result<(), ShellError> {
         let mut known = if wants_details { Held::new() } else { self.with(|state, _| state.store.held.clone()).await };
         loop {
-            let ask = async {
-                let mut stream = members.open(node).await?;
-                stream.write_all(&encode(&known)).await.and(stream.flush().await).map_err(|error| error.to_string())?;
-                read_frame::<Response>(&mut stream).await.map_err(|error| error.to_string())
-            };
-            let response = timeout(ANSWER_WITHIN, ask).await.map_err(|error| error.to_string())??;
+            let call = peers::call(members, node, Protocol::Audit, &known);
+            let response: Response = peers::within(ANSWER_WITHIN, call).await?;
             let before = known.clone();
             for (node, entries) in &response {
                 entries.iter().for_each(|entry| known.entry(*node).or_default().insert(entry.number));
@@ -116,24 +113,19 @@ impl AuditLog {
                     }
                     state.store.add(*node, entries)
                 });
-                stored.err().map(|error| error.to_string())
+                stored.err().map(ShellError::temporary)
             });
-            if let Some(error) = store.await {
-                return Err(error);
-            }
+            store.await.map_or(Ok(()), Err)?;
         }
     }
 
     /// Serves one request.
-    pub async fn answer(self, mut stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
-        let serve = async {
-            let theirs: Held = read_frame(&mut stream).await?;
+    pub async fn answer(self: Arc<Self>, stream: impl Duplex) -> Result<(), StreamError> {
+        peers::respond(stream, ANSWER_WITHIN, async |theirs: Held| {
             let (ours, files) = (self.with(|state, _| state.store.held.clone()).await, self.0.files.clone());
-            let response = tokio::task::spawn_blocking(move || lacking(&files, &ours, &theirs)).await;
-            stream.write_all(&encode(&response.unwrap_or_default())).await?;
-            Ok(stream.shutdown().await?)
-        };
-        timeout(ANSWER_WITHIN, serve).await.unwrap_or(Err(StreamError::Silent(ANSWER_WITHIN)))
+            Ok(blocking(move || lacking(&files, &ours, &theirs)).await)
+        })
+        .await
     }
 }
 

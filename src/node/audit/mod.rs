@@ -13,7 +13,7 @@ mod store;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -23,11 +23,11 @@ use tokio::time::sleep;
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 use narun_crdt::roster::AuditEntry;
-use narun_engine::input::Request;
 use narun_engine::view::View;
 use narun_gossip::neighbors::FULL_MESH_MAX;
 
 use crate::handle::NodeHandle;
+use parking_lot::Mutex;
 use store::{Files, Store, first_kept};
 
 pub(crate) use store::copy;
@@ -156,7 +156,7 @@ impl AuditLog {
     async fn with<T: Default + Send + 'static>(&self, work: impl FnOnce(&mut State, &View) -> T + Send + 'static) -> T {
         let shared = self.0.clone();
         let work = move || {
-            let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = shared.state.lock();
             let view = shared.node.view();
             work(state.get_or_insert_with(|| State::open(&shared, &view)), &view)
         };
@@ -203,7 +203,7 @@ impl AuditLog {
             return true;
         }
         let latest = latest.into_iter().map(Entry::reported).collect();
-        self.0.node.request(Request::PublishAudit(latest)).await.is_ok()
+        self.0.node.publish_audit(latest).await.is_ok()
     }
 
     /// Syncs and reports this node's entries until the node stops.

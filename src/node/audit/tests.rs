@@ -7,14 +7,15 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use narun_core::ids::NodeName;
+use narun_core::shell_error::ShellError;
 use narun_crdt::admission::Role;
 use narun_engine::effect::Response;
+use narun_engine::input::Request;
 use narun_engine::view::{Me, NodeStatus, NodeView};
 
-use super::fetch::Members;
 use super::*;
 use crate::handle::Command;
-use crate::logs::Duplex;
+use crate::peers::{Duplex, Peers};
 
 /// The running nodes, which all see the same members and the same roster.
 #[derive(Clone, Default)]
@@ -22,12 +23,16 @@ struct Cluster(Arc<Mutex<BTreeMap<NodeKey, Member>>>);
 
 type Member = (AuditLog, watch::Sender<Arc<View>>);
 
-impl Members for Cluster {
-    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
+impl Peers for Cluster {
+    fn connect(
+        &self,
+        node: NodeKey,
+        _: narun_gossip::transport::Protocol,
+    ) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
-        let log = self.0.lock().unwrap().get(&node).map(|(log, _)| log.clone());
-        let served = log.map(|log| tokio::spawn(log.answer(theirs)));
-        async move { served.map(|_| Box::new(ours) as Box<dyn Duplex>).ok_or("down".to_owned()) }.boxed()
+        let log = self.0.lock().get(&node).map(|(log, _)| log.clone());
+        let served = log.map(|log| tokio::spawn(Arc::new(log).answer(theirs)));
+        async move { served.map(|_| Box::new(ours) as Box<dyn Duplex>).ok_or(ShellError::temporary("down")) }.boxed()
     }
 }
 
@@ -65,7 +70,7 @@ impl Cluster {
         let (show, view) = watch::channel(Arc::new(View { me: Arc::new(me), ..View::default() }));
         let (commands, mut inbox) = mpsc::channel::<Command>(8);
         let log = AuditLog::new(&dir.join(number.to_string()), NodeHandle::new(commands, view));
-        self.0.lock().unwrap().insert(key, (log.clone(), show));
+        self.0.lock().insert(key, (log.clone(), show));
         self.change(|_| {});
         let cluster = self.clone();
         tokio::spawn(async move {
@@ -80,12 +85,12 @@ impl Cluster {
     }
 
     fn remove(&self, number: u8) {
-        self.0.lock().unwrap().remove(&NodeKey([number; 32]));
+        self.0.lock().remove(&NodeKey([number; 32]));
         self.change(|_| {});
     }
 
     fn change(&self, change: impl Fn(&mut View)) {
-        let nodes = self.0.lock().unwrap();
+        let nodes = self.0.lock();
         for (me, (_, show)) in nodes.iter() {
             show.send_modify(|view| {
                 Arc::make_mut(view).nodes = Arc::new(nodes.keys().map(|key| member(*key, *me)).collect());

@@ -206,7 +206,7 @@ pub enum Response {
         blobs: BTreeSet<BlobHash>,
     },
     Images(crate::blobs::containers::ImageResponse),
-    States(Box<crate::states::StateResponse>),
+    States(crate::states::StateResponse),
     /// A revision was stored, or no change was needed.
     Revised {
         /// The number of the current revision.
@@ -309,7 +309,7 @@ pub enum Response {
     RenewalRequested,
     /// The message with which to test a target of notifications.
     TestMessage(Box<narun_crdt::notification::Delivery>),
-    Upgrades(Box<crate::upgrades::UpgradeResponse>),
+    Upgrades(crate::upgrades::UpgradeResponse),
     /// The ticket was created.
     Ticket(narun_crdt::ticket::Ticket),
     /// The token was created.

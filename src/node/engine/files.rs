@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use narun_core::ids::{BlobHash, FileName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content as Document;
 use narun_crdt::revision::Revision;
@@ -100,7 +100,7 @@ fn check_places(spec: &ServiceSpec, pinned: &[Pinned]) -> Result<(), Refusal> {
         let is_in_it = |other: &&Mount| other.path != file.path && Path::new(&other.path).starts_with(&file.path);
         if let Some(other) = spec.mounts.iter().find(is_in_it) {
             let text = format!("`mounts`: `{}` cannot be placed in `{}`, which is a file", other.path, file.path);
-            return Err(Refusal::new(RefusalCode::Invalid, text));
+            return Err(Refusal::invalid(text));
         }
     }
     Ok(())
@@ -151,7 +151,7 @@ impl Engine {
             let text = format!("`{name}` is mounted by {}", users.join(", "));
             let hint =
                 "deploy them without it first, or use `--force`: services then keep its content, and workflows fail";
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+            return Err(Refusal::conflict(text).hint(hint));
         }
         // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
         // were deployed with.
@@ -179,9 +179,9 @@ impl Engine {
 impl ClusterState {
     /// Checks whether a file can be stored. A dry run comes before the upload.
     pub(crate) fn check_file(&self, new: &NewFile, dry_run: bool) -> Result<(), Refusal> {
-        let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
+        let invalid = |text: String| Err(Refusal::invalid(text));
         if self.files.get(&new.name).is_none() && self.files.of.len() >= FILES_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many shared files: the limit is {FILES_MAX}")));
+            return Err(Refusal::limit(format!("too many shared files: the limit is {FILES_MAX}")));
         }
         if new.services.as_ref().is_some_and(|services| !services.is_empty()) {
             // Earlier versions would let every service mount the file.
@@ -192,9 +192,7 @@ impl ClusterState {
         }
         if !dry_run && !self.copies.holds(&new.hash) {
             let text = format!("the content of `{}` is not in this node's store", new.name);
-            return Err(
-                Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun files add`")
-            );
+            return Err(Refusal::not_found(text).hint("upload it first, for example with `narun files add`"));
         }
         match self.copies.size_of(&new.hash).filter(|size| *size != new.size) {
             Some(size) => invalid(format!("the content of `{}` has {size} bytes, expected {}", new.name, new.size)),
@@ -228,8 +226,7 @@ impl ClusterState {
                 (None, Some(there)) => there,
                 (None, None) => {
                     let text = format!("there is no shared file `{name}`");
-                    return Err(Refusal::new(RefusalCode::Invalid, text)
-                        .hint(format!("add it with `narun files add '{name}' PATH`")));
+                    return Err(Refusal::invalid(text).hint(format!("add it with `narun files add '{name}' PATH`")));
                 }
             };
             Ok(Pinned { name: name.clone(), content })
@@ -239,7 +236,7 @@ impl ClusterState {
             if services.is_some_and(|services| !services.contains(&spec.name)) {
                 // The names may be outside the caller's scope.
                 let text = format!("the shared file `{name}` is restricted to other services than `{}`", spec.name);
-                return Err(Refusal::new(RefusalCode::NotAllowed, text)
+                return Err(Refusal::not_allowed(text)
                     .hint("`narun files list -o json` shows them, and `narun files add --for` changes them"));
             }
         }
@@ -264,6 +261,7 @@ pub(crate) mod tests {
     use narun_blobs_core::event::BlobEvent;
     use narun_core::ids::RunId;
     use narun_core::plan::ProcessEvent;
+    use narun_core::refusal::RefusalCode;
 
     use super::*;
     use crate::effect::Effect;

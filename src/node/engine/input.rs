@@ -621,6 +621,12 @@ pub struct NewSecret {
     pub nodes: Option<BTreeSet<NodeName>>,
 }
 
+impl NewSecret {
+    pub fn unchanged(name: SecretName) -> Self {
+        Self { name, description: None, services: None, nodes: None }
+    }
+}
+
 /// A secret with a new value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealedSecret {

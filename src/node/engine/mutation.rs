@@ -10,6 +10,7 @@ use std::time::Duration;
 use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::plan::Sweep;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 use narun_crdt::catalog::{DocDelta, DocKey, DocState};
 use narun_crdt::document::RevisionId;
@@ -48,7 +49,7 @@ pub(crate) enum Mutation {
     /// Claims no more slots, because this process is about to be replaced.
     StopClaiming,
     /// Reports whether the workflow run of a slot's attempt has started.
-    SlotStarted(RunId, Result<(), String>),
+    SlotStarted(RunId, Result<(), Refusal>),
     /// Enters a blob that a shell has written.
     AddBlob(Blob),
     /// Removes an uploaded blob, unless a version of this Terraform state refers to it.

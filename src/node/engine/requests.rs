@@ -98,9 +98,7 @@ impl Engine {
             return out.answer(id, Err(refusal));
         }
         let response = match request {
-            Request::ByToken { .. } | Request::ByUser { .. } => {
-                Err(Refusal::new(RefusalCode::Invalid, "a request has only one sender"))
-            }
+            Request::ByToken { .. } | Request::ByUser { .. } => Err(Refusal::invalid("a request has only one sender")),
             Request::Authorize(_) => Ok(Response::Authorized),
             Request::End => return self.end_with_instances(id),
             Request::DrainForShutdown => {
@@ -230,7 +228,7 @@ impl Engine {
     pub fn why_unwritable(&self) -> Option<Refusal> {
         let why = self.cluster.host.unwritable.as_ref()?;
         let text = format!("this node cannot write its database: {why}");
-        Some(Refusal::new(RefusalCode::Unavailable, text).hint("free up space on its disk, or use another node"))
+        Some(Refusal::unavailable(text).hint("free up space on its disk, or use another node"))
     }
 
     /// Returns `None` if the response is deferred until enough nodes have the revision.
@@ -238,7 +236,7 @@ impl Engine {
         let Deploy { mut spec, images, acks, acks_timeout, dry_run, first_lines, files: new, stopped, rules } = deploy;
         if matches!(spec.mode, RunMode::Job(_)) {
             let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
-            return Some(Err(Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")));
+            return Some(Err(Refusal::invalid(text).hint("use `narun job submit --config FILE`")));
         }
         let is_in_use =
             self.cluster.services.get(&spec.name).is_some() || self.cluster.services.unreadable().contains(&spec.name);
@@ -346,24 +344,24 @@ impl Engine {
         let service = self.cluster.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
             let text = format!("`{name}` is a schedule: it has no replicas");
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint(
+            return Err(Refusal::invalid(text).hint(
                 "`concurrencyPolicy: allow` lets its runs overlap, and `cronScope: node` runs it on every node",
             ));
         }
         if replicas == 0 {
-            return Err(Refusal::new(RefusalCode::Invalid, format!("`{name}` cannot be scaled to 0"))
+            return Err(Refusal::invalid(format!("`{name}` cannot be scaled to 0"))
                 .hint(format!("`narun service stop {name}` stops it and keeps its specification")));
         }
         if u64::from(replicas) > REPLICAS_MAX {
             let text = format!("`{name}` cannot be scaled to {replicas}: the limit is {REPLICAS_MAX}");
-            return Err(Refusal::new(RefusalCode::Invalid, text));
+            return Err(Refusal::invalid(text));
         }
         let mut placement = service.current.spec.placement.clone();
         rescale(&mut placement, name, node, replicas)?;
         let spec = service.current.spec.with_placement(placement).map_err(|error| {
             let cause =
                 if let narun_spec::StoredError::Mistakes(it) = &error { it.to_string() } else { error.to_string() };
-            Refusal::new(RefusalCode::Invalid, format!("`{name}` cannot be scaled to {replicas}: {cause}"))
+            Refusal::invalid(format!("`{name}` cannot be scaled to {replicas}: {cause}"))
         })?;
         let stopped = service.current.revision.stopped;
         let draft = Draft { stopped, ..Draft::like(service, "scale") };
@@ -410,7 +408,7 @@ impl Engine {
         let service = self.cluster.running(name)?;
         if !service.current.spec.on_change.is_live() {
             let text = format!("`{name}` has no reload signal or command");
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
+            return Err(Refusal::invalid(text).hint(format!(
                 "set `onChange: signal:HUP` in its specification, or use `narun service restart {name}`"
             )));
         }
@@ -431,7 +429,7 @@ impl Engine {
     fn restart_instance(&mut self, instance: &InstanceId, out: &mut Out) -> Answer {
         self.cluster.running(&instance.service)?;
         if !self.cluster.instances.restart(instance, self.cluster.now.mono, out) {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("this node has no instance `{instance}`")));
+            return Err(Refusal::not_found(format!("this node has no instance `{instance}`")));
         }
         self.dirty.services.insert(instance.service.clone());
         Ok(Response::Restarting)
@@ -443,7 +441,7 @@ impl Engine {
         let RunMode::Cron(cron) = &mut spec.mode else {
             let text = format!("`{name}` is a service: it has no schedule");
             let verb = if suspended { "stop" } else { "start" };
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("use `narun service {verb} {name}`")));
+            return Err(Refusal::invalid(text).hint(format!("use `narun service {verb} {name}`")));
         };
         // A pause leaves a stop in place, so that undoing one does not accidentally undo the other.
         let stopped = suspended && service.current.revision.stopped;
@@ -568,7 +566,7 @@ impl ClusterState {
         acks: u32,
         dry_run: bool,
     ) -> Result<Vec<Pinned>, Refusal> {
-        let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+        let invalid = |message: String| Refusal::invalid(message);
         self.admit_program(spec, images)?;
         self.check_not_sender(&spec.name)?;
         self.check_release(spec, images, dry_run)?;
@@ -590,13 +588,11 @@ impl ClusterState {
             // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
             if !dry_run && !image.blobs().all(|blob| self.copies.holds(&blob.hash)) {
                 let text = format!("the binary `{}` is not in this node's store", image.file_name);
-                return Err(
-                    Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`")
-                );
+                return Err(Refusal::not_found(text).hint("upload it first, for example with `narun deploy`"));
             }
         }
         if self.services.get(&spec.name).is_none() && self.services.iter().count() >= SERVICES_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many services: the limit is {SERVICES_MAX}")));
+            return Err(Refusal::limit(format!("too many services: the limit is {SERVICES_MAX}")));
         }
         if acks == 0 || acks as usize > self.nodes.members().len() {
             let members = self.nodes.members().len();
@@ -625,7 +621,7 @@ impl ClusterState {
         let len = Revision::desired_len(spec, images, &files);
         if len > DESIRED_LEN_MAX {
             let text = format!("`{}` takes {len} bytes in the catalog; the limit is {DESIRED_LEN_MAX}", spec.name);
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads"));
+            return Err(Refusal::limit(text).hint("put long text in a file that the program reads"));
         }
         // Each node checks for a host program itself.
         if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
@@ -653,7 +649,7 @@ impl ClusterState {
     /// Rejects a host program that some member could not run or report.
     fn check_program(&self, program: &str) -> Result<(), Refusal> {
         self.all_know("a `command` without a binary", Feature::HostPrograms)?;
-        let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
+        let limit = |text: String| Err(Refusal::limit(text));
         let len = program.len();
         if len > PATH_LEN_MAX {
             return limit(format!("the path of `command` is {len} bytes long; the limit is {PATH_LEN_MAX}"));
@@ -676,7 +672,7 @@ impl ClusterState {
             return Ok(());
         }
         let text = format!("not every node supports {what}: an earlier version of narun runs on {}", older.join(", "));
-        Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade them first, or do not use this feature"))
+        Err(Refusal::unavailable(text).hint("upgrade them first, or do not use this feature"))
     }
 
     /// Refuses a return to an earlier specification that names a node which has left.
@@ -700,28 +696,25 @@ impl ClusterState {
             let member = self.member(name).map_err(|refusal| Refusal { code: RefusalCode::Invalid, ..refusal })?;
             if !member.role.carries_work() {
                 let text = format!("node `{name}` is an operator-only member and runs no workloads");
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint("remove it from `nodes`"));
+                return Err(Refusal::invalid(text).hint("remove it from `nodes`"));
             }
             if let Some(secret) = self.secrets.closed_to(spec, &member.key).first() {
                 let text = format!("node `{name}` may not read the secret `{secret}`");
-                return Err(Refusal::new(RefusalCode::Invalid, text)
+                return Err(Refusal::invalid(text)
                     .hint(format!("`narun secret set '{secret}' --nodes` sets which nodes may read it")));
             }
             let Some(facts) = self.reports.facts(&member.key) else { continue };
             let held = held_against(&spec.constraints, &facts.labels, &facts.platform, facts.capacity.as_ref());
             if !held.unmet.is_empty() {
                 let text = format!("node `{name}` does not meet the constraint `{}`", held.unmet.join("`, `"));
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
+                return Err(Refusal::invalid(text).hint(format!(
                     "`narun node info {name}` shows its properties; remove the node or the constraint"
                 )));
             }
             if needs_binary && !images.iter().any(|image| image.platform.runs_on(&facts.platform)) {
                 let platform = &facts.platform;
-                return Err(Refusal::new(
-                    RefusalCode::Invalid,
-                    format!("no binary for node `{name}`, which is {platform}"),
-                )
-                .hint("add a binary for that platform, or leave the node out"));
+                return Err(Refusal::invalid(format!("no binary for node `{name}`, which is {platform}"))
+                    .hint("add a binary for that platform, or leave the node out"));
             }
         }
         Ok(())
@@ -740,13 +733,13 @@ impl ClusterState {
         let ours = list(images.iter().map(|image| image.platform.to_string()).collect());
         let theirs = list(told.iter().map(ToString::to_string).collect());
         let text = format!("no node can run a binary for {ours}: the nodes are {theirs}");
-        Err(Refusal::new(RefusalCode::Invalid, text).hint("add a binary for that platform"))
+        Err(Refusal::invalid(text).hint("add a binary for that platform"))
     }
 
     pub(crate) fn existing(&self, name: &ServiceName) -> Result<&Service, Refusal> {
         if self.services.unreadable().contains(name) {
             let text = format!("`{name}` was written by a newer version of narun, which this node cannot read");
-            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade narun on this node"));
+            return Err(Refusal::unavailable(text).hint("upgrade narun on this node"));
         }
         self.services.get(name).ok_or_else(|| no_such_service(name))
     }
@@ -756,10 +749,10 @@ impl ClusterState {
         let service = self.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
             let text = format!("`{name}` is a schedule: each run starts a new process");
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("`narun cron run {name}` runs it now")));
+            return Err(Refusal::invalid(text).hint(format!("`narun cron run {name}` runs it now")));
         }
         if service.current.revision.stopped {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is stopped"))
+            return Err(Refusal::conflict(format!("`{name}` is stopped"))
                 .hint(format!("`narun service start {name}` starts it")));
         }
         Ok(service)
@@ -878,16 +871,16 @@ pub(crate) fn unchanged(service: &Service) -> Response {
 }
 
 fn name_in_use(name: &ServiceName) -> Refusal {
-    Refusal::new(RefusalCode::Conflict, format!("a service or schedule named `{name}` already exists"))
+    Refusal::conflict(format!("a service or schedule named `{name}` already exists"))
         .hint(format!("choose another name, or delete it first with `narun service delete {name}`"))
 }
 
 fn no_such_service(name: &ServiceName) -> Refusal {
-    Refusal::new(RefusalCode::NotFound, format!("there is no service `{name}`")).hint("see `narun service list`")
+    Refusal::not_found(format!("there is no service `{name}`")).hint("see `narun service list`")
 }
 
 fn rescale(placement: &mut Placement, name: &ServiceName, node: Option<&NodeName>, wanted: u32) -> Result<(), Refusal> {
-    let invalid = |message: String| Err(Refusal::new(RefusalCode::Invalid, message));
+    let invalid = |message: String| Err(Refusal::invalid(message));
     match (placement, node) {
         (Placement::Cluster { replicas } | Placement::EachNode { replicas }, None) => *replicas = wanted,
         (Placement::Cluster { .. } | Placement::EachNode { .. }, Some(node)) => {
@@ -904,7 +897,7 @@ fn rescale(placement: &mut Placement, name: &ServiceName, node: Option<&NodeName
             [place] => place.replicas = wanted,
             _ => {
                 let text = format!("`{name}` names several nodes");
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint("choose one with `--node`"));
+                return Err(Refusal::invalid(text).hint("choose one with `--node`"));
             }
         },
     }

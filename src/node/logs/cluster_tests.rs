@@ -1,12 +1,13 @@
 //! Tests of queries over several nodes, with real logs on disk and pipes instead of connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 use narun_core::ids::{NodeKey, NodeName, RunId};
 use narun_core::layout::Layout;
 use narun_core::refusal::RefusalCode;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::logs::Stream as Kept;
@@ -23,8 +26,9 @@ use super::copies::Copies;
 use super::disk::DiskLogs;
 use super::gather::Gather;
 use super::serve::LogServer;
-use super::{Duplex, LocalLogs, LogItem, LogPeers, LogQuery, Stream, parse_instance};
+use super::{LocalLogs, LogItem, LogQuery, Stream, parse_instance};
 use crate::handle::NodeHandle;
+use crate::peers::{Duplex, Peers};
 
 /// The timeout for everything here, reached only on failure.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -52,21 +56,25 @@ struct Pipes {
 impl Pipes {
     /// Breaks every connection, as when a node exits.
     fn cut(&self) {
-        for connection in self.open.lock().unwrap().drain(..) {
+        for connection in self.open.lock().drain(..) {
             connection.abort();
         }
     }
 }
 
-impl LogPeers for Pipes {
-    fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
-        let found = self.nodes.lock().unwrap().get(&peer).cloned();
+impl Peers for Pipes {
+    fn connect(
+        &self,
+        peer: NodeKey,
+        _: narun_gossip::transport::Protocol,
+    ) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+        let found = self.nodes.lock().get(&peer).cloned();
         Box::pin(async move {
-            let (name, layout) = found.ok_or_else(|| "connection refused".to_owned())?;
+            let (name, layout) = found.ok_or_else(|| temporary!("connection refused"))?;
             let (near, far) = tokio::io::duplex(PIPE_LEN);
             let server = LogServer::new(Arc::new(DiskLogs::new(layout)), no_copies(), name);
             let serving = tokio::spawn(async move { server.serve(far).await });
-            self.open.lock().unwrap().push(serving.abort_handle());
+            self.open.lock().push(serving.abort_handle());
             Ok(Box::new(near) as Box<dyn Duplex>)
         })
     }
@@ -130,7 +138,7 @@ impl Cluster {
     }
 
     fn reachable(&self, index: usize, yes: bool) {
-        let mut nodes = self.peers.nodes.lock().unwrap();
+        let mut nodes = self.peers.nodes.lock();
         match yes {
             true => drop(nodes.insert(key(index), (member(index, NodeStatus::Alive).name, self.layout(index)))),
             false => drop(nodes.remove(&key(index))),
@@ -370,7 +378,7 @@ async fn a_reader_that_leaves_ends_all_that_was_begun_for_it() {
     until_live(&mut items).await;
     drop(items);
     let over = async {
-        while !cluster.peers.open.lock().unwrap().iter().all(AbortHandle::is_finished) {
+        while !cluster.peers.open.lock().iter().all(AbortHandle::is_finished) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

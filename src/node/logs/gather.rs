@@ -16,17 +16,21 @@ use tokio_util::sync::CancellationToken;
 
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::reason::Reason;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_engine::view::{NodeStatus, View};
+use narun_gossip::transport::Protocol;
 
 use super::copies::Copies;
 use super::heard::Heard;
 use super::local::{Gone, history, received};
-use super::serve::{StreamError, ask, read_frame};
+use super::serve::{StreamError, read_frame};
 use super::wire::{Frame, Question};
-use super::{ITEMS_MAX, LocalLogs, LogItem, LogPeers, LogQuery, TAIL_MAX, local};
+use super::{ITEMS_MAX, LocalLogs, LogItem, LogQuery, TAIL_MAX, local};
 use crate::handle::NodeHandle;
+use crate::peers::{self, Peers};
 
 /// How long a member may take to open a stream. Sized for a dial over a slow link.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
@@ -41,12 +45,12 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 pub struct Gather {
     node: NodeHandle,
     local: Arc<dyn LocalLogs>,
-    peers: Arc<dyn LogPeers>,
+    peers: Arc<dyn Peers>,
     copies: Copies,
 }
 
 impl Gather {
-    pub fn new(node: NodeHandle, local: Arc<dyn LocalLogs>, peers: Arc<dyn LogPeers>, copies: Copies) -> Self {
+    pub fn new(node: NodeHandle, local: Arc<dyn LocalLogs>, peers: Arc<dyn Peers>, copies: Copies) -> Self {
         Self { node, local, peers, copies }
     }
 
@@ -59,17 +63,15 @@ impl Gather {
     /// until then are delivered.
     pub fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
-            return Err(Refusal::new(
-                RefusalCode::Limit,
-                format!("at most the last {TAIL_MAX} lines can be requested"),
-            ));
+            return Err(Refusal::limit(format!("at most the last {TAIL_MAX} lines can be requested")));
         }
         let view = self.node.view();
         let names = || view.nodes.iter().map(|node| &node.name).chain(view.former.values());
         if let Some(name) = query.node.as_ref().filter(|name| !names().any(|known| known == *name)) {
             let known: Vec<_> = view.nodes.iter().map(|node| format!("`{}`", node.name)).collect();
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no node `{name}`"))
-                .hint(format!("the members are {}", known.join(", "))));
+            return Err(
+                Refusal::not_found(format!("no node `{name}`")).hint(format!("the members are {}", known.join(", ")))
+            );
         }
         let (items, shown) = mpsc::channel(ITEMS_MAX);
         let (node, local, peers) = (self.node.clone(), self.local.clone(), self.peers.clone());
@@ -90,7 +92,7 @@ impl Gather {
 struct Asking {
     node: NodeHandle,
     local: Arc<dyn LocalLogs>,
-    peers: Arc<dyn LogPeers>,
+    peers: Arc<dyn Peers>,
     copies: Copies,
     query: LogQuery,
     /// Cancelled when no more matching lines will be written.
@@ -314,7 +316,7 @@ impl MemberLines {
         let question = self.question(follows);
         let mut frames = match self.ask(question).await {
             Ok(frames) => frames,
-            Err(reason) => return Ok(AnswerEnd::Broken(Some(reason))),
+            Err(reason) => return Ok(AnswerEnd::Broken(Some(reason.to_string()))),
         };
         let mut owes_history = true;
         loop {
@@ -345,15 +347,15 @@ impl MemberLines {
     }
 
     /// Sends the request to the member. The error is a message for users.
-    async fn ask(&self, question: Question) -> Result<Frames, String> {
+    async fn ask(&self, question: Question) -> Result<Frames, ShellError> {
         let Asking { local, peers, .. } = &self.asking;
         if self.member.is_me {
             let lines = local::lines(local.clone(), self.member.name.clone(), question).map(Frame::Item);
             return Ok(lines.chain(futures::stream::iter([Frame::End])).map(Ok).boxed());
         }
-        let opened = tokio::time::timeout(OPEN_WITHIN, peers.open(self.member.key)).await;
-        let mut stream = opened.map_err(|_| format!("no connection within {OPEN_WITHIN:?}"))??;
-        ask(stream.as_mut(), &question).await.map_err(|error| error.to_string())?;
+        let opened = tokio::time::timeout(OPEN_WITHIN, peers.connect(self.member.key, Protocol::Logs)).await;
+        let mut stream = opened.map_err(|_| temporary!("no connection within {OPEN_WITHIN:?}"))??;
+        peers::send(stream.as_mut(), &question).await?;
         let frames = futures::stream::unfold(stream, async |mut stream| {
             let frame: Result<Frame, StreamError> = read_frame(&mut stream).await;
             Some((frame, stream))

@@ -23,9 +23,8 @@ mod cluster_tests;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use narun_core::ids::{InstanceId, NodeKey, NodeName, RunId, ServiceName, job_digits};
+use narun_core::ids::{InstanceId, NodeName, RunId, ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
 
 /// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few
@@ -256,17 +255,6 @@ pub trait LocalLogs: Send + Sync + 'static {
     /// The lines of one log, in order. Without `follow` the stream ends with the last existing line; with it, the
     /// stream does not end by itself. A stream that is not read costs nothing.
     fn lines(&self, instance: &InstanceId, start: Start, follow: bool) -> BoxStream<'static, LocalItem>;
-}
-
-/// A stream of bytes to a peer.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
-/// Connects to the other members' logs.
-pub trait LogPeers: Send + Sync + 'static {
-    /// Opens a stream of [`wire::PROTOCOL`] to a member. The error is a message for users.
-    fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }
 
 /// Parses an instance name of the form `<service>-<index>`.

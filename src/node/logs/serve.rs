@@ -14,7 +14,8 @@ use narun_core::ids::NodeName;
 
 use super::copies::Copies;
 use super::wire::{self, Frame, Question, WireError};
-use super::{Duplex, LocalLogs, LogItem, local};
+use super::{LocalLogs, LogItem, local};
+use crate::peers::Duplex;
 
 /// How long a member may take to send its request. It does so right after opening the stream.
 const QUESTION_WITHIN: Duration = Duration::from_secs(5);
@@ -99,11 +100,4 @@ pub(crate) async fn read_frame<T: for<'b> minicbor::Decode<'b, ()>>(
     let mut body = vec![0; wire::frame_len(header)?];
     stream.read_exact(&mut body).await?;
     Ok(wire::decode(&body)?)
-}
-
-/// Sends a request.
-pub(super) async fn ask(stream: &mut dyn Duplex, question: &Question) -> Result<(), StreamError> {
-    stream.write_all(&wire::encode(question)).await?;
-    stream.flush().await?;
-    Ok(())
 }

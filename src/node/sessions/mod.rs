@@ -15,14 +15,15 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 
 use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::shell_error::ShellError;
 use narun_core::terminal::Size;
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{From, LogEvent};
 use narun_ledger::job::JobBody;
 
-use crate::logs::Duplex;
 use crate::logs::serve::read_frame;
 use crate::logs::wire::encode;
+use crate::peers::{self, Duplex};
 
 /// The request that opens a session.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -103,8 +104,8 @@ pub enum Typed {
 
 /// Connects to the session server of any node.
 pub trait SessionBackend: Send + Sync + 'static {
-    /// Opens a stream to this node or another. The error is a message for users.
-    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
+    /// Opens a stream to this node or another.
+    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>>;
 }
 
 /// The client side of a session.
@@ -118,14 +119,10 @@ pub struct Session {
 pub struct Keys(WriteHalf<Box<dyn Duplex>>);
 
 impl Session {
-    /// Opens a session on a node. The error is a message for users.
-    pub async fn ask(backend: &dyn SessionBackend, node: NodeKey, question: &Question) -> Result<Self, String> {
+    /// Opens a session on a node.
+    pub async fn ask(backend: &dyn SessionBackend, node: NodeKey, question: &Question) -> Result<Self, ShellError> {
         let mut stream = backend.open(node).await?;
-        let asked = async {
-            stream.write_all(&encode(question)).await?;
-            stream.flush().await
-        };
-        asked.await.map_err(|error| error.to_string())?;
+        peers::send(stream.as_mut(), question).await?;
         let (reading, writing) = tokio::io::split(stream);
         Ok(Self { answers: answers(reading), keys: Keys(writing) })
     }

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until, timeout};
@@ -14,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::layout::Layout;
 use narun_core::plan::Ended;
-use narun_engine::effect::Response;
-use narun_engine::input::{Exec, Request};
+use narun_core::shell_error::ShellError;
+use narun_engine::input::Exec;
 use narun_exec::ends::End;
 use narun_exec::keeper::client::{Beside, KeeperClient};
 use narun_exec::logs::Stream as Output;
@@ -23,6 +24,7 @@ use narun_exec::logs::events::{LogEvent, What, events};
 use narun_exec::logs::growth::Growth;
 use narun_exec::logs::happened::Happened;
 use narun_exec::terminal;
+use narun_sys::clock::now_ns;
 
 use super::present::Present;
 use super::{Answer, Question, Typed};
@@ -82,8 +84,8 @@ impl SessionServer {
                     let exec = Exec { instance, job, command, env, terminal, grant };
                     self.exec(exec, reading, &mut writing).await?
                 }
-                Question::Restart { instance } => match self.node.request(Request::RestartInstance(instance)).await {
-                    Ok(_) => Answer::End,
+                Question::Restart { instance } => match self.node.restart_instance(instance).await {
+                    Ok(()) => Answer::End,
                     Err(refusal) => Answer::Refused(refusal.message, refusal.hint),
                 },
             },
@@ -129,7 +131,7 @@ impl SessionServer {
     }
 
     fn present(&self) -> MutexGuard<'_, Present> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+        self.present.lock()
     }
 
     async fn exec(
@@ -138,15 +140,14 @@ impl SessionServer {
         reading: impl AsyncRead + Send + Unpin,
         writing: &mut (impl AsyncWrite + Unpin),
     ) -> Result<Answer, StreamError> {
-        let plan = match self.node.request(Request::Exec(Box::new(exec))).await {
-            Ok(Response::ToRun(plan)) => plan,
-            Ok(other) => unreachable!("a command was answered with {other:?}"),
+        let plan = match self.node.plan_exec(exec).await {
+            Ok(plan) => Box::new(plan),
             Err(refusal) => return Ok(Answer::Refused(refusal.message, refusal.hint)),
         };
         let run = plan.run;
         let Beside { ends, ended } = match self.keeper.run_beside(plan).await {
             Ok(beside) => beside,
-            Err(error) => return Ok(Answer::Refused(error, None)),
+            Err(error) => return Ok(Answer::Refused(error.to_string(), None)),
         };
         let mut running = Running { keeper: &self.keeper, run, is_over: false };
         let ends = ends.into_iter().map(|end| End::new(end).map(Arc::new)).collect::<io::Result<Vec<_>>>()?;
@@ -273,7 +274,7 @@ async fn feed(
 /// Sends a command's output and exit status.
 async fn show(
     mut outputs: impl Stream<Item = What> + Unpin,
-    mut ended: oneshot::Receiver<Result<Ended, String>>,
+    mut ended: oneshot::Receiver<Result<Ended, ShellError>>,
     writing: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Answer, StreamError> {
     let (mut number, mut alive) = (0, alive());
@@ -306,7 +307,7 @@ async fn show(
             writing.write_all(&event(What::Happened(Happened::Ended(ended.code, ended.signal)))).await?;
             Ok(Answer::End)
         }
-        Ok(Err(error)) => Ok(Answer::Refused(error, None)),
+        Ok(Err(error)) => Ok(Answer::Refused(error.to_string(), None)),
         Err(_) => {
             let text = "this node's keeper exited, and the command with it";
             Ok(Answer::Refused(text.to_owned(), None))
@@ -350,9 +351,4 @@ fn alive() -> Interval {
     let mut alive = interval_at(Instant::now() + ALIVE_EVERY, ALIVE_EVERY);
     alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     alive
-}
-
-fn now_ns() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use narun_blobs::exchange::Exchange;
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::layout::Layout;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{SnapshotId, series};
 use narun_engine::input::Input;
 use narun_engine::snapshots::Source;
@@ -18,6 +18,7 @@ use narun_engine::snapshots::task::{Event, Task};
 use narun_exec::keeper::client::KeeperClient;
 use narun_secrets::vault::Vault;
 use narun_snapshots::{Error, NodeStore, Series, Snapshot};
+use narun_sys::blocking;
 
 use crate::handle::{NodeHandle, WeakHandle};
 use crate::shells::Snapshots;
@@ -37,14 +38,14 @@ impl Reader {
     pub async fn open(&self, source: &Source) -> Result<Snapshot, Refusal> {
         let id = source.snapshot.id;
         let unreachable = format!("snapshot `{id}` is only on nodes that are down or gone");
-        let mut opened = Err(Refusal::new(RefusalCode::Unavailable, unreachable));
+        let mut opened = Err(Refusal::unavailable(unreachable));
         if !source.holders.is_empty() {
             opened = self.open_on(NodeStore::new(self.exchange.clone(), source.holders.clone(), drop), source).await;
         }
         for bucket in &source.buckets {
             if opened.is_err() {
                 opened = match self.series(bucket, &source.snapshot.volume).await {
-                    Ok(series) => blocking(move || series.open(&id.to_string())).await,
+                    Ok(series) => blocking(move || series.open(&id.to_string())).await.map_err(Refusal::from),
                     Err(refusal) => Err(refusal),
                 };
             }
@@ -64,7 +65,7 @@ impl Reader {
         let content = &source.snapshot.content;
         let root = *content.blobs.iter().find(|blob| blob.hash == content.root).ok_or(Error::Missing(content.root))?;
         let keys = targets::keys(&self.node, &self.vault).await?;
-        blocking(move || Snapshot::open(Arc::new(store), &keys, root)).await
+        Ok(blocking(move || Snapshot::open(Arc::new(store), &keys, root)).await?)
     }
 
     async fn series(&self, bucket: &ServiceName, volume: &VolumeId) -> Result<Series, Refusal> {
@@ -83,16 +84,9 @@ impl Reader {
         let (node, target, name) = (self.node.clone(), bucket.clone(), series(volume));
         let kept = move || node.view().snapshots.kept_in(&target).remove(&name).unwrap_or_default();
         let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);
-        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune(kept))).await.map(drop)
+        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune(kept))).await?;
+        Ok(())
     }
-}
-
-/// Runs a call of `narun_snapshots` on a blocking thread.
-pub async fn blocking<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Refusal> {
-    let ended = tokio::task::spawn_blocking(call).await;
-    Ok(ended.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))??)
 }
 
 /// The shell that writes snapshots.
@@ -139,7 +133,7 @@ impl Snapshots for SnapshotShell {
                     if let Err(refusal) = &forgotten {
                         tracing::warn!(%id, %volume, error = refusal.message, "cannot remove a snapshot from a bucket");
                     }
-                    let event = Event::Forgotten(forgotten.map_err(|refusal| refusal.message));
+                    let event = Event::Forgotten(forgotten.map_err(Into::into));
                     // Fails only if the runtime has stopped.
                     let _ = inputs.send(Input::Snapshots(event)).await;
                 });

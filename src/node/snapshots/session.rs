@@ -8,14 +8,15 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
 use narun_engine::snapshots::task::{Event, FailedUpload, Part, Step};
 use narun_folders::beneath::Folder;
 use narun_snapshots::{Error, Keys, NodeStore, Progress, Store, Upload, Writer, Written};
+use narun_sys::blocking;
 
-use super::{Reader, blocking};
+use super::Reader;
 use crate::targets;
 
 /// How often progress is reported. Each report is gossiped.
@@ -43,7 +44,7 @@ impl Session {
             tokio::select! {
                 ended = work.run(parts, asked) => if let Err(refusal) = ended {
                     tracing::warn!(%id, error = refusal.message, "a snapshot has failed");
-                    work.tell(Event::Read(id, Err(refusal.message))).await;
+                    work.tell(Event::Read(id, Err(refusal.into()))).await;
                 },
                 () = work.report_progress() => {}
             }
@@ -101,7 +102,9 @@ impl Work {
                 }
                 Step::Finish => {
                     let open = std::mem::take(&mut writers);
-                    written = blocking(move || open.into_iter().map(|(writer, _)| writer.finish()).collect()).await?;
+                    written =
+                        blocking(move || open.into_iter().map(|(writer, _)| writer.finish()).collect::<Result<_, _>>())
+                            .await?;
                     Event::Written(self.id, Ok(written.iter().zip(&destinations).map(content).collect()))
                 }
                 Step::Upload(snapshots) => {
@@ -124,8 +127,8 @@ impl Work {
     async fn open(&self, part: Part, keys: Arc<Keys>) -> Result<(Destination, (Writer, Folder)), Refusal> {
         let Part { volume, folder, bucket, mut parent } = part;
         let (id, inputs, progress) = (self.id, self.inputs.clone(), self.progress.clone());
-        let folder = Folder::open(&folder)
-            .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot open `{volume}`: {error}")))?;
+        let folder =
+            Folder::open(&folder).map_err(|error| Refusal::unavailable(format!("cannot open `{volume}`: {error}")))?;
         let destination = match bucket {
             None => {
                 let holders = parent.iter().flat_map(|parent| &parent.holders).copied().collect();
@@ -142,7 +145,7 @@ impl Work {
                 let begun = blocking(move || {
                     let upload = series.begin(&id.to_string())?;
                     let is_sound = parent_id.map(|parent| upload.is_sound(&parent)).transpose()?;
-                    Ok((upload, is_sound))
+                    Ok::<_, narun_snapshots::Error>((upload, is_sound))
                 });
                 let (upload, is_sound) = begun.await?;
                 parent.take_if(|_| is_sound == Some(false));
@@ -183,6 +186,7 @@ impl Work {
             upload.commit(keys.current(), &written, at, record)
         })
         .await
+        .map_err(Refusal::from)
     }
 
     async fn report_progress(&self) {
@@ -212,6 +216,7 @@ async fn pass(mut writers: Writers, spool: Option<PathBuf>) -> Result<Writers, R
         Ok::<_, Error>(writers)
     })
     .await
+    .map_err(Refusal::from)
 }
 
 /// A bucket lists the packs of its snapshots itself.

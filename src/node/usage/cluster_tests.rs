@@ -10,6 +10,8 @@ use tokio::sync::{mpsc, watch};
 use narun_core::confinement::Enforced;
 use narun_core::ids::{NodeKey, NodeName, RunId, ServiceName};
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, View};
 
@@ -17,9 +19,9 @@ use super::disk::DiskUse;
 use super::gather::UsageGather;
 use super::past::Past;
 use super::serve::UsageServer;
-use super::{Known, ServiceUsage, UsagePeers};
+use super::{Known, ServiceUsage};
 use crate::handle::NodeHandle;
-use crate::logs::Duplex;
+use crate::peers::{Duplex, Peers};
 
 /// The behaviour of the other end of a connection.
 #[derive(Clone)]
@@ -31,12 +33,16 @@ enum End {
 
 struct Pipes(BTreeMap<NodeKey, End>);
 
-impl UsagePeers for Pipes {
-    fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
+impl Peers for Pipes {
+    fn connect(
+        &self,
+        peer: NodeKey,
+        _: narun_gossip::transport::Protocol,
+    ) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
         let end = self.0.get(&peer).cloned();
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(512);
-            match end.ok_or_else(|| "connection refused".to_owned())? {
+            match end.ok_or_else(|| temporary!("connection refused"))? {
                 End::Answers(server) => drop(tokio::spawn(async move { server.serve(far).await })),
                 End::HangsUp => drop(far),
                 End::SaysNothing => drop(tokio::spawn(hold(far))),

@@ -4,9 +4,10 @@
 //! and otherwise gets the figure next time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use narun_core::ids::{InstanceId, VolumeId};
@@ -98,7 +99,7 @@ impl DiskUse {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<DiskItem, Figure>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -7,24 +7,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::usage::Usage;
 use narun_gossip::neighbors::FULL_MESH_MAX;
+use narun_gossip::transport::Protocol;
 
 use super::host::HostUsage;
 use super::past::merged;
 use super::wire::{Answer, HostQuestion, Question};
-use super::{Known, ServiceRequests, ServiceUsage, UsagePeers, local};
+use super::{Known, ServiceRequests, ServiceUsage, local};
 use crate::handle::NodeHandle;
-use crate::logs::serve::read_frame;
-use crate::logs::wire::encode;
+use crate::peers::{self, Peers};
 
 /// How long all nodes have to respond. A user is waiting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
@@ -42,7 +44,7 @@ const ASKED_AT_ONCE: usize = 64;
 /// Queries the usage on all nodes.
 pub struct UsageGather {
     node: NodeHandle,
-    peers: Arc<dyn UsagePeers>,
+    peers: Arc<dyn Peers>,
     known: Known,
 }
 
@@ -61,7 +63,7 @@ impl Holder {
 }
 
 impl UsageGather {
-    pub fn new(node: NodeHandle, peers: Arc<dyn UsagePeers>, known: Known) -> Self {
+    pub fn new(node: NodeHandle, peers: Arc<dyn Peers>, known: Known) -> Self {
         Self { node, peers, known }
     }
 
@@ -77,7 +79,7 @@ impl UsageGather {
                     found.instances.extend(instances.into_iter().map(|one| (name.clone(), one)));
                     found.volumes.extend(volumes.into_iter().map(|one| (name.clone(), one)));
                 }
-                Err(reason) => found.silent.push((name, reason)),
+                Err(reason) => found.silent.push((name, reason.to_string())),
             }
         }
         found.instances.sort_by(|(one, a), (other, b)| (a.index, one).cmp(&(b.index, other)));
@@ -101,7 +103,7 @@ impl UsageGather {
         for (name, answer) in self.answers(holders, &view, &question).await {
             match answer {
                 Ok(answer) => found.routes.extend(answer.routes.into_iter().map(|route| (name.clone(), route))),
-                Err(reason) => found.silent.push((name, reason)),
+                Err(reason) => found.silent.push((name, reason.to_string())),
             }
         }
         found.silent.sort();
@@ -114,13 +116,17 @@ impl UsageGather {
     }
 
     /// The usage of one member's host or of all, by name, or why it is unknown.
-    pub async fn hosts(&self, only: Option<NodeName>, with_past: bool) -> Vec<(NodeName, Result<HostUsage, String>)> {
+    pub async fn hosts(
+        &self,
+        only: Option<NodeName>,
+        with_past: bool,
+    ) -> Vec<(NodeName, Result<HostUsage, ShellError>)> {
         let view = self.node.view();
         let nodes = view.nodes.iter().filter(|node| only.as_ref().is_none_or(|only| *only == node.name));
         let holders: Vec<Holder> = nodes.map(|node| Holder::of(node)).collect();
         let service = ServiceName::new("narun.host").expect("the name is valid");
         let question = Question { service, is_for_routes: false, host: Some(HostQuestion { with_past }) };
-        let usage = |answer: Answer| answer.host.ok_or_else(|| "it runs an earlier version of narun".to_owned());
+        let usage = |answer: Answer| answer.host.ok_or_else(|| temporary!("it runs an earlier version of narun"));
         let answers = self.answers(holders, &view, &question).await.into_iter();
         let mut hosts: Vec<_> = answers.map(|(name, answer)| (name, answer.and_then(usage))).collect();
         hosts.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -136,7 +142,7 @@ impl UsageGather {
         holders: Vec<Holder>,
         view: &View,
         question: &Question,
-    ) -> Vec<(NodeName, Result<Answer, String>)> {
+    ) -> Vec<(NodeName, Result<Answer, ShellError>)> {
         let deadline = Instant::now() + within(view, question);
         let asked = holders.into_iter().map(|holder| self.answer_of(holder, view, question, deadline));
         futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await
@@ -148,25 +154,14 @@ impl UsageGather {
         view: &View,
         question: &Question,
         deadline: Instant,
-    ) -> (NodeName, Result<Answer, String>) {
+    ) -> (NodeName, Result<Answer, ShellError>) {
         let answer: BoxFuture<'_, _> = match holder {
-            Holder { is_down: true, .. } => return (holder.name, Err("it is down".to_owned())),
-            Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known)),
-            Holder { key, .. } => Box::pin(self.ask(key, question)),
+            Holder { is_down: true, .. } => return (holder.name, Err(temporary!("it is down"))),
+            Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known).map(Ok)),
+            Holder { key, .. } => Box::pin(peers::call(&*self.peers, key, Protocol::Usage, question)),
         };
-        let late = || Err(format!("no answer within {} s", within(view, question).as_secs()));
+        let late = || Err(temporary!("no answer within {} s", within(view, question).as_secs()));
         (holder.name, timeout_at(deadline, answer).await.unwrap_or_else(|_| late()))
-    }
-
-    async fn ask(&self, peer: NodeKey, question: &Question) -> Result<Answer, String> {
-        let mut stream = self.peers.open(peer).await?;
-        let question = encode(question);
-        let sent = async {
-            stream.write_all(&question).await?;
-            stream.flush().await
-        };
-        sent.await.map_err(|error| format!("the stream broke: {error}"))?;
-        read_frame(&mut stream).await.map_err(|error| error.to_string())
     }
 }
 

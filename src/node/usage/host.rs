@@ -4,16 +4,17 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use minicbor::{Decode, Encode};
 use nix::sys::statvfs::statvfs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{MissedTickBehavior, interval};
 
+use narun_sys::clock;
+
 use super::past::{EVERY, KEPT};
-use crate::clock::SystemClock;
-use crate::shells::Clock;
 
 /// The shortest span over which CPU usage is measured. The kernel counts in hundredths of a second.
 const CPU_SPAN_MIN: Duration = Duration::from_millis(500);
@@ -119,7 +120,7 @@ impl HostMeter {
             if past.len() == KEPT {
                 past.pop_front();
             }
-            past.push_back(HostSample { minute: SystemClock.now().wall.0 / 60_000, cpu, memory_used, load: load[0] });
+            past.push_back(HostSample { minute: clock::now().0 / 60_000, cpu, memory_used, load: load[0] });
         }
     }
 
@@ -150,7 +151,7 @@ impl HostMeter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,37 +4,38 @@ use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_engine::view::View;
 use narun_exec::cgroup::Reader;
 use narun_exec::usage::Usage;
+use narun_sys::blocking;
 
 use super::disk::DiskItem;
 use super::wire::{Answer, INSTANCES_MAX, Question, VOLUMES_MAX};
 use super::{InstanceUsage, Known, VolumeUsage};
 
 /// This node's response to a question.
-pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> Result<Answer, String> {
+pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> Answer {
     if let Some(host) = question.host {
-        return Ok(Answer { host: Some(known.host.read(host.with_past)), ..Answer::default() });
+        return Answer { host: Some(known.host.read(host.with_past)), ..Answer::default() };
     }
     if !question.is_for_routes {
         return own(view, &question.service, known).await;
     }
     let mut routes = known.proxy.statistics().await;
     routes.retain(|route| route.service.as_ref() == Some(&question.service));
-    Ok(Answer { routes, ..Answer::default() })
+    Answer { routes, ..Answer::default() }
 }
 
 /// Reads the usage of a service's instances and volumes on this node. Fails if none can be read.
-async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer, String> {
+async fn own(view: &View, service: &ServiceName, known: &Known) -> Answer {
     let disk = &known.disk;
     let running = running(view, service);
     let volumes = volumes(view, service);
     if running.is_empty() && volumes.is_empty() {
-        return Ok(Answer::default());
+        return Answer::default();
     }
     let origin = view.service(service.as_str()).map_or(0, |service| service.current.origin);
     let items = running.iter().map(|(instance, ..)| DiskItem::Instance(instance.clone(), origin));
     let space = disk.of(items.chain(volumes.iter().cloned().map(DiskItem::Volume)).collect());
     // Reads a few small files per instance, so keep it off the async threads.
-    let read = tokio::task::spawn_blocking(move || {
+    let read = blocking(move || {
         if running.is_empty() {
             return Vec::new();
         }
@@ -48,7 +49,7 @@ async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer
         running.into_iter().map(usage).collect()
     });
     let (read, space) = tokio::join!(read, space);
-    let mut instances: Vec<InstanceUsage> = read.map_err(|_| "this node is stopping".to_owned())?;
+    let mut instances: Vec<InstanceUsage> = read;
     for one in &mut instances {
         let id = InstanceId { service: service.clone(), index: one.index };
         one.disk = space.get(&DiskItem::Instance(id, origin)).copied();
@@ -60,7 +61,7 @@ async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer
         VolumeUsage { id, used, limit: quota.map(|quota| quota.limit) }
     };
     let volumes = volumes.into_iter().map(volume).collect();
-    Ok(Answer { instances, volumes, past: known.past.of(service), ..Answer::default() })
+    Answer { instances, volumes, past: known.past.of(service), ..Answer::default() }
 }
 
 fn volumes(view: &View, service: &ServiceName) -> Vec<VolumeId> {

@@ -17,13 +17,10 @@ pub mod wire;
 #[cfg(test)]
 mod cluster_tests;
 
-use futures::future::BoxFuture;
-
-use narun_core::ids::{NodeKey, NodeName, RunId, VolumeId};
+use narun_core::ids::{NodeName, RunId, VolumeId};
 use narun_core::traffic::RouteStatistics;
 use narun_exec::usage::Usage;
 
-use crate::logs::Duplex;
 use crate::proxy_shell::ProxyShell;
 use disk::DiskUse;
 use past::{Past, Sample};
@@ -90,10 +87,4 @@ pub struct ServiceRequests {
     pub routes: Vec<(NodeName, RouteStatistics)>,
     /// The ingress nodes that did not respond, each with the reason.
     pub silent: Vec<(NodeName, String)>,
-}
-
-/// Connects to the other members.
-pub trait UsagePeers: Send + Sync + 'static {
-    /// Opens a stream of [`wire::PROTOCOL`] to a member. The error is a message for users.
-    fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }

@@ -2,18 +2,18 @@
 //! system for more. Shell.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
 use narun_core::ids::{InstanceId, ServiceName};
 use narun_exec::usage::Usage;
+use narun_sys::clock;
 
 use super::local;
-use crate::clock::SystemClock;
 use crate::handle::NodeHandle;
-use crate::shells::Clock;
 
 /// The sampling interval.
 pub(super) const EVERY: Duration = Duration::from_secs(60);
@@ -55,12 +55,12 @@ impl Past {
         loop {
             minutes.tick().await;
             let all = local::all(&node.view()).await;
-            self.take(SystemClock.now().wall.0 / 60_000, all);
+            self.take(clock::now().0 / 60_000, all);
         }
     }
 
     fn take(&self, minute: u64, all: Vec<(InstanceId, Usage)>) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         let mut now: BTreeMap<ServiceName, Sample> = BTreeMap::new();
         let mut spent = BTreeMap::new();
         for (instance, usage) in all {
@@ -89,7 +89,7 @@ impl Past {
 
     /// A service's samples on this node, oldest first.
     pub(super) fn of(&self, service: &ServiceName) -> Vec<Sample> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.0.lock();
         kept.services.get(service).map(|samples| samples.iter().copied().collect()).unwrap_or_default()
     }
 }

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use super::wire::Question;
 use super::{Known, local};
 use crate::handle::NodeHandle;
-use crate::logs::serve::{StreamError, read_frame};
-use crate::logs::wire::encode;
+use crate::logs::serve::StreamError;
+use crate::peers;
 
 /// The timeout for a whole request and its response. Longer than any client waits.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -34,20 +34,7 @@ impl UsageServer {
     /// Serves one stream. Closes it immediately if too many requests are being served.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
         let _place = self.space.try_acquire().map_err(|_| StreamError::Busy)?;
-        let answered = tokio::time::timeout(ANSWER_WITHIN, answer(&self.node, &self.known, stream)).await;
-        answered.unwrap_or(Err(StreamError::Silent(ANSWER_WITHIN)))
+        let answer = async |question: Question| Ok(local::answer(&self.node.view(), &question, &self.known).await);
+        peers::respond(stream, ANSWER_WITHIN, answer).await
     }
-}
-
-async fn answer(
-    node: &NodeHandle,
-    known: &Known,
-    mut stream: impl AsyncRead + AsyncWrite + Send + Unpin,
-) -> Result<(), StreamError> {
-    let question: Question = read_frame(&mut stream).await?;
-    let answer = local::answer(&node.view(), &question, known).await;
-    let answer = answer.map_err(|reason| StreamError::Broken(std::io::Error::other(reason)))?;
-    stream.write_all(&encode(&answer)).await?;
-    stream.shutdown().await?;
-    Ok(())
 }

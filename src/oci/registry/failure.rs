@@ -9,10 +9,10 @@ use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
 use rustls::Error as Tls;
 
 use narun_core::oci::Reference;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use super::Access;
-use crate::{invalid, shown};
+use crate::shown;
 
 pub(super) enum Failure {
     /// No connection could be made.
@@ -51,7 +51,8 @@ impl From<OciDistributionError> for Failure {
             Library::RequestError(error) if matches!(tls_error(&error), Some(Tls::InvalidMessage(_))) => Self::NoTls,
             Library::RequestError(error) if error.is_connect() => Self::Unreachable(cause(&error.without_url())),
             Library::RequestError(error) if error.is_redirect() || error.is_builder() => {
-                invalid(format!("cannot follow the registry's redirect: {}", cause(&error.without_url()))).into()
+                Refusal::invalid(format!("cannot follow the registry's redirect: {}", cause(&error.without_url())))
+                    .into()
             }
             Library::RequestError(error) => Self::Interrupted(cause(&error.without_url())),
             Library::UnauthorizedError { .. }
@@ -64,10 +65,13 @@ impl From<OciDistributionError> for Failure {
                 Some(Denied | Unauthorized) => Self::Denied,
                 Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound) => Self::NotFound,
                 Some(Toomanyrequests) => Self::RateLimited,
-                _ => invalid(format!("the registry refused the request: {}", shown(&envelope.to_string()))).into(),
+                _ => Refusal::invalid(format!("the registry refused the request: {}", shown(&envelope.to_string())))
+                    .into(),
             },
-            Library::DigestError(error) => invalid(format!("wrong digest: {}", shown(&error.to_string()))).into(),
-            _ => invalid("the server's response is not that of a registry").into(),
+            Library::DigestError(error) => {
+                Refusal::invalid(format!("wrong digest: {}", shown(&error.to_string()))).into()
+            }
+            _ => Refusal::invalid("the server's response is not that of a registry").into(),
         }
     }
 }
@@ -81,7 +85,7 @@ impl Failure {
         let (registry, has_account) = (reference.registry(), access.account.is_some());
         let plain = if access.is_plain_http { " --plain-http" } else { "" };
         let login = format!("`narun registry login {registry} --username NAME{plain}`");
-        let unavailable = |text: String| Refusal::new(RefusalCode::Unavailable, text);
+        let unavailable = |text: String| Refusal::unavailable(text);
         match self {
             Self::Unreachable(cause) => unavailable(format!("cannot reach the registry `{registry}`: {cause}"))
                 .hint("the node itself connects to the registry; `narun image load` needs none"),
@@ -92,18 +96,20 @@ impl Failure {
             Self::Interrupted(cause) => unavailable(format!("the connection to `{registry}` broke: {cause}")),
             Self::Denied if has_account => {
                 let text = format!("`{registry}` rejected the stored login, or the repository does not exist");
-                Refusal::new(RefusalCode::NotAllowed, text).hint(format!("{login} replaces the login"))
+                Refusal::not_allowed(text).hint(format!("{login} replaces the login"))
             }
             Self::Denied => {
                 let text = format!("`{registry}` requires a login, or the repository does not exist");
-                Refusal::new(RefusalCode::NotAllowed, text).hint(format!("check the name, or use {login}"))
+                Refusal::not_allowed(text).hint(format!("check the name, or use {login}"))
             }
-            Self::NotFound => Refusal::new(RefusalCode::NotFound, format!("`{registry}` does not have this image"))
+            Self::NotFound => Refusal::not_found(format!("`{registry}` does not have this image"))
                 .hint("check the name and the tag; `narun image load` stores an image that is in no registry"),
             Self::RateLimited => {
-                Refusal::new(RefusalCode::Limit, format!("the rate limit of `{registry}` is reached")).hint(
-                    if has_account { "try again later".to_owned() } else { format!("try again later, or use {login}") },
-                )
+                Refusal::limit(format!("the rate limit of `{registry}` is reached")).hint(if has_account {
+                    "try again later".to_owned()
+                } else {
+                    format!("try again later, or use {login}")
+                })
             }
             Self::Status(code) => unavailable(format!("`{registry}` responded with HTTP status {code}")),
             Self::Final(refusal) => refusal,

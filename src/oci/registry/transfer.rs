@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use narun_core::oci::{Digest, Layer};
+use narun_core::refusal::Refusal;
 use narun_core::refusal::RefusalCode;
 
 use super::Progress;
 use super::failure::{self, Failure};
 use crate::layer::{Fault, Hashed, Importer, mismatch};
-use crate::{invalid, shown};
+use crate::shown;
 
 /// One attempt to download a layer, which runs in a thread.
 pub(super) struct Transfer {
@@ -78,7 +79,8 @@ impl Transfer {
             }
             (Some(found), _) if found != digest => Err(mismatch("a layer", found, digest).into()),
             (_, Err(Fault::Unreadable(error))) => {
-                Err(invalid(format!("cannot unpack the layer `{digest}`: {}", shown(&error.to_string()))).into())
+                Err(Refusal::invalid(format!("cannot unpack the layer `{digest}`: {}", shown(&error.to_string())))
+                    .into())
             }
             (_, Err(Fault::Refused(refusal))) => Err(refusal.into()),
             (_, Ok(layer)) => Ok(layer),

@@ -2,13 +2,14 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use narun_core::traffic::FailureCause;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
@@ -19,7 +20,6 @@ use super::pool::Connection;
 use crate::Error;
 use crate::rules::refusal::Refusal;
 use crate::runs::Lease;
-use crate::shared::lock;
 
 type PollFrame = Poll<Option<Result<Frame<Bytes>, Error>>>;
 
@@ -68,7 +68,7 @@ impl Body for RequestBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame {
         let Some(this) = &mut self.0 else { return Poll::Ready(None) };
         let polled = Pin::new(&mut this.body).poll_frame(cx);
-        let mut upload = lock(&this.upload);
+        let mut upload = this.upload.lock();
         upload.fault = polled.is_pending().then_some(Refusal::ClientTimeout);
         let frame = ready!(polled).transpose().inspect_err(|_| upload.fault = Some(Refusal::InvalidBody))?;
         let len = frame.as_ref().and_then(Frame::data_ref).map(|data| data.len() as u64);
@@ -132,7 +132,7 @@ impl IdleTimer {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(moved_at + limit)));
         loop {
             ready!(timer.as_mut().poll(cx));
-            let deadline = self.upload.as_ref().map_or(moved_at, |upload| lock(upload).moved_at.max(moved_at)) + limit;
+            let deadline = self.upload.as_ref().map_or(moved_at, |upload| upload.lock().moved_at.max(moved_at)) + limit;
             if deadline <= timer.deadline() {
                 return Poll::Ready(());
             }
@@ -142,7 +142,7 @@ impl IdleTimer {
 
     /// What the client has done wrong with its body, which includes being the side that is waited for.
     pub(super) fn client_fault(&self) -> Option<Refusal> {
-        self.upload.as_ref().and_then(|upload| lock(upload).fault.clone())
+        self.upload.as_ref().and_then(|upload| upload.lock().fault.clone())
     }
 }
 

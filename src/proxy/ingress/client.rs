@@ -2,10 +2,11 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +14,6 @@ use super::Ingress;
 use super::upstream::Upgraded;
 use crate::rules::forwarded::Peer;
 use crate::rules::framing::HeadScanner;
-use crate::shared::lock;
 use crate::stream::Stream;
 
 pub(super) struct Client {
@@ -57,7 +57,7 @@ impl Client {
     }
 
     pub(super) fn activity(&self) -> MutexGuard<'_, Activity> {
-        lock(&self.activity)
+        self.activity.lock()
     }
 }
 

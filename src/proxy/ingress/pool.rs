@@ -4,7 +4,7 @@
 //! own proxy reports it as drained only when all tunnels are closed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::Either;
@@ -14,6 +14,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use narun_core::ids::RunId;
 use narun_core::traffic::Port;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -21,7 +22,7 @@ use super::body::RequestBody;
 use super::connection::{BUFFER_LEN_MAX, HEAD_LEN_MAX};
 use crate::dial::is_usable;
 use crate::runs::Run;
-use crate::shared::{Shared, lock};
+use crate::shared::Shared;
 use crate::stream::Stream;
 use crate::tunnel::Tunnels;
 
@@ -141,7 +142,7 @@ impl Pool {
 
     /// The newest fitting connection, so that surplus ones expire.
     pub(super) fn take(&self, worker: usize, run: &Arc<Run>, port: &Port, is_http2: bool) -> Option<Connection> {
-        let (mut runs, now) = (lock(&self.workers[worker]), Instant::now());
+        let (mut runs, now) = (self.workers[worker].lock(), Instant::now());
         let kept = runs.get_mut(&run.id)?;
         let index = kept.iter().rposition(|kept| kept.fits(run, port, is_http2) && !kept.is_stale(now))?;
         kept[index].used_at = now;
@@ -167,7 +168,7 @@ impl Pool {
     }
 
     fn keep(&self, worker: usize, run: RunId, connection: Connection) {
-        let mut runs = lock(&self.workers[worker]);
+        let mut runs = self.workers[worker].lock();
         if runs.is_empty() {
             self.is_filling.notify_one();
         }
@@ -181,7 +182,7 @@ impl Pool {
     pub(super) async fn close_unwanted(&self, shared: &Shared, tunnels: &Tunnels) {
         let (mut snapshots, mut peers) = (shared.snapshots(), tunnels.changes());
         loop {
-            let remaining: usize = self.workers.iter().map(|runs| sweep(&mut lock(runs), tunnels)).sum();
+            let remaining: usize = self.workers.iter().map(|runs| sweep(&mut runs.lock(), tunnels)).sum();
             tokio::select! {
                 Ok(()) = snapshots.changed() => {}
                 Ok(()) = peers.changed() => {}

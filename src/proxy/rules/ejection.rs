@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use narun_core::backoff::doubled;
 use narun_core::traffic::Port;
 
 /// Short, because a refused connection loses no request, and a program often listens just after it counts as ready.
@@ -36,7 +37,7 @@ impl Ejections {
         }
         let previous = self.0.iter().position(|ejection| ejection.port == *port).map(|index| self.0.remove(index));
         let recent = previous.filter(|previous| now < previous.until + FORGOTTEN_AFTER);
-        let duration = recent.map_or(FIRST, |previous| (previous.duration * 2).min(LONGEST));
+        let duration = recent.map_or(FIRST, |previous| doubled(previous.duration, 1, LONGEST));
         if self.0.len() == PORTS_MAX {
             self.0.remove(0);
         }

@@ -7,7 +7,7 @@ mod tls;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
@@ -17,13 +17,13 @@ use narun_core::traffic::{
     ToProxy, Upstream, socket,
 };
 use narun_identity::Identity;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::control;
-use crate::shared::lock;
 use crate::stream::Stream;
 
 /// A deadline that only a failing test reaches.
@@ -87,7 +87,7 @@ struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Write::write(&mut *lock(&self.0), bytes)
+        Write::write(&mut *self.0.lock(), bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -199,7 +199,7 @@ impl Proxy {
     }
 
     async fn logged(&self, wanted: &str) -> String {
-        let text = || String::from_utf8(lock(&self.log.0).clone()).unwrap();
+        let text = || String::from_utf8(self.log.0.lock().clone()).unwrap();
         eventually(|| text().contains(wanted)).await;
         text()
     }

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -17,7 +18,6 @@ use super::liveness::TICK;
 use super::wire::{self, Beat, Reply, Request, Target};
 use crate::dial::open_local;
 use crate::relay::reset;
-use crate::shared::lock;
 use crate::stream::splice_observed;
 
 /// The time for a handshake and its request.
@@ -65,7 +65,7 @@ pub(super) struct Handshakes(Mutex<VecDeque<CancellationToken>>);
 impl Handshakes {
     /// Returns the token that ends a handshake, and a guard that frees its place.
     fn begin(&self) -> (CancellationToken, DropGuard) {
-        let (mut open, token) = (lock(&self.0), CancellationToken::new());
+        let (mut open, token) = (self.0.lock(), CancellationToken::new());
         open.retain(|token| !token.is_cancelled());
         if open.len() >= HANDSHAKES_MAX {
             open.drain(..1).for_each(|oldest| oldest.cancel());
@@ -103,7 +103,7 @@ pub(super) async fn serve(tunnels: &Tunnels, handshakes: &Handshakes, socket: Tc
 async fn greet(tunnels: &Tunnels, socket: TcpStream) -> io::Result<(Box<TlsStream<TcpStream>>, Arc<Caller>, Request)> {
     wire::set_options(&socket)?;
     let (key, mut tls) = super::tls(&tunnels.shared)?.accept(socket).await?;
-    let caller = lock(&tunnels.callers).get(&key).cloned().ok_or(io::ErrorKind::PermissionDenied)?;
+    let caller = tunnels.callers.lock().get(&key).cloned().ok_or(io::ErrorKind::PermissionDenied)?;
     let request = wire::receive(&mut tls).await?;
     Ok((Box::new(tls), caller, request))
 }

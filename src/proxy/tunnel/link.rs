@@ -4,12 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::select_ok;
+use narun_core::backoff::doubled;
 use narun_core::ids::{InstanceId, NodeKey, NodeName, RunId};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_sys::cause::why;
+use parking_lot::Mutex;
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -20,7 +24,7 @@ use super::OpenError;
 use super::liveness::{Health, Liveness, TICK};
 use super::stream::{State, Stream};
 use super::wire::{self, Beat, Reply, Request, Serving, Target};
-use crate::shared::{Shared, lock};
+use crate::shared::Shared;
 
 /// The time for a connection and its first message, or for the next heartbeat. It covers the peer's own time limit for
 /// connecting to a run.
@@ -88,11 +92,11 @@ impl Link {
 
     pub(super) fn serves(&self, instance: &InstanceId, run: RunId) -> bool {
         *self.health.borrow() == Health::Heard
-            && lock(&self.known).serving.get(&run).is_some_and(|instances| instances.contains(instance))
+            && self.known.lock().serving.get(&run).is_some_and(|instances| instances.contains(instance))
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        lock(&self.known).failure.clone()
+        self.known.lock().failure.clone()
     }
 
     pub(super) fn note_heard(&self) {
@@ -103,7 +107,7 @@ impl Link {
     }
 
     pub(super) fn watch_over(&self, state: &Arc<State>) {
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.lock();
         // Removing closed streams only when the list is full takes constant time on average.
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
@@ -116,7 +120,7 @@ impl Link {
     pub(super) async fn open(self: Arc<Self>, target: Target) -> Result<Stream, OpenError> {
         let unreachable =
             |cause: &str| OpenError::Unreachable(format!("cannot reach the proxy of {}: {cause}", self.node));
-        let address = lock(&self.known).address.ok_or_else(|| unreachable("it has not responded yet"))?;
+        let address = self.known.lock().address.ok_or_else(|| unreachable("it has not responded yet"))?;
         let is_http = target.is_http;
         let opening = async {
             let permit = self.handshakes.acquire().await;
@@ -160,7 +164,7 @@ impl Link {
                 Ok((mut tls, first)) => {
                     let mut known = Known { address: tls.get_ref().0.peer_addr().ok(), ..Known::default() };
                     known.serving = first.serving.unwrap_or_default();
-                    *lock(&self.known) = known;
+                    *self.known.lock() = known;
                     self.receive(Beat::default());
                     self.changes.send_replace(());
                     while let Ok(Ok(beat)) = timeout(RESPONSE_TIMEOUT, wire::receive(&mut tls)).await {
@@ -168,18 +172,18 @@ impl Link {
                     }
                     pause = REDIAL_PAUSES.0;
                 }
-                Err(failure) => lock(&self.known).failure = Some(failure),
+                Err(failure) => self.known.lock().failure = Some(failure.to_string()),
             }
             sleep(pause).await;
-            pause = (pause * 2).min(REDIAL_PAUSES.1);
+            pause = doubled(pause, 1, REDIAL_PAUSES.1);
         }
     }
 
     /// Tries all addresses at once, and keeps the first connection that delivers a heartbeat.
-    async fn connect(&self, addresses: &[String]) -> Result<(TlsStream<TcpStream>, Beat), String> {
+    async fn connect(&self, addresses: &[String]) -> Result<(TlsStream<TcpStream>, Beat), ShellError> {
         let node = &self.node;
         if addresses.is_empty() {
-            return Err(format!("no address of {node} is known"));
+            return Err(temporary!("no address of {node} is known"));
         }
         let attempts = addresses.iter().map(|address| {
             Box::pin(async move {
@@ -189,7 +193,7 @@ impl Link {
                     io::Result::Ok((tls, beat))
                 };
                 (timeout(RESPONSE_TIMEOUT, first).await.unwrap_or_else(|elapsed| Err(elapsed.into())))
-                    .map_err(|error| format!("cannot reach the proxy of {node} at {address}: {}", why(&error)))
+                    .map_err(|error| temporary!("cannot reach the proxy of {node} at {address}: {}", why(&error)))
             })
         });
         select_ok(attempts).await.map(|(connected, _)| connected)
@@ -199,7 +203,7 @@ impl Link {
         self.note_heard();
         self.set_health(Health::Heard);
         if let Some(serving) = beat.serving {
-            lock(&self.known).serving = serving;
+            self.known.lock().serving = serving;
             self.changes.send_replace(());
         }
     }
@@ -221,7 +225,7 @@ impl Link {
         }
         // A request can be sent after the peer has stalled, so the streams are judged at every tick.
         if health > Health::Silent {
-            lock(&self.streams).iter().filter_map(Weak::upgrade).for_each(|stream| stream.judge(health));
+            self.streams.lock().iter().filter_map(Weak::upgrade).for_each(|stream| stream.judge(health));
         }
     }
 }

@@ -13,12 +13,13 @@ mod tests;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, RunId};
 use narun_core::traffic::{Place, Table};
 use narun_identity::Identity;
 use narun_identity::tls::Tls;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -27,7 +28,7 @@ use self::link::Link;
 pub(crate) use self::stream::Stream;
 use self::wire::Serving;
 pub(crate) use self::wire::Target;
-use crate::shared::{Shared, lock};
+use crate::shared::Shared;
 
 /// Why a tunnel was not opened. In both cases, the run has received nothing.
 #[derive(Debug)]
@@ -84,18 +85,18 @@ impl Tunnels {
     }
 
     pub(crate) async fn open(&self, node: &NodeName, target: Target) -> Result<Stream, OpenError> {
-        let link = lock(&self.links).get(node).cloned();
+        let link = self.links.lock().get(node).cloned();
         link.ok_or_else(|| OpenError::Unreachable(format!("the node {node} has no proxy")))?.open(target).await
     }
 
     /// Whether the node's proxy has recently been heard, and serves the run.
     pub(crate) fn is_usable(&self, node: &NodeName, instance: &InstanceId, run: RunId) -> bool {
-        lock(&self.links).get(node).is_some_and(|link| link.serves(instance, run))
+        self.links.lock().get(node).is_some_and(|link| link.serves(instance, run))
     }
 
     /// Why the node's proxy cannot be reached, if the last attempt failed.
     pub(crate) fn failure(&self, node: &NodeName) -> Option<String> {
-        lock(&self.links).get(node)?.failure()
+        self.links.lock().get(node)?.failure()
     }
 
     /// Changes whenever a result of [`Self::is_usable`] may have changed.
@@ -119,13 +120,13 @@ impl Tunnels {
             has_changed
         });
 
-        let mut callers = lock(&self.callers);
+        let mut callers = self.callers.lock();
         let keys = table.peers.values().map(|peer| NodeKey(peer.key));
         let kept = keys.map(|key| (key, callers.remove(&key).unwrap_or_default())).collect();
         std::mem::replace(&mut *callers, kept).values().for_each(|caller| caller.revoke());
         drop(callers);
 
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let needed = needed.into_iter().filter_map(|node| {
             let key = NodeKey(table.peers.get(node)?.key);
             let link = links.remove(node).filter(|link| link.is_open_to(key));

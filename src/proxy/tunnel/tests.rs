@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeName, RunId};
 use narun_core::secret_value::SecretValue;
 use narun_core::traffic::{Backend, Keys, LocalPorts, Peer, Place, Port, ServiceAddress, Table, Upstream};
 use narun_identity::Identity;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 
 use super::{OpenError, Stream, Target, Tunnels};
 use crate::relay;
-use crate::shared::{Shared, lock};
+use crate::shared::Shared;
 use crate::workers::Workers;
 
 const RUN: RunId = RunId([7; 16]);
@@ -88,7 +89,7 @@ async fn pass(
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(len @ 1..) = from.read(&mut buffer).await {
-        lock(&recorded).extend(&buffer[..len]);
+        recorded.lock().extend(&buffer[..len]);
         let may_pass = is_silent.wait_for(|is_silent| !is_silent).await.is_ok();
         if !may_pass || to.write_all(&buffer[..len]).await.is_err() {
             return;
@@ -190,7 +191,7 @@ async fn a_connection_is_encrypted_and_half_closes_in_each_direction() {
             std::mem::swap(&mut first, &mut second);
         }
     }
-    let recorded = lock(&pair.recorded);
+    let recorded = pair.recorded.lock();
     assert!(recorded.len() > 4 * text.len() && !recorded.windows(10).any(|bytes| bytes == b"a password"));
 }
 

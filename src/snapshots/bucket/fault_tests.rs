@@ -1,7 +1,7 @@
 //! Wrong responses of a server, injected at each request in turn.
 
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use hyper::Method;
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use super::tests::upload;
@@ -123,7 +124,7 @@ impl HttpService for Server {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = object_store::client::HttpResponseBody::new(body).bytes().await?;
-            let (status, content) = self.0.lock().unwrap().respond(&head.method, &head.uri, body);
+            let (status, content) = self.0.lock().respond(&head.method, &head.uri, body);
             let mut response = hyper::Response::builder().status(status).header("content-length", content.len());
             // These tests read ranges only of roots, which are read whole.
             if head.headers.contains_key("range") && !content.is_empty() {
@@ -152,7 +153,7 @@ impl Scene {
             let (written, _) = volume.snapshot();
             upload(&bucket.series(SERIES), id, &*volume.store, &written);
         }
-        scene.objects = server.0.lock().unwrap().objects.clone();
+        scene.objects = server.0.lock().objects.clone();
         scene
     }
 
@@ -171,15 +172,15 @@ impl Scene {
     fn survives(&self, is_lasting: bool, action: impl Fn(&Bucket)) -> usize {
         let (server, bucket) = self.open();
         action(&bucket);
-        let State { objects: needed, seen, .. } = std::mem::take(&mut *server.0.lock().unwrap());
+        let State { objects: needed, seen, .. } = std::mem::take(&mut *server.0.lock());
         for (request, count) in seen {
             let times: Vec<_> = (0..count).map(|time| time..if is_lasting { usize::MAX } else { time + 1 }).collect();
             let faults = if request.contains("list-type") { &FAULTS[..] } else { &FAULTS[..5] };
             for (times, fault) in times.iter().flat_map(|times| faults.iter().map(move |fault| (times, *fault))) {
                 let (server, bucket) = self.open();
-                server.0.lock().unwrap().fault = Some((request.clone(), times.clone(), fault));
+                server.0.lock().fault = Some((request.clone(), times.clone(), fault));
                 action(&bucket);
-                let left = &server.0.lock().unwrap().objects;
+                let left = &server.0.lock().objects;
                 let lost: Vec<_> = needed.keys().filter(|key| !left.contains_key(*key)).collect();
                 assert!(lost.is_empty(), "{fault:?} at {times:?} of `{request}` has deleted {lost:?}");
             }
@@ -241,5 +242,5 @@ fn a_missing_snapshot_blocks_the_pruning_of_its_series_only() {
     let pruned = bucket.prune(|| [(SERIES.to_owned(), ids(["a"]))].into());
     assert!(matches!(pruned, Err(Error::NotPruned { id, .. }) if id == "a"));
     scene.objects.remove(&unused);
-    assert_eq!(server.0.lock().unwrap().objects, scene.objects);
+    assert_eq!(server.0.lock().objects, scene.objects);
 }

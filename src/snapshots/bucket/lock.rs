@@ -5,10 +5,12 @@
 //!
 //! A holder rewrites its lock regularly. Ages are measured by the server's clock, so nodes need not agree on the time.
 
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 use super::client::Client;
 use crate::Error;
@@ -59,7 +61,7 @@ impl Lock {
             while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let started = SystemTime::now();
                 if own.put(&path, "lock".into()).is_ok() && is_recent(&since) {
-                    *since.lock().unwrap_or_else(PoisonError::into_inner) = started;
+                    *since.lock() = started;
                 }
             }
             // A lock that stays is ignored once it is old.
@@ -92,7 +94,7 @@ impl Lock {
 
     /// Removes the lock, and waits for that.
     pub(super) fn release(&self) {
-        let renewer = self.renewer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let renewer = self.renewer.lock().take();
         if let Some((stop, renewer)) = renewer {
             drop(stop);
             // The thread fails only if the runtime is shutting down.
@@ -107,5 +109,5 @@ impl Lock {
 
 /// This uses the wall clock, which also advances while the host is suspended.
 fn is_recent(renewed: &Mutex<SystemTime>) -> bool {
-    renewed.lock().unwrap_or_else(PoisonError::into_inner).elapsed().unwrap_or_default() < HELD_FOR
+    renewed.lock().elapsed().unwrap_or_default() < HELD_FOR
 }

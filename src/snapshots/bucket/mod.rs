@@ -111,7 +111,10 @@ impl Bucket {
         let bucket = Self { client, key: Key::generate() };
         let (client, lock) = (&bucket.client, export::Lock::Passphrase(passphrase.to_owned().into()));
         let failed = |cause| Error::Bucket { what: "create the key of", bucket: client.name.clone(), cause };
-        client.put(&bucket.key_path(), export::lock(bucket.key.expose(), &lock).map_err(failed)?.into())?;
+        client.put(
+            &bucket.key_path(),
+            export::lock(bucket.key.expose(), &lock).map_err(|error| failed(error.to_string()))?.into(),
+        )?;
         if client.list("keys")?.iter().filter(|file| file.name.ends_with(".age")).count() > 1 {
             client.delete(&bucket.key_path())?;
             return Err(failed("another client created one at the same time; try again".to_owned()));
@@ -229,5 +232,7 @@ fn read_key(client: &Client, passphrase: &str) -> Result<Option<Key>, Error> {
     let sealed = client.get(&format!("keys/{}", file.name))?.unwrap_or_default();
     let failed = |cause| Error::Passphrase { bucket: client.name.clone(), cause };
     let plain = export::unlock(&sealed, &export::Key::Passphrase(Zeroizing::new(passphrase.to_owned())));
-    Key::from_bytes(&plain.map_err(failed)?).map(Some).ok_or_else(|| failed("the key file is invalid".to_owned()))
+    Key::from_bytes(&plain.map_err(|error| failed(error.to_string()))?)
+        .map(Some)
+        .ok_or_else(|| failed("the key file is invalid".to_owned()))
 }

@@ -11,11 +11,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 
 use narun_folders::beneath::{self, Folder};
+use narun_sys::clock;
 
 use super::chunker::Chunker;
 use super::compare::{Spool, compare};
@@ -138,7 +139,7 @@ impl<'a> Scan<'a> {
 }
 
 fn is_old(metadata: &Metadata) -> bool {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let now = clock::since_epoch();
     Duration::new(metadata.ctime().try_into().unwrap_or(0), metadata.ctime_nsec() as u32) + SETTLED_AFTER < now
 }
 

@@ -18,7 +18,7 @@ use narun_engine::view::View;
 use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::{Bookmark, LineTail};
 use narun_node::logs::changes::Changes;
-use narun_node::logs::copies::blocking;
+use narun_sys::blocking;
 
 use crate::proto::nanos;
 use crate::{Export, disk_failed};

@@ -3,7 +3,7 @@
 mod convert;
 
 use narun_engine::settings::Setting;
-use narun_node::logs::copies::blocking;
+use narun_sys::blocking;
 
 use crate::proto::{OfResource, host, text};
 use crate::receiver::{Receiver, gzip};

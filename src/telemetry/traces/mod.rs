@@ -17,7 +17,7 @@ use narun_ledger::job::JobQuery;
 use narun_ledger::question::{Answer, Happened, Question};
 use narun_ledger::workflow_run::WorkflowRunQuery;
 use narun_node::host_watch::ProblemSlot;
-use narun_node::logs::copies::blocking;
+use narun_sys::blocking;
 
 use crate::proto::{OfResource, Span};
 use crate::{Export, disk_failed, now};

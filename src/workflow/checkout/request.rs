@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+
 /// The number of digits in an object ID of each format.
 const SHA1_LEN: usize = 40;
 const SHA256_LEN: usize = 64;
@@ -32,7 +35,7 @@ impl Request {
     }
 
     /// `listing` is the output of `git ls-remote --symref`. `pinned` is the commit that an earlier step got.
-    pub(super) fn new(reference: &str, pinned: Option<&str>, listing: &str) -> Result<Self, String> {
+    pub(super) fn new(reference: &str, pinned: Option<&str>, listing: &str) -> Result<Self, ShellError> {
         let lines = || listing.lines().filter_map(|line| line.split_once('\t'));
         let ids: BTreeMap<&str, &str> = lines().filter(|(id, _)| is_whole(id)).map(|(id, name)| (name, id)).collect();
         let default = lines().filter(|(_, name)| *name == "HEAD").find_map(|(target, _)| target.strip_prefix("ref: "));
@@ -53,9 +56,11 @@ impl Request {
             (_, Some(id)) | (Some((_, id)), None) => id,
             (None, None) if is_commit(reference) => reference,
             (None, None) if reference == "HEAD" => {
-                return Err("the repository has no default branch: set `ref`".to_owned());
+                return Err(permanent!("the repository has no default branch: set `ref`"));
             }
-            (None, None) => return Err(format!("the repository has no branch or tag `{}`", reference.escape_debug())),
+            (None, None) => {
+                return Err(permanent!("the repository has no branch or tag `{}`", reference.escape_debug()));
+            }
         };
         let name = found.and_then(|(name, _)| if name == "HEAD" { default } else { Some(name) });
         let name = name.and_then(|name| match name.strip_prefix("refs/heads/") {
@@ -86,7 +91,7 @@ mod tests {
     use super::*;
 
     /// The first digit of the object's ID, and the reference.
-    fn resolved(reference: &str, pinned: Option<&str>) -> Result<String, String> {
+    fn resolved(reference: &str, pinned: Option<&str>) -> Result<String, ShellError> {
         let listed = [
             ("1", "HEAD"),
             ("1", "refs/heads/main"),
@@ -120,8 +125,8 @@ mod tests {
         ] {
             assert_eq!(resolved(reference, pinned).as_deref(), Ok(expected), "{reference} {pinned:?}");
         }
-        assert!(resolved("gone", None).unwrap_err().contains("no branch or tag `gone`"));
-        assert!(Request::new("", None, "").unwrap_err().contains("no default branch"));
+        assert!(resolved("gone", None).unwrap_err().to_string().contains("no branch or tag `gone`"));
+        assert!(Request::new("", None, "").unwrap_err().to_string().contains("no default branch"));
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use narun_core::shell_error::ShellError;
+
 use super::relay::Relay;
 use crate::program::Signals;
 use crate::{say, warn};
@@ -32,7 +34,11 @@ const RESCUED_WITHIN: Duration = Duration::from_secs(3_600);
 const LOCKED_WITHIN: Duration = Duration::from_secs(300);
 
 /// Starts the relay, and adds the variables that select it.
-pub(super) fn connect(name: &str, token: String, variables: &mut BTreeMap<String, String>) -> Result<Relay, String> {
+pub(super) fn connect(
+    name: &str,
+    token: String,
+    variables: &mut BTreeMap<String, String>,
+) -> Result<Relay, ShellError> {
     let relay = Relay::start(name, token.clone())?;
     let lock = format!("{}/lock", relay.url());
     let settings = [

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 use serde_json::Value;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_spec::workflow::tools::Cluster;
 
 /// The files with which a program in a pod reaches its own cluster.
@@ -73,10 +75,10 @@ impl Destination {
     }
 
     /// Refuses a plan that was made for another destination.
-    pub(super) fn check(&self, planned: &Value) -> Result<(), String> {
+    pub(super) fn check(&self, planned: &Value) -> Result<(), ShellError> {
         match planned.as_str().unwrap_or_default() {
             planned if planned == self.0 => Ok(()),
-            planned => Err(format!(
+            planned => Err(permanent!(
                 "the plan was made for {planned}, not for {}: use `narun workflow run` to plan again",
                 self.0
             )),

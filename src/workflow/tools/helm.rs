@@ -6,6 +6,8 @@
 
 use serde_json::{Value, json};
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_secrets::redact::Values;
 use narun_spec::workflow::tools::{Helm, HelmAction};
 
@@ -98,13 +100,13 @@ impl Planner for Helm {
 }
 
 /// Refuses a release that Helm has locked. A Helm that is killed leaves its lock behind.
-fn check_idle(name: &str, status: &str) -> Result<(), String> {
+fn check_idle(name: &str, status: &str) -> Result<(), ShellError> {
     let remedy = match status {
         "pending-install" | "uninstalling" => "uninstall",
         "pending-upgrade" | "pending-rollback" => "rollback",
         _ => return Ok(()),
     };
-    Err(format!(
+    Err(permanent!(
         "the release `{name}` is `{status}`: if no other operation is in progress, unlock it with `action: {remedy}`"
     ))
 }
@@ -122,7 +124,7 @@ fn secrets_of(step: &Helm, revision: u64, session: &mut Session<'_>) -> Result<V
     Ok(found.map(|(path, value)| (format!("{path} of revision {revision}"), value)).collect())
 }
 
-fn secrets_digest(step: &Helm) -> Result<String, String> {
+fn secrets_digest(step: &Helm) -> Result<String, ShellError> {
     let mut hasher = blake3::Hasher::new();
     for variable in step.secret_values.values() {
         hasher.update(blake3::hash(&secret(variable)?).as_bytes());
@@ -196,7 +198,7 @@ fn with_new_definitions(
 }
 
 /// The words of `helm upgrade` or `helm template`.
-fn upgrade(step: &Helm, command: &str, version: &str, session: &Session<'_>) -> Result<Vec<String>, String> {
+fn upgrade(step: &Helm, command: &str, version: &str, session: &Session<'_>) -> Result<Vec<String>, ShellError> {
     let mut words: Vec<String> = [command, "--create-namespace", "--dependency-update"].map(str::to_owned).into();
     // Without new values, Helm would keep those of the last revision.
     words.extend(["--install", "--reset-values"].map(str::to_owned).into_iter().filter(|_| command == "upgrade"));
@@ -224,8 +226,8 @@ mod tests {
 
     #[test]
     fn a_locked_release_is_refused_with_its_remedy() {
-        assert!(check_idle("web", "pending-install").unwrap_err().ends_with("`action: uninstall`"));
-        assert!(check_idle("web", "pending-upgrade").unwrap_err().ends_with("`action: rollback`"));
+        assert!(check_idle("web", "pending-install").unwrap_err().to_string().ends_with("`action: uninstall`"));
+        assert!(check_idle("web", "pending-upgrade").unwrap_err().to_string().ends_with("`action: rollback`"));
         assert!(["", "deployed", "failed"].iter().all(|status| check_idle("web", status).is_ok()));
     }
 }

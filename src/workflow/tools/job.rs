@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+
 use super::kubernetes::on_manifests;
 use super::objects::{self, Changes, Id, Manifest};
 use super::{Outputs, Session};
@@ -20,10 +23,10 @@ const FAILED_POLLS_MAX: u32 = 60;
 /// How long the deletion of a stopped step's Job may take.
 const DELETED_WITHIN: Duration = Duration::from_secs(20);
 
-fn only_job(manifests: &[Manifest]) -> Result<&Manifest, String> {
+fn only_job(manifests: &[Manifest]) -> Result<&Manifest, ShellError> {
     match manifests {
         [job] if Id::of(&job.object).is("batch", "Job") => Ok(job),
-        _ => Err("`action: job` needs exactly one manifest, of a Job".to_owned()),
+        _ => Err(permanent!("`action: job` needs exactly one manifest, of a Job")),
     }
 }
 

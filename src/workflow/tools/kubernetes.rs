@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
 
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_spec::workflow::tools::{Kubernetes, KubernetesAction};
 
 use super::objects::{self, Changes, Id, Manifest};
@@ -69,7 +71,7 @@ fn read(step: &Kubernetes, session: &mut Session<'_>) -> Result<Vec<Manifest>, F
     let mut manifests = Vec::new();
     for path in step.paths.iter().map(|path| files_in(Path::new(path))).collect::<Result<Vec<_>, _>>()?.concat() {
         let text = fs::read_to_string(&path).map_err(|error| error.to_string());
-        let found = text.and_then(|text| objects::manifests(&text));
+        let found = text.and_then(|text| objects::manifests(&text).map_err(|error| error.to_string()));
         manifests.extend(found.map_err(|error| format!("cannot read `{}`: {error}", path.display()))?);
     }
     if !step.kustomize.is_empty() {
@@ -89,7 +91,7 @@ fn read(step: &Kubernetes, session: &mut Session<'_>) -> Result<Vec<Manifest>, F
             }
             Ok((key.clone(), Value::from(BASE64.encode(&value))))
         };
-        let data = keys.iter().map(value).collect::<Result<Map<_, _>, String>>()?;
+        let data = keys.iter().map(value).collect::<Result<Map<_, _>, ShellError>>()?;
         manifests.push(Manifest::of(
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}),
         ));
@@ -98,11 +100,11 @@ fn read(step: &Kubernetes, session: &mut Session<'_>) -> Result<Vec<Manifest>, F
 }
 
 /// A file, or the manifests directly in a directory, as with `kubectl apply -f`.
-fn files_in(path: &Path) -> Result<Vec<PathBuf>, String> {
+fn files_in(path: &Path) -> Result<Vec<PathBuf>, ShellError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let entries = fs::read_dir(path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
+    let entries = fs::read_dir(path).map_err(|error| temporary!("cannot read `{}`: {error}", path.display()))?;
     let is_manifest = |path: &PathBuf| path.extension().is_some_and(|it| it == "yaml" || it == "yml" || it == "json");
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_manifest).collect();
     files.sort();
@@ -123,7 +125,7 @@ pub(super) fn on_manifests(
 }
 
 /// The option that names a file with these manifests.
-fn file_of(manifests: &[&Manifest], session: &Session<'_>) -> Result<String, String> {
+fn file_of(manifests: &[&Manifest], session: &Session<'_>) -> Result<String, ShellError> {
     // Without the first separator, kubectl would read a file that starts with `{` as JSON throughout.
     let text: String = manifests.iter().flat_map(|manifest| ["---\n", &manifest.text]).collect();
     Ok(format!("--filename={}", session.write("manifests.yaml", text.as_bytes())?))

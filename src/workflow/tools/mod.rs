@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_secrets::redact::Values;
 use narun_spec::workflow::outputs::check_name;
 use narun_spec::workflow::recipe::{OUTPUTS_LEN_MAX, OUTPUTS_MAX, Report};
@@ -194,8 +196,8 @@ fn installed(programs: &[&str]) -> PathBuf {
 }
 
 /// The value of a secret that a field of the step names.
-fn secret(variable: &str) -> Result<Vec<u8>, String> {
-    env::var_os(variable).map(|value| value.into_encoded_bytes()).ok_or_else(|| format!("`{variable}` is not set"))
+fn secret(variable: &str) -> Result<Vec<u8>, ShellError> {
+    env::var_os(variable).map(|value| value.into_encoded_bytes()).ok_or_else(|| permanent!("`{variable}` is not set"))
 }
 
 /// `--name=value`, unless the value is empty. In this form, no value can become an option.
@@ -221,7 +223,7 @@ struct Session<'a> {
 
 impl Session<'_> {
     /// Selects the Kubernetes cluster. The two tools spell the option for the context differently.
-    fn connect(&mut self, cluster: &Cluster, context_option: &str) -> Result<(), String> {
+    fn connect(&mut self, cluster: &Cluster, context_option: &str) -> Result<(), ShellError> {
         if !cluster.kubeconfig.is_empty() {
             let path = self.write("kubeconfig", &secret(&cluster.kubeconfig)?)?;
             self.variables.insert("KUBECONFIG".to_owned(), path);
@@ -241,7 +243,7 @@ impl Session<'_> {
     }
 
     /// Writes a private file, and returns its path.
-    fn write(&self, name: &str, bytes: &[u8]) -> Result<String, String> {
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<String, ShellError> {
         let path = self.folder.join(name);
         write_privately(&path, bytes).map(|()| path.to_string_lossy().into_owned())
     }
@@ -332,8 +334,8 @@ fn planned(
 }
 
 /// The content that was passed to [`planned`].
-fn content_of(plan: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(plan).map_err(|error| format!("the plan to apply is corrupt: {error}"))
+fn content_of(plan: &[u8]) -> Result<Value, ShellError> {
+    serde_json::from_slice(plan).map_err(|error| permanent!("the plan to apply is corrupt: {error}"))
 }
 
 #[cfg(test)]

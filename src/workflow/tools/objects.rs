@@ -8,6 +8,9 @@ use std::fmt::Write;
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
+
 /// The fields that name an object, or that the API server and kubectl maintain.
 const IGNORED: [&str; 12] = [
     "apiVersion",
@@ -33,7 +36,7 @@ pub(super) struct Manifest {
 }
 
 /// Splits a file at `---`. Errors give no content, which may be secret.
-pub(super) fn manifests(file: &str) -> Result<Vec<Manifest>, String> {
+pub(super) fn manifests(file: &str) -> Result<Vec<Manifest>, ShellError> {
     let is_separator = |line: &str| {
         line.strip_prefix("---").map(str::trim).is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
     };
@@ -50,8 +53,8 @@ pub(super) fn manifests(file: &str) -> Result<Vec<Manifest>, String> {
             Some(Value::Null) => {}
             Some(list) if list["kind"] == "List" => found.extend(items(list).into_iter().map(Manifest::of)),
             Some(object) if object["kind"].is_string() => found.push(Manifest { text, object }),
-            Some(_) => return Err(format!("the document at line {line} has no `kind`")),
-            None => return Err(format!("the document at line {line} is not valid YAML")),
+            Some(_) => return Err(permanent!("the document at line {line} has no `kind`")),
+            None => return Err(permanent!("the document at line {line} is not valid YAML")),
         }
     }
     Ok(found)
@@ -64,14 +67,14 @@ impl Manifest {
 
     /// Moves the `stringData` of a Secret to its `data`, because a server-side apply never removes a key of
     /// `stringData`. Refuses values of other types, which the API server would quote in its error.
-    pub(super) fn with_encoded_secret(mut self) -> Result<Self, String> {
+    pub(super) fn with_encoded_secret(mut self) -> Result<Self, ShellError> {
         let id = Id::of(&self.object);
         if !id.is("", "Secret") {
             return Ok(self);
         }
         let mut data = Map::new();
         for field in ["data", "stringData"] {
-            let invalid = || format!("`{field}` of the {id} must be a map of strings: put its values in quotes");
+            let invalid = || permanent!("`{field}` of the {id} must be a map of strings: put its values in quotes");
             let values: Option<BTreeMap<String, Option<String>>> =
                 serde_json::from_value(self.object[field].clone()).map_err(|_| invalid())?;
             for (key, value) in values.into_iter().flatten() {
@@ -301,7 +304,7 @@ mod tests {
         assert_eq!(manifest.object["data"], serde_json::json!({"a": "b2xk", "b": "bmV3"}));
         assert!(!manifest.text.contains("stringData"));
         for fields in ["stringData: {pin: 90817263}", "data: {pin: 90817263}", "stringData: 90817263"] {
-            assert!(!encoded(fields).unwrap_err().contains("90817263"));
+            assert!(!encoded(fields).unwrap_err().to_string().contains("90817263"));
         }
     }
 
@@ -316,7 +319,7 @@ mod tests {
 
     #[test]
     fn an_invalid_document_is_named_by_its_line() {
-        assert_eq!(manifests("kind: A\n---\nname: b").unwrap_err(), "the document at line 3 has no `kind`");
-        assert_eq!(manifests("a: [").unwrap_err(), "the document at line 1 is not valid YAML");
+        assert_eq!(manifests("kind: A\n---\nname: b").unwrap_err().to_string(), "the document at line 3 has no `kind`");
+        assert_eq!(manifests("a: [").unwrap_err().to_string(), "the document at line 1 is not valid YAML");
     }
 }

@@ -18,6 +18,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use narun_core::plan::STEP_SOCKET_VARIABLE;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 
 /// Maximum open connections. The tool has one or two.
 const CONNECTIONS_MAX: usize = 32;
@@ -35,9 +37,9 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn start(state: &str, token: String) -> Result<Self, String> {
+    pub(super) fn start(state: &str, token: String) -> Result<Self, ShellError> {
         let socket = PathBuf::from(env::var_os(STEP_SOCKET_VARIABLE).unwrap_or_default());
-        let failed = |error| format!("cannot listen on loopback for the state's backend: {error}");
+        let failed = |error| temporary!("cannot listen on loopback for the state's backend: {error}");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
         let (address, shared) = (listener.local_addr().map_err(failed)?, Arc::new(socket.clone()));
         let accept = move || {

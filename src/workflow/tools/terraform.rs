@@ -9,6 +9,8 @@ use std::process::Stdio;
 
 use serde_json::{Map, Value};
 
+use narun_core::permanent;
+use narun_core::shell_error::ShellError;
 use narun_spec::workflow::tools::Terraform;
 
 use super::backend::{self, Closing, ERRORED_FILE, Errored, UNLOCK_VARIABLE};
@@ -90,7 +92,7 @@ impl Module {
     }
 
     /// The warning about the state, if the approver of a plan needs one.
-    fn check_state(&self) -> Result<Option<String>, String> {
+    fn check_state(&self) -> Result<Option<String>, ShellError> {
         let Some((relay, name)) = self.relay.as_ref().zip(self.step.state.as_ref()) else { return Ok(None) };
         match relay.describe() {
             Ok(state) => state_warning(name, state.as_ref(), self.step.is_destroy),
@@ -100,12 +102,12 @@ impl Module {
 
     /// Refuses an automatic retry while the state is incomplete. No user has seen the warning, and the retry would
     /// create the missing resources again.
-    pub(super) fn check_retry(&self) -> Result<(), String> {
+    pub(super) fn check_retry(&self) -> Result<(), ShellError> {
         // The first variable is set only if the second counts from zero.
         let attempt = env::var("NARUN_JOB_ATTEMPT_NUMBER").or_else(|_| env::var("NARUN_JOB_ATTEMPT"));
         let is_retry = attempt.is_ok_and(|number| number != "1");
         match is_retry.then(|| self.check_state()).transpose()?.flatten() {
-            Some(warning) => Err(format!("this step is not retried: {warning}")),
+            Some(warning) => Err(permanent!("this step is not retried: {warning}")),
             None => Ok(()),
         }
     }
@@ -150,9 +152,9 @@ fn push_errored(errored: &Errored, session: &mut Session<'_>) {
 }
 
 /// `state` is the result of [`Relay::describe`].
-fn state_warning(name: &str, state: Option<&Value>, is_destroy: bool) -> Result<Option<String>, String> {
+fn state_warning(name: &str, state: Option<&Value>, is_destroy: bool) -> Result<Option<String>, ShellError> {
     if state.is_none() && is_destroy {
-        return Err(format!("there is no state `{name}` to destroy: see `narun state list`"));
+        return Err(permanent!("there is no state `{name}` to destroy: see `narun state list`"));
     }
     Ok(state.and_then(|state| state["interrupted"]["locked_at"].as_str()).map(|at| {
         format!(
@@ -209,8 +211,9 @@ impl Planner for Module {
 }
 
 /// The type of the backend that a module's files declare.
-fn declared_backend(dir: &Path) -> Result<Option<String>, String> {
-    let entries = fs::read_dir(dir).map_err(|error| format!("cannot read the module `{}`: {error}", dir.display()))?;
+fn declared_backend(dir: &Path) -> Result<Option<String>, ShellError> {
+    let entries =
+        fs::read_dir(dir).map_err(|error| permanent!("cannot read the module `{}`: {error}", dir.display()))?;
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     paths.sort();
     let (mut has_files, mut backend) = (false, None);
@@ -228,7 +231,7 @@ fn declared_backend(dir: &Path) -> Result<Option<String>, String> {
     if has_files {
         Ok(backend)
     } else {
-        Err(format!("`{}` has no `.tf` files: check `dir` and `checkout`", dir.display()))
+        Err(permanent!("`{}` has no `.tf` files: check `dir` and `checkout`", dir.display()))
     }
 }
 
@@ -280,7 +283,7 @@ mod tests {
             .map(|lock| serde_json::json!({"interrupted": lock}));
         assert_eq!(state_warning("prod", None, false), Ok(None));
         assert_eq!(state_warning("prod", Some(&whole), true), Ok(None));
-        assert!(state_warning("prod", None, true).unwrap_err().starts_with("there is no state `prod`"));
+        assert!(state_warning("prod", None, true).unwrap_err().to_string().starts_with("there is no state `prod`"));
         assert!(state_warning("prod", Some(&interrupted), false).unwrap().unwrap().contains("started at noon"));
     }
 

@@ -10,7 +10,7 @@ use crate::operations::{anywhere, everywhere};
 
 /// Stores a value the way a node's API does.
 async fn store(world: &mut World, host: usize, name: &SecretName) {
-    let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(name.clone());
     let asked = world.ask(host, Request::SealFor(Box::new(new.clone()))).await;
     let Some(Ok(Response::ToSeal { version, readers, .. })) = asked else { panic!("{asked:?}") };
     let sealed = sealed_for(&readers, "value");

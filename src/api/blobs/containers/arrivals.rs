@@ -4,8 +4,9 @@
 //! download. Losing it costs one download.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
 use narun_core::image::Image;
@@ -35,10 +36,6 @@ impl Default for Arrivals {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Arrivals {
     /// Waits until few enough images are arriving.
     pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
@@ -48,7 +45,7 @@ impl Arrivals {
     /// Waits until no other request pulls this image.
     pub(super) async fn alone_with(&self, digest: Digest) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut pulling = locked(&self.pulling);
+            let mut pulling = self.pulling.lock();
             pulling.retain(|_, lock| lock.strong_count() > 0);
             let lock = pulling.get(&digest).and_then(Weak::upgrade).unwrap_or_default();
             pulling.insert(digest, Arc::downgrade(&lock));
@@ -58,7 +55,7 @@ impl Arrivals {
     }
 
     pub(super) fn remember(&self, images: Vec<Image>, platforms: Option<BTreeSet<Platform>>) {
-        let mut recent = locked(&self.recent);
+        let mut recent = self.recent.lock();
         recent.retain(|(known, _)| *known != images);
         recent.push_front((images, platforms));
         recent.truncate(RECENT_MAX);
@@ -79,13 +76,13 @@ impl Arrivals {
             let container = is_same.then(|| Container { reference: reference.clone(), ..container.clone() })?;
             Some(Image::of_container(image.platform.clone(), container))
         };
-        let recent = locked(&self.recent);
+        let recent = self.recent.lock();
         let mut candidates = recent.iter().filter(|(_, asked)| asked.as_ref() == platforms);
         candidates.find_map(|(images, _)| images.iter().map(renamed).collect()).unwrap_or_default()
     }
 
     pub(super) fn layers(&self) -> Vec<(Digest, Blob)> {
-        let recent = locked(&self.recent);
+        let recent = self.recent.lock();
         let containers = recent.iter().flat_map(|(images, _)| images).filter_map(|image| image.container.as_deref());
         containers.flat_map(|container| &container.layers).map(|layer| (layer.diff_id, layer.blob)).collect()
     }

@@ -5,15 +5,13 @@ use narun_core::oci::{Config, Container, ExposedPort, Healthcheck, Layer};
 use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 
-use crate::server::error::invalid;
-
 pub(crate) fn container_of(asked: &wire::Container) -> Result<Container, Refusal> {
     // The index is computed, so that it cannot differ from the rest.
     let wire::Container { reference, digest, index: _, layers, config } = asked.clone();
     let layer = |ContainerLayer { hash, size, diff_id }| -> Result<Layer, Refusal> {
         Ok(Layer {
-            blob: Blob { hash: hash.parse().map_err(invalid)?, size },
-            diff_id: diff_id.parse().map_err(invalid)?,
+            blob: Blob { hash: hash.parse().map_err(Refusal::invalid)?, size },
+            diff_id: diff_id.parse().map_err(Refusal::invalid)?,
         })
     };
     let layers = layers.into_iter().map(layer).collect::<Result<_, _>>()?;
@@ -35,6 +33,11 @@ pub(crate) fn container_of(asked: &wire::Container) -> Result<Container, Refusal
     let [user, working_dir, stop_signal] =
         [user, working_dir, stop_signal].map(|text| text.filter(|text| !text.is_empty()));
     let config = Config { entrypoint, cmd, env, user, working_dir, stop_signal, exposed_ports, volumes, healthcheck };
-    Container::new(reference.parse().map_err(invalid)?, digest.parse().map_err(invalid)?, layers, config)
-        .map_err(invalid)
+    Container::new(
+        reference.parse().map_err(Refusal::invalid)?,
+        digest.parse().map_err(Refusal::invalid)?,
+        layers,
+        config,
+    )
+    .map_err(Refusal::invalid)
 }

@@ -21,21 +21,20 @@ use narun_client::wire::ErrorWords;
 use narun_client::wire::containers::{Load, Pull, PullEvent, StoredImage};
 use narun_core::image::Image;
 use narun_core::oci::{Container, Reference};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_describe::images::image_ref;
-use narun_engine::blobs::containers::ImageRequest;
 use narun_oci::archive::{self, Loaded};
 use narun_oci::registry::Progress;
 
 use super::uploads::PIECE_WITHIN;
 use crate::access::{Detail, State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::{Form, Piece};
 use crate::services::service_name;
 use crate::{ApiState, Ending};
 pub(crate) use arrivals::Arrivals;
 use pull::{LIMITS, Layers, Wanted};
-pub(crate) use pull::{ask, of_workflow, with_container};
+pub(crate) use pull::{of_workflow, with_container};
 
 /// How often a pull reports its progress.
 const REPORT_EVERY: Duration = Duration::from_millis(200);
@@ -51,9 +50,9 @@ pub(crate) async fn pull(
     Body(asked): Body<Pull>,
 ) -> Result<Response, ApiError> {
     let (reference, user) =
-        (asked.image.parse().map_err(invalid)?, asked.user.as_deref().map(service_name).transpose()?);
+        (asked.image.parse().map_err(Refusal::invalid)?, asked.user.as_deref().map(service_name).transpose()?);
     check_naming(&state, asked.keep, "deploy the image, which pulls it")?;
-    let wanted = Wanted { reference, user, kind: asked.kind, platforms: pull::platforms(&state).await? };
+    let wanted = Wanted { reference, user, kind: asked.kind, platforms: state.node.platforms().await? };
     let (progress, access) = (Arc::<Progress>::default(), state.access.clone());
     let reported = progress.clone();
     let work = async move {
@@ -61,7 +60,7 @@ pub(crate) async fn pull(
             return wanted.resolve(&state, asked.refresh, &progress).await;
         }
         let images = wanted.pull(&state, &progress).await?;
-        ask(&state, ImageRequest::Name { images: images.clone(), is_loaded: false }).await?;
+        state.node.name_images(images.clone(), false).await?;
         state.note("name-image", wanted.reference.to_string(), String::new()).await;
         Ok(images)
     };
@@ -93,7 +92,7 @@ fn event(progress: &Progress, result: Option<Result<Vec<Image>, Refusal>>) -> Pu
 fn check_naming(state: &ApiState, is_asked: bool, instead: &str) -> Result<(), Refusal> {
     if is_asked && !state.access.is_admin() {
         let text = "naming an image requires the role `admin`, because the name applies to everyone's deploys";
-        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(instead));
+        return Err(Refusal::not_allowed(text).hint(instead));
     }
     Ok(())
 }
@@ -132,15 +131,18 @@ async fn store_archive(
     asked: &Load,
     content: narun_oci::Content,
 ) -> Result<Vec<StoredImage>, Refusal> {
-    let name: Option<Reference> = asked.name.as_deref().map(str::parse).transpose().map_err(invalid)?;
+    let name: Option<Reference> = asked.name.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     check_naming(state, !asked.temporary, "`narun image load --temporary` loads it for one deploy")?;
-    let (platforms, arrivals) = (pull::platforms(state).await?, &state.uploads.images);
+    let (platforms, arrivals) = (state.node.platforms().await?, &state.uploads.images);
     let _turn = arrivals.turn().await;
     let mut loaded = archive::load(content, platforms, Arc::new(Layers::none(state)), LIMITS).await?;
     if name.is_some() {
         loaded.dedup_by_key(|image| image.digest);
         let [only] = &mut loaded[..] else {
-            return Err(invalid(format!("the archive has {} images, which cannot all get one name", loaded.len())));
+            return Err(Refusal::invalid(format!(
+                "the archive has {} images, which cannot all get one name",
+                loaded.len()
+            )));
         };
         only.name = name;
     }
@@ -151,17 +153,21 @@ async fn store_archive(
         stored.push(StoredImage::of(&images.iter().map(image_ref).collect::<Vec<_>>()));
         match asked.temporary {
             true => arrivals.remember(images, None),
-            false => drop(ask(state, ImageRequest::Name { images, is_loaded: true }).await?),
+            false => state.node.name_images(images, true).await?,
         }
     }
     Ok(stored)
 }
 
 fn images_of(Loaded { name, digest, platforms }: Loaded, is_temporary: bool) -> Result<Vec<Image>, Refusal> {
-    let name = name.ok_or_else(|| invalid("an image in the archive has no name").hint("give it one with `--name`"))?;
+    let name =
+        name.ok_or_else(|| Refusal::invalid("an image in the archive has no name").hint("give it one with `--name`"))?;
     let name = if is_temporary { name.with_digest(digest) } else { name };
     let image = |(platform, (layers, config))| {
-        Ok(Image::of_container(platform, Container::new(name.clone(), digest, layers, config).map_err(invalid)?))
+        Ok(Image::of_container(
+            platform,
+            Container::new(name.clone(), digest, layers, config).map_err(Refusal::invalid)?,
+        ))
     };
     platforms.into_iter().map(image).collect()
 }

@@ -15,9 +15,7 @@ use narun_core::oci::{Digest, Reference};
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::Blob;
-use narun_engine::blobs::containers::{self, ImageRequest, ImageResponse, LOGIN_PREFIX, Login};
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
+use narun_engine::blobs::containers::{self, LOGIN_PREFIX, Login};
 use narun_engine::view::NodeStatus;
 use narun_oci::registry::{Access, Progress, Repository};
 use narun_oci::{Content, Limits, Store};
@@ -25,9 +23,7 @@ use narun_spec::workflow::Workflow;
 use narun_spec::{RunMode, ServiceSpec};
 
 use crate::ApiState;
-use crate::server::error::invalid;
 use crate::services::images::expect_image;
-use crate::services::unexpected;
 
 /// A layer is one blob. The total is above the largest common images, those with CUDA.
 pub(super) const LIMITS: Limits = Limits { layer_len_max: BLOB_LEN_MAX, total_len_max: 32 << 30 };
@@ -36,25 +32,6 @@ pub(super) const LIMITS: Limits = Limits { layer_len_max: BLOB_LEN_MAX, total_le
 const LOGIN_LOOKS: u32 = 150;
 const LOGIN_LOOK_EVERY: Duration = Duration::from_millis(100);
 
-pub(crate) async fn ask(state: &ApiState, request: ImageRequest) -> Result<ImageResponse, Refusal> {
-    match state.node.request(Request::Images(Box::new(request))).await? {
-        Response::Images(response) => Ok(response),
-        other => Err(unexpected(&other)),
-    }
-}
-
-fn other(response: ImageResponse) -> Refusal {
-    unexpected(&Response::Images(response))
-}
-
-/// The platforms that images are needed for. Fails if the caller or the cluster cannot use images.
-pub(super) async fn platforms(state: &ApiState) -> Result<BTreeSet<Platform>, Refusal> {
-    match ask(state, ImageRequest::Platforms).await? {
-        ImageResponse::Platforms(platforms) => Ok(platforms),
-        response => Err(other(response)),
-    }
-}
-
 async fn resolve(
     state: &ApiState,
     reference: &Reference,
@@ -62,7 +39,9 @@ async fn resolve(
     kind: PullKind,
 ) -> Result<Vec<Image>, Refusal> {
     let (reference, user) = (reference.clone(), Some(user.clone()));
-    Wanted { reference, user, kind, platforms: platforms(state).await? }.resolve(state, false, &Arc::default()).await
+    Wanted { reference, user, kind, platforms: state.node.platforms().await? }
+        .resolve(state, false, &Arc::default())
+        .await
 }
 
 /// Adds the specification's `image` to a request that has left it out.
@@ -79,7 +58,7 @@ pub(crate) async fn with_container(
     }
     let folders: Vec<Image> = images.iter().filter_map(|image| sent.iter().find_map(|it| it.inside(image))).collect();
     match folders.is_empty() {
-        true => Err(invalid(format!("`{reference}` is not for the platform of the folder"))),
+        true => Err(Refusal::invalid(format!("`{reference}` is not for the platform of the folder"))),
         false => Ok(folders),
     }
 }
@@ -120,10 +99,7 @@ impl Wanted {
         // A token's scope covers a part of an app only once it exists, and it has no digest before that.
         let user = user.clone().filter(|user| self.kind != PullKind::Job && state.access.covers(user.as_str()));
         let (reference, is_workflow) = (reference.clone(), self.kind == PullKind::Workflow);
-        let found = match ask(state, ImageRequest::Find { reference, user, is_workflow, refresh }).await? {
-            ImageResponse::Found(found) => found,
-            response => return Err(other(response)),
-        };
+        let found = state.node.find_image(reference, user, is_workflow, refresh).await?;
         if !found.is_empty() {
             for image in &found {
                 expect_image(state, image).await?;
@@ -171,10 +147,7 @@ impl Wanted {
             return Ok(recent);
         }
         let _turn = arrivals.turn().await;
-        let mut known = match ask(state, ImageRequest::Layers).await? {
-            ImageResponse::Layers(known) => known,
-            response => return Err(other(response)),
-        };
+        let mut known = state.node.layers().await?;
         for (diff_id, blob) in arrivals.layers() {
             known.entry(diff_id).or_insert(blob);
         }
@@ -190,13 +163,12 @@ impl Wanted {
         let Ok(secret) = SecretName::new(&format!("{LOGIN_PREFIX}{}", self.reference.registry())) else {
             return Ok(Access::default());
         };
-        let unreadable =
-            |why: &str| Refusal::new(RefusalCode::Unavailable, format!("cannot read the login `{secret}`: {why}"));
+        let unreadable = |why: &str| Refusal::unavailable(format!("cannot read the login `{secret}`: {why}"));
         for _ in 0..LOGIN_LOOKS {
-            match ask(state, ImageRequest::Login { secret: secret.clone(), user: self.user.clone() }).await? {
-                ImageResponse::Login(Login::Absent) => return Ok(Access::default()),
-                ImageResponse::Login(Login::Awaited) => tokio::time::sleep(LOGIN_LOOK_EVERY).await,
-                ImageResponse::Login(Login::Sealed { version, sealed }) => {
+            match state.node.registry_login(secret.clone(), self.user.clone()).await? {
+                Login::Absent => return Ok(Access::default()),
+                Login::Awaited => tokio::time::sleep(LOGIN_LOOK_EVERY).await,
+                Login::Sealed { version, sealed } => {
                     let value = state
                         .vault
                         .open(secret.as_str(), version, &sealed)
@@ -209,7 +181,6 @@ impl Wanted {
                     let account = username.zip(password.map(|password| password.expose().to_owned()));
                     return Ok(Access { account, is_plain_http: plain_http });
                 }
-                response => return Err(other(response)),
             }
         }
         Err(unreadable("no node that can decrypt it has responded"))

@@ -10,8 +10,6 @@ use narun_core::refusal::Refusal;
 use narun_core::version::{STAMP_LEN, Version, find_stamp};
 use narun_spec::platform::{HEAD_LEN, detect};
 
-use crate::server::error::invalid;
-
 const KEYS_HINT: &str = "`narun settings set upgrade.keys KEY` trusts a key; or give the binary's digest instead";
 
 /// The evidence that a binary is the intended one.
@@ -30,7 +28,7 @@ impl Evidence {
         keys: &str,
     ) -> Result<Self, Refusal> {
         if signature.is_none() && digest.is_none() {
-            return Err(invalid("the binary has neither a signature nor a digest"));
+            return Err(Refusal::invalid("the binary has neither a signature nor a digest"));
         }
         let sha256 = digest.map(|digest| sha256_of(digest, hash)).transpose()?.flatten();
         Ok(Self { signed: signature.map(|signature| signed(signature, keys)).transpose()?, sha256 })
@@ -55,29 +53,30 @@ fn sha256_of(digest: &str, hash: &BlobHash) -> Result<Option<Vec<u8>>, Refusal> 
         ("sha256", Some(bytes)) => Ok(Some(bytes)),
         ("blake3", Some(bytes)) if bytes == hash.0 => Ok(None),
         ("blake3", Some(_)) => Err(mismatch()),
-        _ => Err(invalid("invalid digest: expected `sha256:` or `blake3:` and 64 hexadecimal digits")),
+        _ => Err(Refusal::invalid("invalid digest: expected `sha256:` or `blake3:` and 64 hexadecimal digits")),
     }
 }
 
 /// The message has no digest, so that nobody pastes it in place of the published one.
 fn mismatch() -> Refusal {
-    invalid("the binary does not have the given digest").hint("download it again, and compare it with the release")
+    Refusal::invalid("the binary does not have the given digest")
+        .hint("download it again, and compare it with the release")
 }
 
 /// A signature, and the trusted key that it names.
 fn signed(text: &str, keys: &str) -> Result<(PublicKey, Signature), Refusal> {
     let signature = Signature::decode(text.trim_start_matches('\u{feff}').trim())
-        .map_err(|_| invalid("invalid signature: expected the four lines of a `.minisig` file"))?;
+        .map_err(|_| Refusal::invalid("invalid signature: expected the four lines of a `.minisig` file"))?;
     for key in keys.split(',').filter_map(|key| PublicKey::from_base64(key.trim()).ok()) {
         match key.verify_stream(&signature).err() {
             None => return Ok((key, signature)),
             Some(Error::UnsupportedLegacyMode) => {
-                return Err(invalid("the signature has minisign's legacy format").hint("sign without `-l`"));
+                return Err(Refusal::invalid("the signature has minisign's legacy format").hint("sign without `-l`"));
             }
             Some(_) => {}
         }
     }
-    Err(invalid("the binary is signed with a key that is not in the setting `upgrade.keys`").hint(KEYS_HINT))
+    Err(Refusal::invalid("the binary is signed with a key that is not in the setting `upgrade.keys`").hint(KEYS_HINT))
 }
 
 /// One pass over the content of a binary.
@@ -108,14 +107,14 @@ impl Inspection<'_> {
 
     pub(super) fn finish(self) -> Result<(Platform, Version), Refusal> {
         if self.verifier.is_some_and(|mut verifier| verifier.finalize().is_err()) {
-            return Err(invalid("the signature does not match the binary").hint("download both files again"));
+            return Err(Refusal::invalid("the signature does not match the binary").hint("download both files again"));
         }
         if self.sha256.is_some_and(|(context, expected)| context.finish().as_ref() != expected) {
             return Err(mismatch());
         }
         let platform = detect(&self.head).ok().and_then(|mut detected| detected.platforms.pop());
         platform.filter(|platform| platform.os == "linux").zip(self.version).ok_or_else(|| {
-            invalid("the file is not a binary of narun 0.13.0 or later")
+            Refusal::invalid("the file is not a binary of narun 0.13.0 or later")
                 .hint("pass the executable itself, not a package or an archive")
         })
     }

@@ -13,40 +13,25 @@ use narun_client::wire::upgrade::{
 };
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 use narun_core::version::Version;
 use narun_crdt::upgrade::Action;
-use narun_engine::effect::Response;
-use narun_engine::input::Request;
 use narun_engine::settings::Setting;
-use narun_engine::upgrades::{self, NodeProgress, UpgradeRequest, UpgradeResponse, UpgradeState, UpgradeStatus};
+use narun_engine::upgrades::{self, NodeProgress, UpgradeState, UpgradeStatus};
 
 use super::nodes::member;
 use crate::ApiState;
 use crate::access::{State, Subject};
-use crate::server::error::{ApiError, Body, Params, invalid};
-use crate::services::unexpected;
+use crate::server::error::{ApiError, Body, Params};
 use inspect::Evidence;
 
 /// The maximum number of binaries in an upgrade: more than there are platforms. Each is read completely.
 const BINARIES_MAX: usize = 8;
 
-/// Sends a request, and selects the expected kind of response.
-async fn ask<T>(
-    state: &ApiState,
-    request: UpgradeRequest,
-    select: impl FnOnce(UpgradeResponse) -> Option<T>,
-) -> Result<T, Refusal> {
-    let response = state.node.request(Request::Upgrades(Box::new(request))).await?;
-    let selected = if let Response::Upgrades(it) = &response { select((**it).clone()) } else { None };
-    selected.ok_or_else(|| unexpected(&response))
-}
-
 /// `GET /v1/upgrade`
 pub(crate) async fn status(State(state): State<ApiState>) -> Result<Json<Upgrade>, ApiError> {
-    let select = |response| if let UpgradeResponse::Status(status) = response { Some(status) } else { None };
-    Ok(Json(upgrade_of(ask(&state, UpgradeRequest::Status, select).await?.as_ref())))
+    Ok(Json(upgrade_of(state.node.upgrade_status().await?.as_ref())))
 }
 
 /// `POST /v1/upgrade`: the binaries must already have been uploaded to this node; `GET` reports the progress
@@ -55,32 +40,26 @@ pub(crate) async fn start(
     Body(asked): Body<NewUpgrade>,
 ) -> Result<(Extension<Subject>, Json<UpgradeStarted>), ApiError> {
     if asked.binaries.len() > BINARIES_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("an upgrade has at most {BINARIES_MAX} binaries")).into());
+        return Err(Refusal::limit(format!("an upgrade has at most {BINARIES_MAX} binaries")).into());
     }
     let mut binaries = Vec::new();
     for binary in &asked.binaries {
         binaries.push(verified(&state, binary).await?);
     }
-    let request = UpgradeRequest::Start(upgrades::NewUpgrade { binaries, dry_run: asked.dry_run });
-    let select = |response| match response {
-        UpgradeResponse::Started { status, changed } => {
-            Some(UpgradeStarted { changed, upgrade: upgrade_of(Some(&status)) })
-        }
-        _ => None,
-    };
-    let started = ask(&state, request, select).await?;
+    let (status, changed) = state.node.start_upgrade(upgrades::NewUpgrade { binaries, dry_run: asked.dry_run }).await?;
+    let started = UpgradeStarted { changed, upgrade: upgrade_of(Some(&status)) };
     Ok((Extension(Subject(started.upgrade.version.clone().filter(|_| !asked.dry_run))), Json(started)))
 }
 
 async fn verified(state: &ApiState, asked: &UpgradeBinary) -> Result<(Version, Image), Refusal> {
-    let hash: BlobHash = asked.hash.parse().map_err(invalid)?;
+    let hash: BlobHash = asked.hash.parse().map_err(Refusal::invalid)?;
     let view = state.node.view();
     let keys = view.settings.own.text(Setting::UpgradeKeys).unwrap_or_default();
     let evidence = Evidence::new(&hash, asked.signature.as_deref(), asked.digest.as_deref(), keys)?;
-    let missing = || Refusal::new(RefusalCode::NotFound, format!("`blake3:{}` has not been uploaded", hash.short()));
+    let missing = || Refusal::not_found(format!("`blake3:{}` has not been uploaded", hash.short()));
     let size = state.blobs.size(hash).await?.ok_or_else(missing)?;
     let (mut content, mut inspection) = (state.blobs.read(hash, size, Vec::new()).await?, evidence.inspection());
-    let unreadable = |error| Refusal::new(RefusalCode::Unavailable, format!("cannot read the binary: {error}"));
+    let unreadable = |error| Refusal::unavailable(format!("cannot read the binary: {error}"));
     while let Some(bytes) = content.try_next().await.map_err(unreadable)? {
         inspection.update(&bytes);
         tokio::task::yield_now().await;
@@ -91,8 +70,7 @@ async fn verified(state: &ApiState, asked: &UpgradeBinary) -> Result<(Version, I
 
 /// `DELETE /v1/upgrade`: no further node switches; those that have switched keep the new version
 pub(crate) async fn cancel(State(state): State<ApiState>) -> Result<Json<UpgradeCancelled>, ApiError> {
-    let select = |response| if let UpgradeResponse::Cancelled { existed } = response { Some(existed) } else { None };
-    Ok(Json(UpgradeCancelled { existed: ask(&state, UpgradeRequest::Cancel, select).await? }))
+    Ok(Json(UpgradeCancelled { existed: state.node.cancel_upgrade().await? }))
 }
 
 /// `POST /v1/nodes/{name}/restart`: responds once the order is durable; the node's `started_at` then changes
@@ -113,8 +91,7 @@ pub(crate) async fn power_off(
 }
 
 async fn order(state: &ApiState, name: String, action: Action) -> Result<Json<NodeOrdered>, ApiError> {
-    let select = |response| if let UpgradeResponse::Ordered(order) = response { Some(order) } else { None };
-    let order = ask(state, UpgradeRequest::Order { node: member(state, &name)?, action }, select).await?;
+    let order = state.node.order_node(member(state, &name)?, action).await?;
     Ok(Json(NodeOrdered { node: name, order: id_of(order.id), started_at: order.started_at.to_string() }))
 }
 
@@ -123,8 +100,7 @@ pub(crate) async fn power_off_status(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<PowerOffStatus>, ApiError> {
-    let select = |response| if let UpgradeResponse::PowerOff(status) = response { Some(status) } else { None };
-    let status = ask(&state, UpgradeRequest::PowerOffStatus(member(&state, &name)?), select).await?;
+    let status = state.node.power_off_status(member(&state, &name)?).await?;
     Ok(Json(PowerOffStatus { order: status.as_ref().map(|it| id_of(it.order)), error: status.and_then(|it| it.error) }))
 }
 

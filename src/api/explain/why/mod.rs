@@ -8,7 +8,7 @@ use axum::extract::Path;
 use narun_client::wire::Service;
 use narun_client::wire::cron::HistoryWanted;
 use narun_client::wire::states::ServiceMode;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_describe::why::{Finding, Known, failure, findings, meant, of_parts, routed_host, unknown};
 use narun_sys::clock::now;
 
@@ -63,7 +63,7 @@ pub(crate) async fn explain(
             if let Some(refusal) = crate::cluster::hosts::has_left(&view, &thing) {
                 return Err(refusal.into());
             }
-            let refusal = Refusal::new(RefusalCode::NotFound, unknown(&thing));
+            let refusal = Refusal::not_found(unknown(&thing));
             Err(meant(&thing, &status, &services)
                 .map(|near| format!("did you mean `{near}`?"))
                 .into_iter()

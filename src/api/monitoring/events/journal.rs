@@ -15,9 +15,8 @@ use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
 use narun_exec::logs::growth::Growth;
 use narun_exec::logs::writer::LogWriter;
-use narun_node::clock::SystemClock;
 use narun_node::handle::NodeHandle;
-use narun_node::shells::Clock;
+use narun_sys::clock;
 
 use super::changes::Changes;
 use crate::monitoring::metrics::Metrics;
@@ -71,7 +70,7 @@ impl Journal {
 
 fn timed(event: Event) -> Event {
     match event.timestamp.is_empty() {
-        true => Event { timestamp: SystemClock.now().wall.to_string(), ..event },
+        true => Event { timestamp: clock::now().to_string(), ..event },
         false => event,
     }
 }

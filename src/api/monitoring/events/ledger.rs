@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use narun_client::wire::events::Event;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_engine::view::View;
 use narun_ledger::job::JobState;
@@ -29,10 +31,10 @@ pub(super) struct Told {
 }
 
 /// Queries the events after a log index, omitting those before `not_before`. The error is a message for users.
-pub(super) async fn ask(state: &ApiState, since: u64, not_before: Wall) -> Result<Told, String> {
+pub(super) async fn ask(state: &ApiState, since: u64, not_before: Wall) -> Result<Told, ShellError> {
     let answer = state.ledger.ask_within(Question::Happened { since }, ASK_WITHIN).await;
     let Answer::Happened(HappeningPage { told, upto, is_whole }) = answer else {
-        return Err("no ledger voter has responded: events of schedules and jobs are missing".to_owned());
+        return Err(temporary!("no ledger voter has responded: events of schedules and jobs are missing"));
     };
     let (view, is_last) = (state.node.view(), told.is_empty());
     let events = told.iter().filter(|one| one.at >= not_before).map(|one| (one.index, event_of(&view, one)));

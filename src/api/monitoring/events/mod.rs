@@ -24,7 +24,7 @@ use narun_engine::view::View;
 use narun_exec::logs::events::{From, LogEvent, What, events};
 
 use crate::access::State;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Params};
 use crate::server::stream::{Form, Piece};
 use crate::{ApiState, Ending};
 
@@ -84,7 +84,7 @@ pub(crate) fn kinds_of(asked: Option<&str>) -> Result<Vec<String>, Refusal> {
     let parts = parts.map(|kind| kind.trim_end_matches('*').to_ascii_lowercase()).filter(|kind| !kind.is_empty());
     let kinds: Vec<String> = parts.collect();
     match kinds.iter().find(|kind| !TYPES.iter().any(|known| known.starts_with(kind.as_str()))) {
-        Some(unknown) => Err(invalid(format!("unknown event type `{unknown}`"))
+        Some(unknown) => Err(Refusal::invalid(format!("unknown event type `{unknown}`"))
             .hint(format!("the types are {}; a prefix selects several", TYPES.join(", ")))),
         None => Ok(kinds),
     }
@@ -129,7 +129,7 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let after = form.last.clone().or_else(|| wanted.after.clone());
     let after: Option<Cursor> = match after {
-        Some(text) => Some(text.parse().map_err(|()| invalid(format!("invalid event ID `{text}`")))?),
+        Some(text) => Some(text.parse().map_err(|()| Refusal::invalid(format!("invalid event ID `{text}`")))?),
         None => None,
     };
     let (access, feed) = (state.access.clone(), Feed::open(state, wanted, after)?);
@@ -254,7 +254,7 @@ impl Feed {
                     since = upto;
                 }
                 Err(why) => {
-                    self.ready.push_back(Piece(None, EventLine::Notice { message: why }));
+                    self.ready.push_back(Piece(None, EventLine::Notice { message: why.to_string() }));
                     break;
                 }
             }

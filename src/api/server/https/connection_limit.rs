@@ -2,8 +2,9 @@
 //! cannot lock clients out.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections. Each takes a few tens of kilobytes with TLS.
@@ -29,7 +30,7 @@ pub(super) struct Place {
 
 impl ConnectionLimit {
     fn inside(&self) -> MutexGuard<'_, Inside> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Admits a connection. Returns `None` if authenticated connections hold all permits.

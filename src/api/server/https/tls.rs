@@ -6,9 +6,10 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
@@ -19,9 +20,8 @@ use tokio_rustls::TlsAcceptor;
 
 use narun_crdt::roster::HostProblem;
 use narun_folders::durable::write_durably;
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 use narun_sys::cause::why;
+use narun_sys::clock;
 
 use super::certificate::{self, OWN_SUBJECT, Untimely, Unusable};
 
@@ -114,13 +114,13 @@ impl Tls {
 
     /// The acceptor for the next connection, and the hash of its certificate.
     pub(super) fn acceptor(&self) -> (TlsAcceptor, [u8; 32]) {
-        let present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let present = self.present.lock();
         (TlsAcceptor::from(present.config.clone()), *blake3::hash(&present.certificate).as_bytes())
     }
 
     /// Reloads the files if they have changed, and reports new problems.
     pub(super) fn look(&self) {
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.present.lock();
         let mut problems = Vec::new();
         if modified(&self.files) != present.modified {
             match load(&self.files) {
@@ -132,7 +132,7 @@ impl Tls {
             }
         }
         let path = self.files.certificate.display();
-        problems.extend(certificate::untimely(&present.certificate, SystemClock.now().wall).map(|untimely| {
+        problems.extend(certificate::untimely(&present.certificate, clock::now()).map(|untimely| {
             let message = match untimely {
                 Untimely::Expired { at } => format!("the HTTPS certificate has expired: `{path}` ended at {at}"),
                 Untimely::Never => format!("the HTTPS certificate has expired: `{path}` ends before it starts"),
@@ -154,7 +154,7 @@ fn sign(files: &Files, names: Vec<String>, key: &KeyPair) -> Result<(), TlsError
     let mut wanted = CertificateParams::new(names)?;
     wanted.distinguished_name.push(DnType::CommonName, OWN_SUBJECT);
     // The default derives from the key, and Firefox rejects two certificates with one issuer and serial number.
-    wanted.serial_number = Some(SystemClock.now().wall.0.into());
+    wanted.serial_number = Some(clock::now().0.into());
     write(&files.certificate, &wanted.self_signed(key)?.pem())
 }
 

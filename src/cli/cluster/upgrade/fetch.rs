@@ -10,6 +10,8 @@ use tempfile::TempDir;
 use url::Url;
 
 use narun_client::web::Web;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -75,9 +77,9 @@ impl Source {
         }
     }
 
-    async fn text(&self) -> Result<String, String> {
+    async fn text(&self) -> Result<String, ShellError> {
         match self {
-            Self::File(path) => input_file::read(path, SIGNATURE_LEN_MAX as u64),
+            Self::File(path) => Ok(input_file::read(path, SIGNATURE_LEN_MAX as u64)?),
             Self::Url(url) => Ok(String::from_utf8_lossy(&download(url, SIGNATURE_LEN_MAX).await?).into_owned()),
         }
     }
@@ -93,7 +95,7 @@ pub(super) async fn fetch(binary: &str, signature: Option<&str>, has_digest: boo
         Source::Url(url) => {
             note(format!("downloading {name}"));
             let failed = |cause: String| Failure::failed(format!("cannot download {name}: {cause}"));
-            let bytes = download(url, BINARY_LEN_MAX).await.map_err(failed)?;
+            let bytes = download(url, BINARY_LEN_MAX).await.map_err(|error| failed(error.to_string()))?;
             let folder = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
             let path = folder.path().join("narun");
             std::fs::write(&path, bytes).map_err(|error| failed(error.to_string()))?;
@@ -115,18 +117,18 @@ pub(super) async fn fetch(binary: &str, signature: Option<&str>, has_digest: boo
 }
 
 /// Follows redirects to any server, because the content is verified afterwards.
-async fn download(url: &Url, len_max: usize) -> Result<Bytes, String> {
+async fn download(url: &Url, len_max: usize) -> Result<Bytes, ShellError> {
     let (web, mut url) = (Web::trusting(Vec::new())?, url.clone());
     for _ in 0..=REDIRECTS_MAX {
-        let request = Request::get(url.as_str()).body(Vec::new()).map_err(|error| error.to_string())?;
-        let late = |_| format!("it did not finish in {} s", DOWNLOADED_WITHIN.as_secs());
+        let request = Request::get(url.as_str()).body(Vec::new()).map_err(ShellError::temporary)?;
+        let late = |_| temporary!("it did not finish in {} s", DOWNLOADED_WITHIN.as_secs());
         let response = tokio::time::timeout(DOWNLOADED_WITHIN, web.request(request, len_max)).await.map_err(late)??;
         let next = response.headers().get(LOCATION).and_then(|next| url.join(next.to_str().ok()?).ok());
         match (response.status(), next) {
             (StatusCode::OK, _) => return Ok(response.into_body()),
             (status, Some(next)) if status.is_redirection() => url = next,
-            (status, _) => return Err(format!("HTTP status {status}")),
+            (status, _) => return Err(temporary!("HTTP status {status}")),
         }
     }
-    Err(format!("more than {REDIRECTS_MAX} redirects"))
+    Err(temporary!("more than {REDIRECTS_MAX} redirects"))
 }

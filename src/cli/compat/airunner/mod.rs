@@ -12,6 +12,7 @@ use clap::{Args, Parser, Subcommand};
 use narun_compat::airunner::{Calls, Cluster, Server, Status, issue_token};
 use narun_compat::origin::Origin;
 use narun_spec::queue_labels;
+use narun_sys::clock;
 
 use super::only_user;
 use crate::connection::Connection;
@@ -106,7 +107,7 @@ struct Token {
 
 impl Token {
     fn run(self, output: &mut Output) -> Result<(), Failure> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = clock::since_epoch();
         let token = issue_token(&self.signing_key, &self.subject, now, self.ttl);
         output.bytes(token.map_err(|why| Failure::usage(format!("invalid signing key: {why}")))? + "\n")
     }

@@ -20,11 +20,14 @@ use futures::future::BoxFuture;
 use tokio::io::Interest;
 use tokio::time::{Instant, sleep_until};
 
+use narun_core::backoff::doubled;
 use narun_core::ids::{RunId, ServiceName};
+use narun_core::permanent;
 use narun_core::plan::{Kept, LaunchPlan, ProcessEvent};
 use narun_core::ports::GivenPort;
 use narun_core::proxy::proxy_instance;
 use narun_core::reason;
+use narun_core::shell_error::ShellError;
 use narun_secrets::vault::Vault;
 
 use super::place::{ClientError, Connected, Link, Place, RETRY_FIRST, RETRY_LONGEST, send_with};
@@ -252,7 +255,7 @@ impl Connection {
                     Ok(connected) => return Update::Started(self.open(connected)),
                     Err(error) => {
                         tracing::error!(%error, "cannot start a keeper");
-                        self.state = State::Absent(Instant::now() + *pause, (*pause * 2).min(RETRY_LONGEST));
+                        self.state = State::Absent(Instant::now() + *pause, doubled(*pause, 1, RETRY_LONGEST));
                     }
                 },
             }
@@ -312,7 +315,7 @@ impl Connection {
         if let Request::Launch { plan } | Request::Check { plan } = &mut request
             && let Err(error) = decrypt(plan, &self.vault)
         {
-            return Some(self.fail(plan, error));
+            return Some(self.fail(plan, error.to_string()));
         }
         // The launch reports the error.
         if let Request::Prepare { plan, .. } = &mut request
@@ -465,14 +468,14 @@ fn shutdown_request(grace_max: Duration) -> Request {
 }
 
 /// Decrypts the secrets of a plan that needs their values.
-fn decrypt(plan: &mut LaunchPlan, vault: &Vault) -> Result<(), String> {
+fn decrypt(plan: &mut LaunchPlan, vault: &Vault) -> Result<(), ShellError> {
     if !plan.needs_values() {
         return Ok(());
     }
     for secret in &mut plan.secrets {
         let name = secret.name.as_str();
         let value = vault.open(name, secret.version, &std::mem::take(&mut secret.sealed));
-        secret.value = Some(value.map_err(|error| format!("cannot read {}: {error}", reason::secret(name)))?);
+        secret.value = Some(value.map_err(|error| permanent!("cannot read {}: {error}", reason::secret(name)))?);
     }
     Ok(())
 }

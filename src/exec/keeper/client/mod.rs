@@ -33,6 +33,8 @@ use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
 use narun_core::network::Directory;
 use narun_core::plan::{Kept, LaunchPlan, Limitation, PortProbe, ProcessEvent};
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::terminal::Size;
 use narun_core::time::Mono;
 use narun_secrets::vault::Vault;
@@ -65,7 +67,7 @@ pub struct KeeperClient {
 enum Ask {
     Request(Request),
     /// A command whose input and output are passed to the node.
-    Beside(Box<LaunchPlan>, oneshot::Sender<Result<Beside, String>>),
+    Beside(Box<LaunchPlan>, oneshot::Sender<Result<Beside, ShellError>>),
     /// A request for the master side of an instance's terminal.
     Terminal(InstanceId, oneshot::Sender<Option<OwnedFd>>),
     Names(Arc<Directory>),
@@ -118,9 +120,9 @@ impl KeeperClient {
 
     /// Runs a command alongside an instance and returns the other ends of its input and output. The command does not
     /// outlive this node.
-    pub async fn run_beside(&self, plan: Box<LaunchPlan>) -> Result<Beside, String> {
+    pub async fn run_beside(&self, plan: Box<LaunchPlan>) -> Result<Beside, ShellError> {
         let (begun, told) = oneshot::channel();
-        let gone = || "this node's keeper has exited".to_owned();
+        let gone = || temporary!("this node's keeper has exited");
         self.asks.send(Ask::Beside(plan, begun)).map_err(|_| gone())?;
         told.await.unwrap_or_else(|_| Err(gone()))
     }

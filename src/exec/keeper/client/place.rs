@@ -11,6 +11,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use narun_core::backoff::doubled;
 use narun_core::plan::Kept;
 use narun_sys::cause::why;
 
@@ -185,7 +186,7 @@ impl Place {
                 Err(error) => tracing::warn!(%error, "cannot reach the keeper"),
             }
             sleep(pause).await;
-            pause = (pause * 2).min(RETRY_LONGEST);
+            pause = doubled(pause, 1, RETRY_LONGEST);
         }
     }
 

@@ -11,6 +11,8 @@ use narun_core::ids::RunId;
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::ports::{GivenPort, choose};
 use narun_core::reason::Reason;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_sys::inet::is_in_use;
 
 use crate::network;
@@ -44,7 +46,7 @@ impl Ports {
     }
 
     /// Assigns a program's ports and adds them to its environment. Fails if a requested port is in use.
-    pub(super) fn give(&mut self, plan: &mut LaunchPlan) -> Result<(), String> {
+    pub(super) fn give(&mut self, plan: &mut LaunchPlan) -> Result<(), ShellError> {
         if plan.ports.iter().all(|port| port.port.is_some()) {
             return Ok(());
         }
@@ -72,9 +74,11 @@ impl Ports {
             let chosen = match port.wanted {
                 // The keeper reports a conflict, and lets the runs of one instance share a published port.
                 Some(wanted) if port.published.is_some() || is_free(wanted) => wanted,
-                Some(wanted) => return Err(Reason::PortInUse { port: wanted, name: port.name.clone() }.to_string()),
+                Some(wanted) => {
+                    return Err(ShellError::temporary(Reason::PortInUse { port: wanted, name: port.name.clone() }));
+                }
                 None => choose(&plan.instance, &port.name, is_available)
-                    .ok_or_else(|| format!("this node has no free port for `{}`", port.name))?,
+                    .ok_or_else(|| temporary!("this node has no free port for `{}`", port.name))?,
             };
             port.port = Some(chosen);
             if is_shared {
@@ -114,7 +118,7 @@ mod tests {
         assert_eq!(told, ("NARUN_PORT_HTTP".to_owned(), first.to_string()));
         assert_ne!(ask(2, None).unwrap().0, first);
         let error = ask(3, Some(used)).unwrap_err();
-        assert_eq!(error, format!("port {used} (`http`) is in use on this node"));
+        assert_eq!(error.to_string(), format!("port {used} (`http`) is in use on this node"));
         drop(listener);
         assert_eq!(ask(3, Some(used)).unwrap().0, used);
         ports.ended(&RunId([1; 16]));

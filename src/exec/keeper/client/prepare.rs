@@ -8,6 +8,8 @@ use tokio::sync::mpsc;
 use narun_core::ids::RunId;
 use narun_core::plan::{Identity, LaunchPlan};
 use narun_core::root::Accounts;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_folders::layers::Stack;
 use narun_sys::cause::why;
 
@@ -28,12 +30,12 @@ pub(super) struct Preparation {
 /// The result of a look-up.
 enum Found {
     Users(RunId, Result<Vec<(String, Identity)>, LookUpError>),
-    Accounts(RunId, Result<Accounts, String>),
-    Binary(PathBuf, Result<Sound, String>),
+    Accounts(RunId, Result<Accounts, ShellError>),
+    Binary(PathBuf, Result<Sound, ShellError>),
 }
 
 /// A plan whose preparation has finished, and the error if it failed.
-pub(super) type Prepared = (Box<LaunchPlan>, Result<(), String>);
+pub(super) type Prepared = (Box<LaunchPlan>, Result<(), ShellError>);
 
 impl Preparation {
     pub(super) fn new() -> Self {
@@ -85,7 +87,7 @@ impl Preparation {
                         found.into_iter().for_each(|(user, identity)| plan.take_identity(&user, identity));
                         self.start(plan).map(|plan| (plan, Ok(()))).into_iter().collect()
                     }
-                    Err(error) => vec![(plan, Err(error.to_string()))],
+                    Err(error) => vec![(plan, Err(ShellError::permanent(error)))],
                 }
             }
             Found::Accounts(run, found) => {
@@ -94,7 +96,7 @@ impl Preparation {
                     // All files of the image have one owner.
                     plan.files.iter_mut().for_each(|file| file.owner = None);
                 }
-                let taken = found.and_then(|accounts| plan.take_accounts(&accounts).map_err(|error| error.to_string()));
+                let taken = found.and_then(|accounts| plan.take_accounts(&accounts).map_err(ShellError::permanent));
                 vec![(plan, taken)]
             }
             Found::Binary(binary, found) => {
@@ -117,7 +119,7 @@ impl Preparation {
 }
 
 /// Reads the users and groups of an unpacked image. Blocks.
-fn accounts(layers: &Path) -> Result<Accounts, String> {
+fn accounts(layers: &Path) -> Result<Accounts, ShellError> {
     /// The part of each file that is read, in bytes: enough for 10,000 users.
     const LEN_MAX: u64 = 1 << 20;
     let read = || {
@@ -127,5 +129,5 @@ fn accounts(layers: &Path) -> Result<Accounts, String> {
         };
         Ok(Accounts { users: text("/etc/passwd")?, groups: text("/etc/group")? })
     };
-    read().map_err(|error: std::io::Error| format!("cannot read the image's users: {}", why(&error)))
+    read().map_err(|error: std::io::Error| temporary!("cannot read the image's users: {}", why(&error)))
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Kept, LaunchPlan, Limitation, ProcessEvent};
+use narun_core::shell_error::ShellError;
 use narun_core::time::Mono;
 use narun_sys::events::EventSender;
 
@@ -174,15 +175,15 @@ impl Router {
         }
     }
 
-    fn looked_up(&mut self, plan: Box<LaunchPlan>, outcome: Result<(), String>) {
+    fn looked_up(&mut self, plan: Box<LaunchPlan>, outcome: Result<(), ShellError>) {
         let is_ahead = self.ahead.get(&plan.instance).is_some_and(|(run, _)| *run == plan.run);
         let ahead = if is_ahead { self.ahead.remove(&plan.instance) } else { None };
-        match (ahead, outcome.and_then(|()| plan.check_token_users())) {
+        match (ahead, outcome.and_then(|()| Ok(plan.check_token_users()?))) {
             (Some((_, until)), Ok(())) => self.current.send(Request::Prepare { plan, until }),
             // The launch repeats the look-up, and reports the error.
             (Some(_), Err(_)) => {}
             (None, Ok(())) => self.send_plan(plan),
-            (None, Err(error)) => self.events.push(failed(&plan, error)),
+            (None, Err(error)) => self.events.push(failed(&plan, error.to_string())),
         }
     }
 
@@ -205,7 +206,7 @@ impl Router {
             }
             None if plan.check.is_none() => {
                 self.names.give(&mut plan);
-                self.ports.give(&mut plan).err()
+                self.ports.give(&mut plan).err().map(|error| error.to_string())
             }
             None => None,
         };
@@ -323,7 +324,9 @@ impl Router {
         for event in std::mem::take(&mut self.events) {
             match &event {
                 ProcessEvent::Checked { run, error: Some(error) }
-                    if self.connections().any(|one| one.sessions.has_ended(run, Err(error.clone()))) =>
+                    if self
+                        .connections()
+                        .any(|one| one.sessions.has_ended(run, Err(ShellError::Temporary(error.clone())))) =>
                 {
                     continue;
                 }

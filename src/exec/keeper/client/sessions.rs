@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Ended, LaunchPlan};
+use narun_core::shell_error::ShellError;
 
 /// A command running alongside an instance.
 #[derive(Debug)]
@@ -15,7 +16,7 @@ pub struct Beside {
     pub ends: Vec<OwnedFd>,
     /// The exit status, or why the command could not start. A closed channel means that the keeper and the command are
     /// gone.
-    pub ended: oneshot::Receiver<Result<Ended, String>>,
+    pub ended: oneshot::Receiver<Result<Ended, ShellError>>,
 }
 
 /// The callers that are waiting for commands and terminals.
@@ -27,13 +28,13 @@ pub(super) struct Sessions {
 
 #[derive(Debug)]
 struct Command {
-    begun: Option<oneshot::Sender<Result<Beside, String>>>,
-    ended: Option<oneshot::Sender<Result<Ended, String>>>,
+    begun: Option<oneshot::Sender<Result<Beside, ShellError>>>,
+    ended: Option<oneshot::Sender<Result<Ended, ShellError>>>,
 }
 
 impl Sessions {
     /// Registers a caller that waits for a command to start.
-    pub(super) fn begins(&mut self, plan: &LaunchPlan, begun: oneshot::Sender<Result<Beside, String>>) {
+    pub(super) fn begins(&mut self, plan: &LaunchPlan, begun: oneshot::Sender<Result<Beside, ShellError>>) {
         self.commands.insert(plan.run, Command { begun: Some(begun), ended: None });
     }
 
@@ -46,13 +47,14 @@ impl Sessions {
     }
 
     /// Reports that a command has exited or failed to start. Returns false if `run` is not a known command.
-    pub(super) fn has_ended(&mut self, run: &RunId, outcome: Result<Ended, String>) -> bool {
+    pub(super) fn has_ended(&mut self, run: &RunId, outcome: Result<Ended, ShellError>) -> bool {
         let Some(Command { begun, ended }) = self.commands.remove(run) else { return false };
         // The caller may have stopped waiting.
         match (ended, begun) {
             (Some(ended), _) => drop(ended.send(outcome)),
             (None, Some(begun)) => {
-                let error = outcome.err().unwrap_or_else(|| "the command exited before it started".to_owned());
+                let error =
+                    outcome.err().unwrap_or_else(|| ShellError::temporary("the command exited before it started"));
                 drop(begun.send(Err(error)));
             }
             (None, None) => {}

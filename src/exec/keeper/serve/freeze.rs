@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use narun_core::ids::{InstanceId, RunId};
+use narun_core::shell_error::ShellError;
 
 use super::Keeper;
 use crate::keeper::message::Event;
@@ -30,7 +31,7 @@ impl Keeper {
         let frozen = self.set_frozen(&instance, true);
         self.freezes.insert(instance.clone(), Freeze::Active { waiting: Some(name), since: Instant::now(), limit });
         if let Err(error) = frozen {
-            self.break_freeze(&instance, error);
+            self.break_freeze(&instance, error.to_string());
         }
     }
 
@@ -38,12 +39,12 @@ impl Keeper {
         let error = match self.freezes.remove(instance) {
             Some(Freeze::Active { waiting: None, .. }) => self.set_frozen(instance, false).err(),
             Some(Freeze::Active { .. }) => {
-                self.set_frozen(instance, false).err().or(Some("the instance was never frozen".to_owned()))
+                self.set_frozen(instance, false).err().or(Some(ShellError::permanent("the instance was never frozen")))
             }
-            Some(Freeze::Broken(why)) => Some(why),
-            None => Some("the node lost its connection to the keeper during the freeze".to_owned()),
+            Some(Freeze::Broken(why)) => Some(ShellError::Temporary(why)),
+            None => Some(ShellError::temporary("the node lost its connection to the keeper during the freeze")),
         };
-        self.tell(Event::Checked { run: name, error, ended: None });
+        self.tell(Event::Checked { run: name, error: error.map(|error| error.to_string()), ended: None });
     }
 
     /// Thaws an instance ahead of the node's request, if it is frozen.
@@ -51,7 +52,7 @@ impl Keeper {
         let Some(&Freeze::Active { waiting, .. }) = self.freezes.get(instance) else { return };
         let why = why.into();
         let error = self.set_frozen(instance, false).err();
-        tracing::warn!(%instance, why, error, "thawed early");
+        tracing::warn!(%instance, why, ?error, "thawed early");
         if let Some(run) = waiting {
             self.tell(Event::Checked { run, error: Some(why.clone()), ended: None });
         }
@@ -89,7 +90,7 @@ impl Keeper {
     }
 
     /// Covers the commands that run alongside the instance. Tries all runs, and returns the first error.
-    fn set_frozen(&mut self, instance: &InstanceId, is_frozen: bool) -> Result<(), String> {
+    fn set_frozen(&mut self, instance: &InstanceId, is_frozen: bool) -> Result<(), ShellError> {
         let runs = self.instances.values_mut().filter(|one| one.plan().instance == *instance && one.is_alive());
         let results: Vec<_> = runs.map(|one| one.set_frozen(is_frozen)).collect();
         results.into_iter().collect()

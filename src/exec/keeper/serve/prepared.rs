@@ -16,6 +16,8 @@ use nix::unistd::Pid;
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::LaunchPlan;
 use narun_core::prepared::PREPARED_MAX;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::time::Mono;
 
 use super::{Keeper, TREE_RECHECK, boot_clock};
@@ -134,24 +136,24 @@ impl Keeper {
             && now < until
             && let Err(error) = self.park(plan, until)
         {
-            tracing::debug!(%instance, error, "cannot prepare a run");
+            tracing::debug!(%instance, %error, "cannot prepare a run");
         }
     }
 
-    fn park(&mut self, plan: LaunchPlan, until: Mono) -> Result<(), String> {
+    fn park(&mut self, plan: LaunchPlan, until: Mono) -> Result<(), ShellError> {
         let runs = self.instances.len() + self.prepared.parked.len() + self.prepared.discarded.len();
         if self.ending_by.is_some() || runs as u64 >= self.setup.context.open_files.1 / DESCRIPTORS_PER_RUN {
-            return Err("the keeper is shutting down or short of file descriptors".to_owned());
+            return Err(temporary!("the keeper is shutting down or short of file descriptors"));
         }
         let is_in_use = |one: &Instance| one.is_alive() && one.plan().instance == plan.instance;
         if self.foreign.has(&plan.instance) || self.instances.values().any(is_in_use) {
-            return Err("another run uses the working directory".to_owned());
+            return Err(temporary!("another run uses the working directory"));
         }
         if self.prepared.mounts.is_none() {
-            self.prepared.mounts = Some(MountWatch::open().map_err(|error| error.to_string())?);
+            self.prepared.mounts = Some(MountWatch::open().map_err(ShellError::temporary)?);
         }
         self.discard_if_mounts_changed();
-        self.open_log(&plan.instance, &plan.log_dir).map_err(|error| error.to_string())?;
+        self.open_log(&plan.instance, &plan.log_dir).map_err(ShellError::temporary)?;
         self.next_number += 1;
         let (redaction, context) = (Redaction::of(&plan, None), &mut self.setup.context);
         match Instance::start(plan.clone(), Exec::Parked, redaction, self.next_number, &[], None, context) {
@@ -162,7 +164,7 @@ impl Keeper {
             }
             Err(error) => {
                 self.close_log(&plan.log_dir);
-                Err(error.to_string())
+                Err(ShellError::temporary(error))
             }
         }
     }

@@ -8,6 +8,8 @@ use nix::sys::epoll::{Epoll, EpollEvent};
 use narun_core::ids::{InstanceId, RunId};
 use narun_core::layout::Layout;
 use narun_core::plan::LaunchPlan;
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_core::terminal::Size;
 
 use super::{ECHO_HELD, HANDED_GRACE, INSTANCES_MAX, Keeper, NOTIFIED_AFTER, RETELL_EVERY, Token};
@@ -84,31 +86,31 @@ impl Keeper {
             if let Some(plan) = &check {
                 checks::clean_up(plan);
             }
-            return self.tell(not_started(run, is_check, error));
+            return self.tell(not_started(run, is_check, error.to_string()));
         }
         self.kills.extend(probed_until.map(|until| (until, run)));
     }
 
-    fn try_launch(&mut self, plan: LaunchPlan) -> Result<(), String> {
+    fn try_launch(&mut self, plan: LaunchPlan) -> Result<(), ShellError> {
         if self.ending_by.is_some() {
-            return Err("the keeper is shutting down".to_owned());
+            return Err(temporary!("the keeper is shutting down"));
         }
         if self.instances.len() >= INSTANCES_MAX && plan.check.is_none() {
-            return Err(format!("this host has reached the limit of {INSTANCES_MAX} instances"));
+            return Err(temporary!("this host has reached the limit of {INSTANCES_MAX} instances"));
         }
         let log_dir = plan.log_dir.clone();
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
-            return Err("its lease expired before it could start".to_owned());
+            return Err(temporary!("its lease expired before it could start"));
         }
         if plan.start_by.is_some_and(|until| until <= super::boot_clock()) {
-            return Err("the keeper did not respond in time to start it".to_owned());
+            return Err(temporary!("the keeper did not respond in time to start it"));
         }
         crate::logs::mark_if_unredacted(&plan)?;
         if plan.check.is_none() && self.release(&plan) {
             return Ok(());
         }
         let network = self.setup.networks.request(&plan)?;
-        self.open_log(&plan.instance, &log_dir).map_err(|e| e.to_string())?;
+        self.open_log(&plan.instance, &log_dir).map_err(ShellError::temporary)?;
         self.next_number += 1;
         let number = self.next_number;
         let own = match plan.sockets.is_empty() {
@@ -126,7 +128,7 @@ impl Keeper {
             Ok(instance) => self.add(instance),
             Err(error) => {
                 self.close_log(&log_dir);
-                return Err(error.to_string());
+                return Err(ShellError::temporary(error));
             }
         }
         Ok(())

@@ -5,12 +5,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::CloneFlags;
 use nix::unistd;
+use parking_lot::Mutex;
 
 use narun_core::ids::RunId;
 use narun_core::plan::{GivenVolume, Identity};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::backoff::doubled;
 use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 
@@ -122,7 +123,7 @@ impl Links {
         let mut asked = Vec::new();
         for (key, question) in self.questions.iter_mut().filter(|(_, question)| question.due <= now) {
             question.due = now + question.wait;
-            question.wait = (question.wait * 2).min(ASK_AGAIN_MAX);
+            question.wait = doubled(question.wait, 1, ASK_AGAIN_MAX);
             asked.push((*key, question.said));
         }
         asked

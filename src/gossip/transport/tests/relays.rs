@@ -29,7 +29,7 @@ async fn a_third_member_relays_between_two_that_cannot_be_dialled() {
     let (one, two, mut relay) = (Node::start().await, Node::start().await, Node::start().await);
     acquaint_hiding(&[&one, &two, &relay], 2);
     relay.connected(&[one.key(), two.key()]).await;
-    until("a link to the relay", || !one.transport.shared.outboxes.lock().unwrap().is_empty()).await;
+    until("a link to the relay", || !one.transport.shared.outboxes.lock().is_empty()).await;
     exchange(&one, &two).await;
     assert!(matches!(one.transport.open(two.key(), Protocol::Usage).await, Err(OpenError::Unsupported(_))));
     assert!(matches!(one.transport.open(two.key(), Protocol::Ledger).await, Err(OpenError::Unreachable { .. })));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use narun_core::ids::RunId;
 use narun_core::plan::Ended;
+use narun_core::shell_error::ShellError;
 use narun_core::time::{Mono, Now, Wall};
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::{Archive, Report};
@@ -235,14 +236,14 @@ impl JobRunner {
         self.reports.get(attempt)?.unstored()
     }
 
-    pub(super) fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, String>) {
+    pub(super) fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, ShellError>) {
         let Some(report) = self.reports.get_mut(attempt) else { return };
         match stored {
             Ok(archive) if report.has_archive && report.archive.is_none() => report.archive = Some(archive),
             Ok(plan) => report.large_plan = Some(plan),
             Err(error) => {
                 (report.has_archive, report.has_large_plan, report.error) =
-                    (report.archive.is_some(), false, Some(error));
+                    (report.archive.is_some(), false, Some(error.to_string()));
             }
         }
     }

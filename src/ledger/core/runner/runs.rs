@@ -9,6 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::Ended;
+use narun_core::shell_error::ShellError;
 use narun_core::time::{Mono, Now, Wall};
 use narun_spec::Concurrency;
 use narun_spec::workflow::recipe::{Archive, Report};
@@ -328,7 +329,7 @@ impl Runner {
     }
 
     /// Records the result of storing the archive of an attempt's program.
-    pub fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, String>) {
+    pub fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, ShellError>) {
         self.jobs.archive_stored(attempt, stored);
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_spec::workflow::flat::{Scope, name_in};
 use narun_spec::workflow::graph::{Link, Outcome, steps_before};
 use narun_spec::workflow::recipe::Plan;
@@ -39,7 +39,7 @@ pub fn check(run: &WorkflowRun, request: ApprovalRequest<'_>) -> Result<u32, Ref
 
 fn check_person(run: &WorkflowRun, step: &WorkflowRunStep, request: ApprovalRequest<'_>) -> Result<(), Refusal> {
     let (rule, person) = (step.rule.clone().unwrap_or_default(), request.person);
-    let refused = |text: String| Refusal::new(RefusalCode::NotAllowed, text);
+    let refused = |text: String| Refusal::not_allowed(text);
     if !rule.approvers.is_empty() && !rule.approvers.contains(person) {
         let names = Vec::from_iter(rule.approvers).join("`, `");
         return Err(refused(format!("`{person}` is not an approver of step `{}`", step.name))
@@ -55,7 +55,7 @@ fn check_person(run: &WorkflowRun, step: &WorkflowRunStep, request: ApprovalRequ
     }
     if step.has_approval_of(person) {
         let missing = (rule.required as usize).saturating_sub(step.approvals.len());
-        return Err(conflict(format!("you have already approved step `{}`", step.name))
+        return Err(Refusal::conflict(format!("you have already approved step `{}`", step.name))
             .hint(format!("it needs {missing} more from other users")));
     }
     Ok(())
@@ -160,7 +160,7 @@ pub fn check_recorded(run: &WorkflowRun, decision: &ApprovalDecision) -> Result<
         return Ok(());
     }
     let Some(end) = step.and_then(|step| step.end.as_ref()) else {
-        return Err(conflict(match step.is_some_and(WorkflowRunStep::awaits_approval) {
+        return Err(Refusal::conflict(match step.is_some_and(WorkflowRunStep::awaits_approval) {
             true => format!("you have already approved run `{id}`"),
             false => format!("run `{id}` is not waiting for approval"),
         }));
@@ -168,9 +168,9 @@ pub fn check_recorded(run: &WorkflowRun, decision: &ApprovalDecision) -> Result<
     let is_approved = end.outcome == Outcome::Succeeded;
     match &end.by {
         Some(by) if (by, end.at, is_approved) == (&decision.by, decision.at, decision.is_approved) => Ok(()),
-        Some(by) if is_approved => Err(conflict(format!("run `{id}` was already approved by {by}"))),
-        Some(by) => Err(conflict(format!("run `{id}` was already rejected by {by}"))),
-        None => Err(conflict(format!("run `{id}` was cancelled or lost before the decision arrived"))),
+        Some(by) if is_approved => Err(Refusal::conflict(format!("run `{id}` was already approved by {by}"))),
+        Some(by) => Err(Refusal::conflict(format!("run `{id}` was already rejected by {by}"))),
+        None => Err(Refusal::conflict(format!("run `{id}` was cancelled or lost before the decision arrived"))),
     }
 }
 
@@ -183,11 +183,11 @@ fn waiting_step(run: &WorkflowRun, name: Option<&str>) -> Result<u32, Refusal> {
     let named = waiting.iter().filter(|(_, step)| is_named(step));
     match named.collect::<Vec<_>>()[..] {
         [(number, _)] => Ok(*number as u32),
-        [] if waiting.is_empty() => Err(conflict(format!("run `{}` is not waiting for approval", run.new.id))),
+        [] if waiting.is_empty() => Err(Refusal::conflict(format!("run `{}` is not waiting for approval", run.new.id))),
         _ => {
             let names: Vec<&str> = waiting.iter().map(|(_, step)| step.name.as_str()).collect();
             let text = format!("run `{}` is waiting for approval at these steps: `{}`", run.new.id, names.join("`, `"));
-            Err(conflict(text).hint("name one of them"))
+            Err(Refusal::conflict(text).hint("name one of them"))
         }
     }
 }
@@ -209,9 +209,5 @@ fn check_plans(run: &WorkflowRun, step: u32, prefixes: &str) -> Result<(), Refus
     } else {
         return Ok(());
     };
-    Err(conflict(text).hint(format!("`narun workflow info {}` shows its plans", run.new.id)))
-}
-
-fn conflict(text: String) -> Refusal {
-    Refusal::new(RefusalCode::Conflict, text)
+    Err(Refusal::conflict(text).hint(format!("`narun workflow info {}` shows its plans", run.new.id)))
 }

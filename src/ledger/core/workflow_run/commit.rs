@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use narun_core::backoff::doubled;
 use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_spec::workflow::graph::Outcome;
@@ -127,7 +128,7 @@ impl WorkflowRun {
         let Some(failed) = status.failed.as_ref().filter(|failed| failed.state == state) else {
             return Some((state, Wall(0)));
         };
-        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(status.tries.saturating_sub(1))).min(PAUSE_MAX);
+        let pause = doubled(PAUSE_MIN, status.tries.saturating_sub(1), PAUSE_MAX);
         (status.tries < TRIES_MAX).then(|| (state, failed.at.plus(pause)))
     }
 }

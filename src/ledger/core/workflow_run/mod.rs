@@ -15,7 +15,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_spec::workflow::ApprovalRule;
 use narun_spec::workflow::concurrency::Group;
@@ -375,7 +375,7 @@ impl WorkflowRun {
             return Ok(());
         }
         let id = self.new.id;
-        Err(Refusal::new(RefusalCode::Conflict, format!("run `{id}` has not finished"))
+        Err(Refusal::conflict(format!("run `{id}` has not finished"))
             .hint(format!("`narun workflow cancel {id}` cancels it")))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::WorkflowRunId;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_spec::workflow::graph::{Link, Outcome, steps_before};
 use narun_spec::workflow::recipe::Archive;
@@ -17,7 +17,7 @@ pub fn check_retry(before: &WorkflowRun) -> Result<(), Refusal> {
     if before.end.is_some_and(|end| end.outcome == Outcome::Succeeded) {
         let text = format!("run `{}` has succeeded: there is nothing to retry", before.new.id);
         let hint = format!("`narun workflow run {}` runs the workflow again", before.new.workflow);
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        return Err(Refusal::conflict(text).hint(hint));
     }
     Ok(())
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 
 use super::rows::{LogContents, Write, encode};
 use super::writer::WriteQueue;
@@ -43,17 +44,13 @@ pub struct Reader {
     held: Arc<Mutex<LogContents>>,
 }
 
-fn lock(held: &Mutex<LogContents>) -> MutexGuard<'_, LogContents> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Log {
     pub(super) fn new(contents: LogContents, queue: WriteQueue) -> Self {
         Self { held: Arc::new(Mutex::new(contents)), queue }
     }
 
     pub fn position(&self) -> Position {
-        let held = lock(&self.held);
+        let held = self.held.lock();
         let last = held.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(held.purged);
         let term = held.vote.map_or(0, |vote| vote.leader_id().term);
         Position { term, last: last.map(|last| (*last.leader_id, last.index)) }
@@ -61,7 +58,7 @@ impl Log {
 
     /// The last entry in the log that sets the voters.
     pub fn membership(&self) -> Option<StoredMembership> {
-        let held = lock(&self.held);
+        let held = self.held.lock();
         held.entries.values().rev().find_map(|(entry, _)| match &entry.payload {
             EntryPayload::Membership(of) => Some(StoredMembership::new(Some(entry.log_id), of.clone())),
             EntryPayload::Blank | EntryPayload::Normal(_) => None,
@@ -70,17 +67,17 @@ impl Log {
 
     pub(super) fn after(&self, last: Option<LogId>) -> Vec<Entry> {
         let from = last.map_or(0, |last| last.index + 1);
-        lock(&self.held).entries.range(from..).map(|(_, (entry, _))| entry.clone()).collect()
+        self.held.lock().entries.range(from..).map(|(_, (entry, _))| entry.clone()).collect()
     }
 
     /// Whether the disk is known to have been rolled back.
     pub fn is_rolled_back(&self) -> bool {
-        lock(&self.held).is_rolled_back
+        self.held.lock().is_rolled_back
     }
 
     /// Returns once the mark is on disk.
     pub async fn mark_rolled_back(&self, is_rolled_back: bool) -> Result<(), io::Error> {
-        lock(&self.held).is_rolled_back = is_rolled_back;
+        self.held.lock().is_rolled_back = is_rolled_back;
         self.queue.write_through(vec![Write::RolledBack(is_rolled_back)]).await
     }
 }
@@ -89,7 +86,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Reader;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let held = lock(&self.held);
+        let held = self.held.lock();
         let last = held.entries.last_key_value().map(|(_, (entry, _))| entry.log_id);
         Ok(LogState { last_purged_log_id: held.purged, last_log_id: last.or(held.purged) })
     }
@@ -100,19 +97,19 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     /// The vote must be on disk before any node learns of it.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        lock(&self.held).vote = Some(*vote);
+        self.held.lock().vote = Some(*vote);
         self.queue.write_through(vec![Write::Vote(*vote)]).await
     }
 
     /// Written with the next append, because a separate sync would double the cost of a claim. After a crash the state
     /// machine may lag slightly until a leader reports the commit index.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        lock(&self.held).committed = committed;
+        self.held.lock().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(lock(&self.held).committed)
+        Ok(self.held.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -121,7 +118,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         I::IntoIter: Send,
     {
         let writes = {
-            let mut held = lock(&self.held);
+            let mut held = self.held.lock();
             // Written after the entry that it names, which was queued earlier.
             let committed = held.committed.map(Write::Committed);
             let rows = entries.into_iter().map(|entry| {
@@ -136,13 +133,13 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |last| last.index + 1);
-        lock(&self.held).entries.split_off(&from);
+        self.held.lock().entries.split_off(&from);
         self.queue.write(vec![Write::Truncate(from)]).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         {
-            let mut held = lock(&self.held);
+            let mut held = self.held.lock();
             held.entries = held.entries.split_off(&(upto.index + 1));
             held.purged = Some(upto);
         }
@@ -155,17 +152,17 @@ impl RaftLogReader<TypeConfig> for Reader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let held = lock(&self.held);
+        let held = self.held.lock();
         Ok(held.entries.range(range).map(|(_, (entry, _))| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(lock(&self.held).vote)
+        Ok(self.held.lock().vote)
     }
 
     /// Returns as many entries as fit in a message, and at least one.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(fitting(&lock(&self.held).entries, start, end))
+        Ok(fitting(&self.held.lock().entries, start, end))
     }
 }
 

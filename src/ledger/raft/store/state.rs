@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
@@ -10,6 +10,7 @@ use openraft::EntryPayload;
 use openraft::alias::SnapshotMetaOf;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft_rt::watch::{Watch, WatchSender};
+use parking_lot::{Mutex, MutexGuard};
 use redb::Database;
 
 use super::rows::{self, Write};
@@ -69,7 +70,7 @@ impl MachineStore {
     }
 
     pub fn applied(&self) -> MutexGuard<'_, Applied> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.applied.lock()
     }
 }
 

@@ -12,6 +12,8 @@ use redb::Database;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use narun_core::shell_error::ShellError;
+use narun_core::temporary;
 use narun_ledger_core::bug;
 
 use super::rows::{self, Write};
@@ -42,7 +44,7 @@ enum Done {
 }
 
 impl Done {
-    fn tell(self, result: &Result<(), String>) {
+    fn tell(self, result: &Result<(), ShellError>) {
         let result = result.clone().map_err(io::Error::other);
         match self {
             Self::Nobody => {}
@@ -128,9 +130,9 @@ fn group(first: Batch, waiting: &mut mpsc::Receiver<Batch>) -> Vec<Batch> {
     batches
 }
 
-fn commit(database: &Database, batches: &[Batch]) -> Result<u64, String> {
+fn commit(database: &Database, batches: &[Batch]) -> Result<u64, ShellError> {
     let written = rows::write(database, batches.iter().flat_map(|batch| &batch.writes));
-    written.map_err(|error| format!("cannot write the ledger's database: {error}"))
+    written.map_err(|error| temporary!("cannot write the ledger's database: {error}"))
 }
 
 /// The writer as a task. Dropping it simulates a crash of the process.

@@ -1,6 +1,5 @@
 //! Injects the faults.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use rand::RngExt;
@@ -28,7 +27,7 @@ impl SimCluster {
             }
             Fault::Step { host, steps, with_power, down } => {
                 if let Some(process) = &self.hosts[host].process {
-                    *process.steps_left.lock().unwrap_or_else(PoisonError::into_inner) = Some(steps);
+                    *process.steps_left.lock() = Some(steps);
                     self.step_limits.insert(host, (with_power, down));
                 }
             }

@@ -8,10 +8,11 @@ mod observe;
 mod submit;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -126,7 +127,7 @@ impl SimCluster {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     pub(super) fn now(&self) -> Moment {
@@ -180,7 +181,7 @@ impl SimCluster {
         }
         for number in 0..self.hosts.len() {
             if let Some(process) = &self.hosts[number].process {
-                *process.steps_left.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *process.steps_left.lock() = None;
             }
         }
         // Processes that have ended at this very moment.
@@ -347,7 +348,7 @@ impl SimCluster {
     fn hear(&mut self, host: usize, view: Arc<View>) {
         let of = &self.hosts[host];
         {
-            let mut known = of.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = of.view.lock();
             if known.version >= view.version {
                 return;
             }

@@ -41,8 +41,7 @@ impl SimCluster {
             let history = self.history.clone();
             self.ask_until(Command::Submit { jobs: vec![new] }, move |reply, _| {
                 if let Reply::Submitted(ids) = reply {
-                    history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).jobs[job].id =
-                        ids.first().copied();
+                    history.lock().jobs[job].id = ids.first().copied();
                 }
             });
             if self.random.random_range(0..8) == 0 {
@@ -57,7 +56,7 @@ impl SimCluster {
         let history = self.history.clone();
         self.ask_until(Command::Cancel { job: id }, move |reply, at| {
             if matches!(reply, Reply::Done) {
-                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).jobs[job].cancelled = Some(at);
+                history.lock().jobs[job].cancelled = Some(at);
             }
         });
     }
@@ -101,7 +100,7 @@ impl SimCluster {
                     return;
                 }
             }
-            history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).workflow_runs[place].is_whole = true;
+            history.lock().workflow_runs[place].is_whole = true;
         });
     }
 
@@ -110,8 +109,7 @@ impl SimCluster {
         let history = self.history.clone();
         self.ask_until(Command::CancelWorkflowRun { workflow_run: id }, move |reply, at| {
             if matches!(reply, Reply::Done) {
-                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).workflow_runs[workflow_run]
-                    .cancelled = Some(at);
+                history.lock().workflow_runs[workflow_run].cancelled = Some(at);
             }
         });
     }

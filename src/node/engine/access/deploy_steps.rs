@@ -135,7 +135,7 @@ impl ClusterState {
         let Some(recorded) = recipe.authority_mut() else { return Ok(()) };
         let Some(WorkflowFile { by, deployer, .. }) = known.map(|known| (*known.file).clone()) else {
             let text = format!("step `{}` cannot {verb}, because `{top}` has since been changed or deleted", step.name);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("start a new run with `narun workflow run`"));
+            return Err(Refusal::conflict(text).hint("start a new run with `narun workflow run`"));
         };
         let authority = minicbor::to_vec(Authority { by, deployer }).expect("encoding into memory cannot fail");
         *recorded = BASE64.encode(&authority);
@@ -144,13 +144,14 @@ impl ClusterState {
     }
 
     /// Checks that an attempt of a `deploy` step may start.
-    pub(crate) fn check_step(&self, recipe: &Recipe) -> Result<(), String> {
-        let authority = Authority::of(recipe).ok_or("this step was not given the rights of its workflow's deployer")?;
+    pub(crate) fn check_step(&self, recipe: &Recipe) -> Result<(), Refusal> {
+        let authority = Authority::of(recipe)
+            .ok_or_else(|| Refusal::not_allowed("this step was not given the rights of its workflow's deployer"))?;
         let checked = match recipe.state() {
             Some(state) => self.check_state_step(&authority, state),
             None => self.grant_of_step(&authority).map(drop),
         };
-        checked.map_err(|refusal| format!("{}; {REDEPLOY_HINT}", refusal.message))
+        checked.map_err(|refusal| Refusal::not_allowed(format!("{}; {REDEPLOY_HINT}", refusal.message)))
     }
 
     fn check_state_step(&self, authority: &Authority, state: &str) -> Result<(), Refusal> {
@@ -179,7 +180,7 @@ impl ClusterState {
             }
             StateRequest::Key(_) | StateRequest::PutKey(..) | StateRequest::Write(..) => return Ok(()),
         };
-        Err(Refusal::new(RefusalCode::NotAllowed, text))
+        Err(Refusal::not_allowed(text))
     }
 
     /// The running step that has the token with this ID, and its state, if it uses one.
@@ -265,7 +266,7 @@ impl ClusterState {
 }
 
 fn refused(text: String) -> Refusal {
-    Refusal::new(RefusalCode::NotAllowed, text).hint(REDEPLOY_HINT)
+    Refusal::not_allowed(text).hint(REDEPLOY_HINT)
 }
 
 fn ended() -> Refusal {

@@ -1,6 +1,7 @@
 //! Holds the manual's tables of permissions against the code.
 
 use narun_core::ids::{FileName, NodeName, SecretName};
+use narun_core::refusal::RefusalCode;
 use narun_crdt::access::Action::*;
 
 use super::tests::{By, World};

@@ -28,7 +28,7 @@ mod webhook_tests;
 use std::fmt;
 
 use narun_core::ids::{ServiceName, VolumeId};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::access::{Action, Grant, Right};
 use narun_spec::{Privileges, ServiceSpec};
 
@@ -99,7 +99,8 @@ pub fn authorize(grant: &Grant, affected: impl IntoIterator<Item = Affected>) ->
         Affected::Name(object) if grant.covers(&object.name) => Ok(()),
         Affected::Name(object) => {
             let remedy = if object.kind == "job" { "; give the job such a name with `--name`" } else { "" };
-            Err(not_allowed(format!("{object} is outside this token's scope")).hint(scope_hint(grant) + remedy))
+            Err(Refusal::not_allowed(format!("{object} is outside this token's scope"))
+                .hint(scope_hint(grant) + remedy))
         }
         Affected::NewProgram { step, privileges } => check_new(grant, &privileges).map_err(|refusal| match step {
             Some(step) => Refusal { message: format!("step `{step}`: {}", refusal.message), ..refusal },
@@ -112,12 +113,12 @@ pub fn authorize(grant: &Grant, affected: impl IntoIterator<Item = Affected>) ->
             check_within(grant, &owner, through.as_ref())?;
             let subject =
                 through.map_or_else(|| owner.to_string(), |through| format!("{through} is used by {owner}, which"));
-            Err(not_allowed(format!("{subject} deploys with more rights than this token has"))
+            Err(Refusal::not_allowed(format!("{subject} deploys with more rights than this token has"))
                 .hint("use a token with all users and names of that workflow's deployer"))
         }
         Affected::Data(object) if !grant.run_as.iter().any(|user| grant.may_run_as(user)) => {
             let text = format!("this token may not run programs, so it may not replace or delete {object} either");
-            Err(not_allowed(text).hint(RUN_AS_HINT))
+            Err(Refusal::not_allowed(text).hint(RUN_AS_HINT))
         }
         Affected::Data(_) => Ok(()),
         Affected::Reserved(what) => Err(needs_admin(grant, &what)),
@@ -131,13 +132,13 @@ fn check_action(grant: &Grant, action: Action) -> Result<(), Refusal> {
     if !grant.right.covers(action.right()) {
         let (needed, role) = (action.right().word(), grant.right.word());
         let text = format!("this request requires the role `{needed}`, but this token has `{role}`");
-        Err(not_allowed(text).hint("`narun token create --role` creates a token with another role"))
+        Err(Refusal::not_allowed(text).hint("`narun token create --role` creates a token with another role"))
     } else if !grant.lists(action) {
         let hint = format!("the token allows only {}", listed(&grant.allow));
-        Err(not_allowed(format!("this token does not allow the action `{word}`")).hint(hint))
+        Err(Refusal::not_allowed(format!("this token does not allow the action `{word}`")).hint(hint))
     } else if !grant.permits(action) {
         let text = format!("the action `{word}` affects the whole cluster, but this token has a scope");
-        Err(not_allowed(text).hint(scope_hint(grant)))
+        Err(Refusal::not_allowed(text).hint(scope_hint(grant)))
     } else {
         Ok(())
     }
@@ -166,14 +167,14 @@ fn check_new(grant: &Grant, privileges: &Privileges) -> Result<(), Refusal> {
         Some(Lack::Setting(setting)) => return Err(needs_admin(grant, setting)),
         Some(Lack::Owner(owner)) => {
             let text = format!("`mounts`: this token does not allow `{owner}` as the owner of a file");
-            return Err(not_allowed(text).hint("omit `owner`: the files then belong to the program's user"));
+            return Err(Refusal::not_allowed(text).hint("omit `owner`: the files then belong to the program's user"));
         }
         Some(Lack::User(Some(user))) => format!("this token does not allow running programs as `{user}`"),
         Some(Lack::User(None)) => {
             "without `user`, a program runs as narun's own user, which this token does not allow".to_owned()
         }
     };
-    Err(not_allowed(text).hint(match grant.run_as.is_empty() {
+    Err(Refusal::not_allowed(text).hint(match grant.run_as.is_empty() {
         true => RUN_AS_HINT.to_owned(),
         false => format!(
             "the token allows {}: set `user` in the specification, or pass `--user`; in an image, it must be a number",
@@ -189,7 +190,7 @@ fn check_within(grant: &Grant, owner: &Object, through: Option<&Object>) -> Resu
         Some(through) => format!("{through} is used outside this token's scope"),
         None => format!("{owner} is outside this token's scope"),
     };
-    Err(not_allowed(text).hint(scope_hint(grant) + "; ask an administrator to make this change"))
+    Err(Refusal::not_allowed(text).hint(scope_hint(grant) + "; ask an administrator to make this change"))
 }
 
 fn check_program(
@@ -212,11 +213,12 @@ fn check_program(
         None => format!("{owner} {what}, which this token does not allow"),
     };
     let users = if grant.run_as.is_empty() { "no users".to_owned() } else { listed(&grant.run_as) };
-    Err(not_allowed(text).hint(format!("a token can affect only programs that it may deploy; this one allows {users}")))
+    Err(Refusal::not_allowed(text)
+        .hint(format!("a token can affect only programs that it may deploy; this one allows {users}")))
 }
 
 fn needs_admin(grant: &Grant, what: &str) -> Refusal {
-    not_allowed(format!("{what} requires the role `admin`, but this token has `{}`", grant.right.word()))
+    Refusal::not_allowed(format!("{what} requires the role `admin`, but this token has `{}`", grant.right.word()))
 }
 
 fn scope_hint(grant: &Grant) -> String {
@@ -225,8 +227,4 @@ fn scope_hint(grant: &Grant) -> String {
 
 fn listed<'a>(texts: impl IntoIterator<Item = &'a String>) -> String {
     texts.into_iter().map(|text| format!("`{text}`")).collect::<Vec<_>>().join(", ")
-}
-
-fn not_allowed(text: String) -> Refusal {
-    Refusal::new(RefusalCode::NotAllowed, text)
 }

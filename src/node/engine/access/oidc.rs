@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value};
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::access::{TokenRule, matches};
 
@@ -44,7 +44,7 @@ const ANYBODY_HAS: [&str; 20] = [
 
 /// Checks the issuer, the audience and the conditions of a new rule.
 pub(crate) fn check_rule(rule: &TokenRule) -> Result<(), Refusal> {
-    let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
+    let invalid = |text: String| Refusal::invalid(text);
     if !is_trusted_url(&rule.issuer) || rule.issuer.contains(['?', '#']) {
         return Err(invalid(format!("invalid issuer `{}`: expected an `https://` URL", rule.issuer.escape_debug()))
             .hint("GitHub Actions is `https://token.actions.githubusercontent.com`; GitLab is the URL of its server"));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::access::TokenRule;
 use narun_crdt::catalog::DocKey;
 
@@ -27,14 +27,14 @@ pub(crate) fn put_token_rule(cluster: &ClusterState, name: &ServiceName, rule: T
     oidc::check_rule(&rule)?;
     if !(1..=TTL_MAX.as_secs()).contains(&rule.ttl_seconds) {
         let text = "the tokens of a rule must be valid for at least one second and at most one day";
-        return Err(Refusal::new(RefusalCode::Invalid, text));
+        return Err(Refusal::invalid(text));
     }
     let known = cluster.token_rules.get(name);
     if known.is_some_and(|known| *known == TokenRule { created: known.created, ..rule.clone() }) {
         return Ok(Response::RuleStored { changed: false });
     }
     if known.is_none() && cluster.token_rules.len() >= RULES_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("too many token rules: the limit is {RULES_MAX}")));
+        return Err(Refusal::limit(format!("too many token rules: the limit is {RULES_MAX}")));
     }
     let created = known.map_or(cluster.now.wall, |it| cluster.now.wall.max(it.created.plus(Duration::from_millis(1))));
     let key = DocKey::token_rule(name);
@@ -45,7 +45,7 @@ pub(crate) fn put_token_rule(cluster: &ClusterState, name: &ServiceName, rule: T
 pub(crate) fn delete_token_rule(cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Answer {
     let key = DocKey::token_rule(name);
     if !cluster.delete_document(&key, out) {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token rule `{name}`"))
+        return Err(Refusal::not_found(format!("there is no token rule `{name}`"))
             .hint("`narun token rule list` shows all rules"));
     }
     Ok(Response::Revoked)

@@ -15,6 +15,7 @@ use narun_core::ids::{BlobHash, FileName, InstanceId, SecretName};
 use narun_core::image::Image;
 use narun_core::plan::{LaunchPlan, ProcessEvent};
 use narun_core::platform::Platform;
+use narun_core::refusal::RefusalCode;
 use narun_crdt::ticket::ticket_id;
 use narun_ledger_core::command::Command;
 use narun_ledger_core::workflow_run::{WorkflowRun, WorkflowRunQuery};

@@ -59,7 +59,7 @@ impl ClusterState {
         if request.changes_secret() && (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !knows_jobs {
             let why = if survey.is_some() { "too many kinds of jobs are queued" } else { "the ledger is unavailable" };
             let text = format!("cannot check which queued jobs use the secret: {why}");
-            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again, or use the role `admin`"));
+            return Err(Refusal::unavailable(text).hint("try again, or use the role `admin`"));
         }
         Ok(Some(Deployer { token_id: id.to_owned(), grant }))
     }
@@ -67,7 +67,7 @@ impl ClusterState {
 
 pub(crate) fn create_token(cluster: &ClusterState, new: NewToken, out: &mut Out) -> Answer {
     let NewToken { holder, grant, rule, ttl, secret } = new;
-    let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
+    let invalid = |text: String| Err(Refusal::invalid(text));
     if ttl.is_zero() || ttl > TTL_MAX {
         return invalid("a token must be valid for at least one second and at most ten years".to_owned());
     }
@@ -82,10 +82,10 @@ pub(crate) fn create_token(cluster: &ClusterState, new: NewToken, out: &mut Out)
             >= OF_ONE_RULE_MAX
     {
         let text = format!("the rule `{name}` has issued too many tokens: the limit is {OF_ONE_RULE_MAX} at a time");
-        return Err(Refusal::new(RefusalCode::Limit, text).hint("give the rule a shorter `--ttl`"));
+        return Err(Refusal::limit(text).hint("give the rule a shorter `--ttl`"));
     }
     if cluster.tokens.len() - forgotten >= TOKENS_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("too many tokens: the limit is {TOKENS_MAX}"))
+        return Err(Refusal::limit(format!("too many tokens: the limit is {TOKENS_MAX}"))
             .hint("see `narun token list` and revoke unused tokens"));
     }
     let now = cluster.now.wall;
@@ -100,8 +100,7 @@ pub(crate) fn create_token(cluster: &ClusterState, new: NewToken, out: &mut Out)
 
 pub(crate) fn revoke_token(cluster: &ClusterState, id: &str, out: &mut Out) -> Answer {
     if !cluster.tokens.contains_key(id) || !cluster.delete_document(&DocKey::token(id), out) {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token `{id}`"))
-            .hint("`narun token list` shows all tokens"));
+        return Err(Refusal::not_found(format!("there is no token `{id}`")).hint("`narun token list` shows all tokens"));
     }
     Ok(Response::Revoked)
 }
@@ -131,7 +130,7 @@ impl ClusterState {
     }
 
     pub(super) fn check_grant(&self, grant: &Grant) -> Result<(), Refusal> {
-        let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
+        let invalid = |text: String| Refusal::invalid(text);
         grant.check().map_err(|(message, hint)| Refusal { hint, ..invalid(message) })?;
         let is_own = |user: &&String| user.split(':').any(is_root) || **user == self.config.user;
         if let Some(own) = grant.run_as.iter().find(is_own) {

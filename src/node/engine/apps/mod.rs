@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
 use narun_core::reason::Reason;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::document::{Content, RevisionId};
@@ -200,7 +200,7 @@ impl ClusterState {
     /// Refuses to give a part other content than its app's revision has.
     pub(crate) fn check_standalone(&self, name: &ServiceName) -> Result<(), Refusal> {
         let Some(PartOf { app, .. }) = self.next_part_of(name) else { return Ok(()) };
-        Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is a part of the app `{app}`"))
+        Err(Refusal::conflict(format!("`{name}` is a part of the app `{app}`"))
             .hint(format!("change it with `narun up`, or roll it back with `narun app rollback {app}`")))
     }
 

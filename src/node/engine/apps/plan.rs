@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
@@ -154,7 +154,7 @@ impl Engine {
             None if !unconfirmed.is_empty() => {
                 let text = format!("this would delete {} from the app `{}`", unconfirmed.join(", "), plan.app);
                 let hint = "run the command again and confirm the deletion; in the API, list them in `remove`";
-                return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+                return Err(Refusal::conflict(text).hint(hint));
             }
             None => {
                 let id = self.write_plan(plan, out)?;
@@ -261,7 +261,7 @@ impl ClusterState {
 
     /// Refuses a name that belongs to a service outside the app.
     pub(super) fn check_owner(&self, app: &ServiceName, service: &ServiceName) -> Result<(), Refusal> {
-        let conflict = |text: String| Refusal::new(RefusalCode::Conflict, text);
+        let conflict = |text: String| Refusal::conflict(text);
         match self.next_part_of(service) {
             Some(of) if of.app == *app => Ok(()),
             Some(of) => Err(conflict(format!("`{service}` is a part of the app `{}`", of.app))

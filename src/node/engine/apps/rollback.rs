@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::app::Part;
 use narun_crdt::revision::Revision;
 use narun_spec::{Restart, RunMode, ServiceSpec};
@@ -32,7 +32,7 @@ pub struct AppRollback {
 impl ClusterState {
     pub(crate) fn plan_app_rollback(&self, request: &AppRollback) -> Result<Plan, Refusal> {
         let name = &request.app;
-        let missing = |text: String| Refusal::new(RefusalCode::NotFound, text);
+        let missing = |text: String| Refusal::not_found(text);
         let app = self.apps.all.get(name);
         let app = app.ok_or_else(|| missing(format!("there is no app `{name}`")).hint("see `narun app list`"))?;
         let missing = |text: String| missing(text).hint(format!("`narun app info {name}` lists the revisions"));
@@ -48,7 +48,7 @@ impl ClusterState {
                     // Going further back would change the code, although the user wants to undo a value.
                     if let Some(note) = plan.parts.iter().find_map(|planned| planned.notes.first()) {
                         let hint = "set the earlier value and run `narun up`, or specify a revision";
-                        return Err(Refusal::new(RefusalCode::Conflict, note.clone()).hint(hint));
+                        return Err(Refusal::conflict(note.clone()).hint(hint));
                     }
                 }
                 Err(missing(format!("`{name}` has no earlier revision that was healthy, differs and can be restored")))
@@ -124,7 +124,7 @@ impl ClusterState {
         }
         let earlier = self.revision_for(part).ok_or_else(|| {
             let text = format!("revision {} of `{name}` is no longer retained", part.revision);
-            Refusal::new(RefusalCode::NotFound, text).hint("deploy that version again with `narun up`")
+            Refusal::not_found(text).hint("deploy that version again with `narun up`")
         })?;
         self.check_secrets(&earlier.spec)?;
         let draft = Draft { like: Some(earlier.id.number), ..Draft::of_revision(&earlier, ROLLBACK) };

@@ -7,6 +7,7 @@ use narun_core::ids::SecretName;
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
 use narun_core::platform::Platform;
+use narun_core::refusal::RefusalCode;
 use narun_crdt::access::{Grant, Right};
 use narun_crdt::ticket::ticket_id;
 use narun_ledger_core::command::Command;
@@ -367,7 +368,7 @@ fn a_name_has_one_owner_and_a_refused_request_changes_nothing() {
 
 fn set_secret(node: &mut Node, text: &str) {
     let name = SecretName::new(text).unwrap();
-    let new = NewSecret { name, description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(name);
     let answer = node.request(Request::SealFor(Box::new(new.clone())));
     let Ok(Response::ToSeal { version, readers, .. }) = answer else { panic!("{answer:?}") };
     let readers = readers.into_iter().map(|(reader, _)| reader).collect();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::app::{Part, Stamp};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
@@ -62,17 +62,17 @@ pub struct NewPart {
 
 impl Up {
     /// Checks the rules that do not depend on the cluster.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Refusal> {
         if !(1..=PARTS_MAX).contains(&self.parts.len()) {
-            return Err(format!("the app has {} parts, expected 1 to {PARTS_MAX}", self.parts.len()));
+            return Err(Refusal::invalid(format!("the app has {} parts, expected 1 to {PARTS_MAX}", self.parts.len())));
         }
-        app::check_tag(&self.tag)?;
+        app::check_tag(&self.tag).map_err(Refusal::invalid)?;
         if self.commit.as_ref().is_some_and(|it| it.len() > COMMIT_LEN_MAX || it.contains(char::is_control)) {
-            return Err(format!("the commit must be one line of at most {COMMIT_LEN_MAX} bytes"));
+            return Err(Refusal::invalid(format!("the commit must be one line of at most {COMMIT_LEN_MAX} bytes")));
         }
         let mut all = Dependencies::new();
         for NewPart { name, spec, depends_on, has_pre_deploy, .. } in &self.parts {
-            let service = app::service_name(&self.app, name).map_err(|error| error.to_string())?;
+            let service = app::service_name(&self.app, name).map_err(Refusal::invalid)?;
             let wrong = match () {
                 () if all.insert(name, depends_on).is_some() => "is given twice".to_owned(),
                 () if spec.name != service => {
@@ -83,21 +83,21 @@ impl Up {
                 () if depends_on.len() > PARTS_MAX => format!("depends on more than {PARTS_MAX} parts"),
                 () => continue,
             };
-            return Err(format!("the part `{name}` {wrong}"));
+            return Err(Refusal::invalid(format!("the part `{name}` {wrong}")));
         }
         if self.parts.iter().filter(|part| part.has_pre_deploy).count() > 1 {
-            return Err("only one part can have the app's `preDeploy`".to_owned());
+            return Err(Refusal::invalid("only one part can have the app's `preDeploy`"));
         }
         let is_schedule =
             |name: &ServiceName| self.parts.iter().any(|part| part.name == *name && part.spec.mode != RunMode::Service);
-        app::check_order(&all, is_schedule).map_err(|mistakes| mistakes.to_string())
+        app::check_order(&all, is_schedule).map_err(Refusal::invalid)
     }
 }
 
 impl ClusterState {
     pub(crate) fn plan_up(&self, up: &Up) -> Result<Plan, Refusal> {
         self.all_know("apps", Feature::Apps)?;
-        up.check().map_err(|text| Refusal::new(RefusalCode::Invalid, text))?;
+        up.check().map_err(Refusal::invalid)?;
         if self.apps.get(&up.app).is_none() {
             self.check_new_app(&up.app)?;
         }
@@ -222,11 +222,11 @@ impl ClusterState {
 
     fn check_new_app(&self, name: &ServiceName) -> Result<(), Refusal> {
         if self.apps.view.all.len() >= APPS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many apps: the limit is {APPS_MAX}")));
+            return Err(Refusal::limit(format!("too many apps: the limit is {APPS_MAX}")));
         }
         // The tokens of the other app have this name in their scope.
         match self.apps.part_of(name) {
-            Some(of) => Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is a part of the app `{}`", of.app))
+            Some(of) => Err(Refusal::conflict(format!("`{name}` is a part of the app `{}`", of.app))
                 .hint("give the new app another name")),
             None => Ok(()),
         }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use narun_core::ids::{SecretName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
@@ -78,10 +78,6 @@ pub enum Response {
     },
 }
 
-fn invalid(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 pub(crate) fn backup_target_request(
     cluster: &ClusterState,
     request: Request,
@@ -98,7 +94,7 @@ pub(crate) fn backup_target_request(
             let old = cluster.backup_target(&name)?.target.clone();
             let schedule = cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
             let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
-            let keep = keep.ok_or_else(|| invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
+            let keep = keep.ok_or_else(|| Refusal::invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
             let description = Some(Target { schedule, keep, ..old }.to_description());
             change_secret(
                 cluster,
@@ -136,12 +132,12 @@ fn put_backup_target(
     // The records of snapshots name the target, so it must continue to have them.
     if old.is_some_and(|old| old.key_name != key_name) {
         let text = format!("`{location}` does not have the backups of the target `{name}`");
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("delete the target first, or choose another name"));
+        return Err(Refusal::conflict(text).hint("delete the target first, or choose another name"));
     }
     // Each name would apply its own retention to the same backups.
     let is_twin = |(other, known): &(&ServiceName, &TargetView)| *other != name && known.target.key_name == key_name;
     if let Some((other, _)) = cluster.targets.all.iter().find(is_twin) {
-        return Err(Refusal::new(RefusalCode::Conflict, format!("`{location}` already is the target `{other}`")));
+        return Err(Refusal::conflict(format!("`{location}` already is the target `{other}`")));
     }
     let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
     sealed.new.description = Some(Target { location, key_name, schedule, keep }.to_description());
@@ -167,13 +163,13 @@ fn delete_backup_target(
     let only_here: Vec<_> = only_here.map(|it| (it.id, it.volume.name.clone())).collect();
     if !force && !users.is_empty() {
         let text = format!("the backups of {} go to `{name}`", users.join(", "));
-        return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint("remove it from `backup.to` first, or use `--force`; those backups then fail"));
+        return Err(
+            Refusal::conflict(text).hint("remove it from `backup.to` first, or use `--force`; those backups then fail")
+        );
     }
     if !force && !only_here.is_empty() {
         let text = format!("{} of the cluster's snapshots are stored only in `{name}`", only_here.len());
-        return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint("with `--force`, the cluster forgets them; they stay in the bucket"));
+        return Err(Refusal::conflict(text).hint("with `--force`, the cluster forgets them; they stay in the bucket"));
     }
     delete_secret(cluster, &secret_of(name), true, &Survey::default(), out)?;
     let key = DocKey::backups(name);
@@ -192,7 +188,7 @@ fn delete_backup_target(
 impl ClusterState {
     pub(super) fn backup_target(&self, name: &ServiceName) -> Result<&TargetView, Refusal> {
         self.targets.all.get(name).ok_or_else(|| {
-            Refusal::new(RefusalCode::NotFound, format!("no backup target is named `{name}`"))
+            Refusal::not_found(format!("no backup target is named `{name}`"))
                 .hint("`narun backup-target list` lists the targets, and `narun backup-target add` adds one")
         })
     }
@@ -201,14 +197,12 @@ impl ClusterState {
         self.all_know("backup targets", Feature::Snapshots)?;
         match self.targets.all.contains_key(name) {
             _ if name.as_str() == NODES => {
-                Err(invalid(format!("the name `{NODES}` is reserved for the cluster's nodes")))
+                Err(Refusal::invalid(format!("the name `{NODES}` is reserved for the cluster's nodes")))
             }
-            true if !may_replace => {
-                Err(Refusal::new(RefusalCode::Conflict, format!("the backup target `{name}` already exists"))
-                    .hint("`--replace` changes its keys or its address"))
-            }
+            true if !may_replace => Err(Refusal::conflict(format!("the backup target `{name}` already exists"))
+                .hint("`--replace` changes its keys or its address")),
             false if self.targets.all.len() >= TARGETS_MAX => {
-                Err(Refusal::new(RefusalCode::Limit, format!("too many backup targets: the limit is {TARGETS_MAX}")))
+                Err(Refusal::limit(format!("too many backup targets: the limit is {TARGETS_MAX}")))
             }
             _ => Ok(()),
         }
@@ -235,11 +229,11 @@ impl ClusterState {
     ) -> Result<Option<Timing>, Refusal> {
         let expression = expression.or(old.as_ref().map(|old| old.expression.clone())).unwrap_or_default();
         let timezone = timezone.or(old.as_ref().map(|old| old.timezone.clone())).unwrap_or("UTC".to_owned());
-        let (expression, zone) = (expression.trim(), Zone::parse(timezone.trim()).map_err(invalid)?);
+        let (expression, zone) = (expression.trim(), Zone::parse(timezone.trim()).map_err(Refusal::invalid)?);
         if expression.is_empty() {
             return Ok(None);
         }
-        Schedule::parse(expression, zone, name.as_str()).map_err(invalid)?;
+        Schedule::parse(expression, zone, name.as_str()).map_err(Refusal::invalid)?;
         let new = Timing { expression: expression.to_owned(), timezone: zone.name().to_owned(), since: self.now.wall };
         Ok(old.filter(|old| (&old.expression, &old.timezone) == (&new.expression, &new.timezone)).or(Some(new)))
     }

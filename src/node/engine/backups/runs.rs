@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_core::ids::{NodeKey, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
@@ -98,12 +98,12 @@ pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut 
     if let Some(run) = cluster.backup_target(name)?.open_run().filter(|run| cluster.is_up(&run.node)) {
         let text =
             format!("a backup to `{name}` has been running on `{}` since {}", cluster.shown(&run.node), run.started);
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun backup-target list` shows its state"));
+        return Err(Refusal::conflict(text).hint("`narun backup-target list` shows its state"));
     }
     // Which secrets a backup has depends on its node, so a user's own node is preferred.
     let own = cluster.nodes.members().get(&cluster.me).filter(|member| member.role.carries_work()).map(|it| it.key);
     let node = own.or_else(|| cluster.backup_node());
-    let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, "no node that runs services is up"))?;
+    let node = node.ok_or_else(|| Refusal::unavailable("no node that runs services is up"))?;
     // The user sees a failure, so it is not retried.
     Ok(start_backup(cluster, name, node, ATTEMPTS_MAX, out))
 }

@@ -21,7 +21,7 @@ pub(crate) fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal
 }
 
 pub(crate) fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
-    let new = NewSecret { name: secret_of(&name(target)), description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(secret_of(&name(target)));
     let (version, readers) = node.engine.cluster.next_sealing(&new)?;
     let sealed =
         SealedSecret { new, version, readers: readers.into_iter().map(|(it, _)| it).collect(), sealed: vec![1] };
@@ -120,7 +120,7 @@ fn a_member_of_an_earlier_version_blocks_only_the_first_key_of_snapshots() {
         let (mut a, b) = two_nodes();
         if has_key {
             let name = SecretName::internal(KEY_AREA, "first");
-            let new = NewSecret { name, description: None, services: None, nodes: None };
+            let new = NewSecret::unchanged(name);
             let (version, readers) = a.engine.cluster.next_sealing(&new).unwrap();
             let readers = readers.into_iter().map(|(it, _)| it).collect();
             a.request(input::Request::PutSecret(Box::new(SealedSecret { new, version, readers, sealed: vec![1] })))

@@ -12,7 +12,7 @@ use narun_core::ids::{BlobHash, SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::oci::{Digest, Reference};
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
@@ -136,7 +136,7 @@ pub(crate) fn volume_note(spec: &ServiceSpec, images: &[Image]) -> Option<String
 }
 
 fn invalid(text: String, hint: &str) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text).hint(hint)
+    Refusal::invalid(text).hint(hint)
 }
 
 pub(crate) fn image_request(cluster: &ClusterState, request: ImageRequest, out: &mut Out) -> Answer {
@@ -174,7 +174,7 @@ fn login(
     }
     if !secret.nodes.is_empty() && !secret.nodes.contains(&cluster.me) {
         let text = format!("this node may not read the login `{name}`");
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("send the request to a node in its `--nodes`"));
+        return Err(Refusal::conflict(text).hint("send the request to a node in its `--nodes`"));
     }
     ask_for_secret(cluster, name, out).map(|_| Login::Awaited)
 }
@@ -187,14 +187,14 @@ fn name_image(
 ) -> Result<ImageResponse, Refusal> {
     cluster.all_know("container images", Feature::Containers)?;
     let reference = images.first().and_then(|image| Some(image.container.as_ref()?.reference.clone()));
-    let reference = reference.ok_or_else(|| Refusal::new(RefusalCode::Invalid, "expected a container image"))?;
+    let reference = reference.ok_or_else(|| Refusal::invalid("expected a container image"))?;
     cluster.check_stored(&images, PLATFORMS_MAX)?;
     let key = NamedImage::key(&reference);
     match cluster.named_image(&key) {
         Some(known) if (&known.images, known.is_loaded) == (&images, is_loaded) => return Ok(ImageResponse::Named),
         None if cluster.named_images().count() >= NAMES_MAX => {
             let text = format!("too many stored images: the limit is {NAMES_MAX}");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("`narun image gc --keep N` removes older ones"));
+            return Err(Refusal::limit(text).hint("`narun image gc --keep N` removes older ones"));
         }
         _ => {}
     }
@@ -270,12 +270,10 @@ impl ClusterState {
     fn check_stored(&self, images: &[Image], count_max: usize) -> Result<(), Refusal> {
         if images.len() > count_max {
             let text = format!("there are {} images, counting each platform; the limit is {count_max}", images.len());
-            return Err(Refusal::new(RefusalCode::Limit, text));
+            return Err(Refusal::limit(text));
         }
         match images.iter().find(|image| !image.blobs().all(|blob| self.copies.holds(&blob.hash))) {
-            Some(image) => {
-                Err(Refusal::new(RefusalCode::NotFound, format!("`{}` is not on this node", image.file_name)))
-            }
+            Some(image) => Err(Refusal::not_found(format!("`{}` is not on this node", image.file_name))),
             None => Ok(()),
         }
     }
@@ -340,7 +338,7 @@ impl ClusterState {
         let pinned = self.workflows.get(&spec.name).map(|known| named(&known.file.images, reference));
         pinned.filter(|images| !images.is_empty()).ok_or_else(|| {
             let text = format!("the workflow `{}` no longer has the image `{reference}`", spec.name);
-            Refusal::new(RefusalCode::Conflict, text).hint("start a new run with `narun workflow run`")
+            Refusal::conflict(text).hint("start a new run with `narun workflow run`")
         })
     }
 }

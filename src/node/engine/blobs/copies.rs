@@ -10,6 +10,7 @@ use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::inventory::{Item, Reason};
 use narun_blobs_core::plan::{Holders, Sweep, Urgency};
 use narun_core::backoff::Backoff;
+use narun_core::backoff::doubled;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::roster::HashPart;
@@ -162,7 +163,7 @@ impl Copies {
             BlobEvent::ArchiveStored(..) | BlobEvent::BuildStored(..) => {}
             BlobEvent::ExecutableFailed(hash, error) => {
                 let last = self.executables.get(&hash).map_or(Duration::ZERO, Executable::pause);
-                let pause = (last * 2).clamp(EXECUTABLE_AGAIN, EXECUTABLE_AGAIN_MAX);
+                let pause = doubled(last, 1, EXECUTABLE_AGAIN_MAX).max(EXECUTABLE_AGAIN);
                 self.executables.insert(hash, Executable::Failed { again_at: now + pause, pause, error });
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::image::Image;
+use narun_core::refusal::Refusal;
 
 use crate::ClusterState;
 
@@ -31,7 +32,7 @@ pub struct StoredProgram {
 
 /// Resolves a name to a program's images for all platforms. The name is a service (its newest program), or an image
 /// name or digest from `narun list-images`, with or without the platform.
-pub fn named(programs: &[StoredProgram], name: &str) -> Result<Vec<Image>, String> {
+pub fn named(programs: &[StoredProgram], name: &str) -> Result<Vec<Image>, Refusal> {
     let wanted = name.trim();
     // A service and a tag could be chosen to look like a digest.
     let is_digest = |digits: &str| digits.len() >= DIGITS_MIN && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -47,7 +48,7 @@ pub fn named(programs: &[StoredProgram], name: &str) -> Result<Vec<Image>, Strin
         },
     ];
     let Some(means) = means.into_iter().find(|means| programs.iter().any(means)) else {
-        return Err(format!("no stored program is named `{name}`"));
+        return Err(Refusal::invalid(format!("no stored program is named `{name}`")));
     };
     let mut newest = BTreeMap::new();
     for program in programs.iter().filter(|program| means(program)) {

@@ -8,7 +8,7 @@ use std::fmt;
 use narun_core::ids::{BlobHash, FileName, ServiceName};
 use narun_core::image::Image;
 use narun_core::oci;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
@@ -247,10 +247,12 @@ impl ClusterState {
         match users.iter().find_map(|user| Some((user, user.remedy()?))) {
             Some((user, remedy)) => {
                 let text = format!("`{name}` is needed for {user}; nothing was deleted");
-                Err(Refusal::new(RefusalCode::Conflict, text).hint(remedy))
+                Err(Refusal::conflict(text).hint(remedy))
             }
-            None if users.is_empty() => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`"))
-                .hint("`narun image list` lists the images")),
+            None if users.is_empty() => {
+                Err(Refusal::not_found(format!("no image is named `{name}`"))
+                    .hint("`narun image list` lists the images"))
+            }
             None => Ok(users),
         }
     }
@@ -309,7 +311,7 @@ fn releasable(all: &BTreeMap<BlobHash, Referred>, blobs: &BTreeSet<BlobHash>) ->
     let checked = references.map(|(hash, reference)| match reference.remedy() {
         Some(remedy) => {
             let text = format!("`blake3:{}` is needed for {reference}; nothing was deleted", hash.short());
-            Err(Refusal::new(RefusalCode::Conflict, text).hint(remedy))
+            Err(Refusal::conflict(text).hint(remedy))
         }
         None => Ok(reference.clone()),
     });
@@ -319,5 +321,5 @@ fn releasable(all: &BTreeMap<BlobHash, Referred>, blobs: &BTreeSet<BlobHash>) ->
 /// The refusal for rolling back to a released revision.
 pub(crate) fn released(name: &ServiceName, number: u32) -> Refusal {
     let text = format!("revision {number} of `{name}` was released by `narun image delete` or `narun image gc`");
-    Refusal::new(RefusalCode::NotFound, text).hint("deploy that version again")
+    Refusal::not_found(text).hint("deploy that version again")
 }

@@ -411,7 +411,7 @@ impl ClusterState {
 }
 
 fn plain_secret(name: SecretName) -> NewSecret {
-    NewSecret { name, description: None, services: None, nodes: None }
+    NewSecret::unchanged(name)
 }
 
 fn unstored(refusal: Refusal) -> TaskError {

@@ -1,7 +1,7 @@
 //! Users' requests: the ACME settings, renewals, and the certificates that a deploy names. Pure.
 
 use narun_core::ids::{SecretName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::{ExternalAccount, LETS_ENCRYPT, Settings, one_line};
 use narun_spec::ServiceSpec;
@@ -32,10 +32,6 @@ pub struct SettingsChange {
     pub external_secret: Option<String>,
 }
 
-fn invalid(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 fn changed(old: Option<String>, new: Option<String>) -> Option<String> {
     new.map(|new| new.trim().to_owned()).or(old).filter(|value| !value.is_empty())
 }
@@ -46,7 +42,7 @@ impl SettingsChange {
             Some(it)
                 if it.len() > WORD_LEN_MAX || !it.bytes().all(|byte| byte.is_ascii_graphic()) || !is_valid(&it) =>
             {
-                Err(invalid(format!("invalid {what} `{}`: expected {expected}", one_line(&it))))
+                Err(Refusal::invalid(format!("invalid {what} `{}`: expected {expected}", one_line(&it))))
             }
             value => Ok(value),
         };
@@ -62,15 +58,15 @@ impl SettingsChange {
         let id = word(id, self.external_id, "key ID", "one word", |_| true)?;
         let external_account = match (id, changed(secret, self.external_secret)) {
             (Some(id), Some(secret)) => {
-                Some(ExternalAccount { id, secret: SecretName::new(&secret).map_err(invalid)? })
+                Some(ExternalAccount { id, secret: SecretName::new(&secret).map_err(Refusal::invalid)? })
             }
             (None, None) => None,
-            _ => return Err(invalid("an external account needs both a key ID and a secret")),
+            _ => return Err(Refusal::invalid("an external account needs both a key ID and a secret")),
         };
         let root = changed(old.root, self.root);
         if root.as_ref().is_some_and(|root| root.len() > ROOT_LEN_MAX) {
             let text = format!("the root certificates are longer than {ROOT_LEN_MAX} bytes");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("give only the root of the CA"));
+            return Err(Refusal::limit(text).hint("give only the root of the CA"));
         }
         Ok(Settings { directory: directory.filter(|url| url != LETS_ENCRYPT), email, root, profile, external_account })
     }
@@ -84,7 +80,7 @@ pub(crate) fn change_acme(cluster: &ClusterState, change: SettingsChange, out: &
         && !cluster.secrets.all().contains_key(&external.secret)
     {
         // A user may have passed the key itself, so the name is not repeated.
-        return Err(invalid("the external account's secret does not exist")
+        return Err(Refusal::invalid("the external account's secret does not exist")
             .hint("store the MAC key with `narun secret set NAME`, and give that name"));
     }
     if new != *old {
@@ -96,14 +92,16 @@ pub(crate) fn change_acme(cluster: &ClusterState, change: SettingsChange, out: &
 pub(crate) fn renew_certificate(cluster: &ClusterState, host: &str, out: &mut Out) -> Answer {
     let Some(known) = cluster.certificates.hosts.get(host) else {
         let text = format!("no route serves `{}` over TLS", one_line(host));
-        return Err(Refusal::new(RefusalCode::NotFound, text).hint("see `narun certificate list`"));
+        return Err(Refusal::not_found(text).hint("see `narun certificate list`"));
     };
     match &known.source {
-        Source::Secret(name) => Err(invalid(format!("the certificate of `{host}` is from the secret `{name}`"))
-            .hint(format!("`narun secret set '{name}' --from-file FILE` replaces it"))),
-        Source::Impossible(what) => Err(invalid(super::view::impossible(what)).hint(super::view::OWN_HINT)),
+        Source::Secret(name) => {
+            Err(Refusal::invalid(format!("the certificate of `{host}` is from the secret `{name}`"))
+                .hint(format!("`narun secret set '{name}' --from-file FILE` replaces it")))
+        }
+        Source::Impossible(what) => Err(Refusal::invalid(super::view::impossible(what)).hint(super::view::OWN_HINT)),
         Source::Acme if !cluster.certificates.has_https => {
-            Err(Refusal::new(RefusalCode::Conflict, super::view::NO_INGRESS).hint("start a node with `--ingress`"))
+            Err(Refusal::conflict(super::view::NO_INGRESS).hint("start a node with `--ingress`"))
         }
         Source::Acme => {
             let key = DocKey::renewal(&known.id);
@@ -122,7 +120,7 @@ impl ClusterState {
     /// Refuses a specification whose certificates are in secrets that do not exist or are not for this service.
     pub(crate) fn check_certificates(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.name.as_str() == ISSUER {
-            return Err(invalid(format!("the name `{ISSUER}` is reserved")));
+            return Err(Refusal::invalid(format!("the name `{ISSUER}` is reserved")));
         }
         spec.traffic.routes.iter().try_for_each(|route| match &route.tls {
             Tls::Secret(name) => self.check_secret(name, &spec.name),

@@ -38,7 +38,7 @@ impl World {
     }
 
     fn set_secret(&mut self, value: &str) {
-        let new = NewSecret { name: SecretName::new("own").unwrap(), description: None, services: None, nodes: None };
+        let new = NewSecret::unchanged(SecretName::new("own").unwrap());
         let (version, readers) = self.node().engine.cluster.next_sealing(&new).unwrap();
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         let sealed = SealedSecret { new, version, readers, sealed: value.into() };

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use narun_core::backoff::doubled;
 use narun_core::ids::BlobHash;
 use narun_core::time::Wall;
 use narun_crdt::certificate::task::TaskError;
@@ -92,7 +93,7 @@ pub(super) fn failure(record: &Record, error: TaskError, now: Wall, (settings, r
         _ => (rejections.saturating_add(1), 0),
     };
     let delay = match (error.cause, rejections) {
-        (Cause::Unavailable, _) => OUTAGE_DELAY_MAX.min(SECOND * 2_u32.saturating_pow(outages - 1)),
+        (Cause::Unavailable, _) => doubled(SECOND, outages - 1, OUTAGE_DELAY_MAX),
         // The next attempt has the other type of challenge, or a new account.
         (Cause::Validation | Cause::UnknownAccount, 1) => SECOND,
         _ => MINUTE * REJECTION_MINUTES[(rejections as usize).min(REJECTION_MINUTES.len()) - 1],

@@ -14,7 +14,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_core::ids::NodeKey;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_gossip_core::sync;
 use narun_ledger_core::command::{self, Command, Reply};
@@ -250,7 +250,7 @@ impl Handover {
     ) -> Option<Answer> {
         if self.waiting.contains_key(&node) {
             let name = cluster.shown(&node);
-            let refusal = Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"));
+            let refusal = Refusal::conflict(format!("`{name}` is already being removed"));
             return Some(Err(refusal.hint(format!("`narun node uncordon {name}` cancels that"))));
         }
         let (earlier, announced) = ([node].into(), cluster.departing());
@@ -327,16 +327,15 @@ impl Handover {
             return Verdict::Go;
         }
         if departure.is_cancelled {
-            return Verdict::Refuse(Refusal::new(
-                RefusalCode::Conflict,
-                format!("the departure of `{name}` was cancelled; it stays a member"),
-            ));
+            return Verdict::Refuse(Refusal::conflict(format!(
+                "the departure of `{name}` was cancelled; it stays a member"
+            )));
         }
         // The user has confirmed the loss of the volumes that were there before.
         if let Some(instance) = cluster.arrivals(&node).next().filter(|_| cluster.is_up(&node)) {
             let text = format!("`{name}` stays a member: the volumes of `{instance}` are on their way there");
             let hint = "wait until they have arrived and move them again, or cancel the move or restore";
-            return Verdict::Refuse(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+            return Verdict::Refuse(Refusal::conflict(text).hint(hint));
         }
         let Some((_, standing)) = self.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
             return Verdict::Wait;
@@ -377,7 +376,7 @@ impl Handover {
         let text = format!("`{name}` stays a member: after {} s, {}", waited.as_secs(), listed(&pending));
         let hint =
             "try again with a longer `--timeout`; `--now` does not wait for jobs, and `--force` skips the handover";
-        Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
+        Verdict::Refuse(Refusal::unavailable(text).hint(hint))
     }
 
     /// What a departure still waits for, apart from the vote. Fails if something would be lost.
@@ -392,7 +391,7 @@ impl Handover {
         let absentees = Absentees { node, earlier: &earlier, announced: &announced };
         if cluster.nodes.members().keys().all(|member| earlier.contains(member)) {
             let text = format!("cannot remove `{}`: all other members are leaving", cluster.shown(&node));
-            return Err(Refusal::new(RefusalCode::Conflict, text));
+            return Err(Refusal::conflict(text));
         }
         let (none, survey) = (Survey::default(), departure.survey.as_ref().filter(|(asked, _)| *asked >= asked_from));
         let copies = cluster.last_copies(&absentees, survey.map_or(&none, |(_, survey)| survey));
@@ -448,7 +447,7 @@ impl ClusterState {
         let text = format!("cannot remove `{}`: {}", self.shown(node), listed(&lost));
         let hint = "bring back or add a node that can take it over (for a secret, see `narun secret set --nodes`), or \
                     use `--force` to discard it";
-        (!lost.is_empty()).then(|| Refusal::new(RefusalCode::Conflict, text).hint(hint))
+        (!lost.is_empty()).then(|| Refusal::conflict(text).hint(hint))
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::admission::Admission;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content;
@@ -84,7 +84,7 @@ pub(crate) fn label_node(
     remove: &BTreeSet<String>,
     out: &mut Out,
 ) -> Answer {
-    let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+    let invalid = |message: String| Refusal::invalid(message);
     for (key, value) in &set {
         check_label(key, value).map_err(invalid)?;
     }
@@ -108,7 +108,7 @@ pub(crate) fn label_node(
     after.labels.extend(set.into_iter().map(|(key, value)| (key, Some(value))));
     let labels = after.over(reported.unwrap_or(&BTreeMap::new()));
     if labels.len().max(after.labels.len()) > LABELS_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("a node can have at most {LABELS_MAX} labels")));
+        return Err(Refusal::limit(format!("a node can have at most {LABELS_MAX} labels")));
     }
     let changed = after.labels != before;
     if changed {
@@ -120,11 +120,11 @@ pub(crate) fn label_node(
 pub(crate) fn address_node(cluster: &ClusterState, name: &NodeName, addresses: Vec<String>, out: &mut Out) -> Answer {
     if let Some(wrong) = addresses.iter().find(|address| !is_address(address) || address.ends_with(":0")) {
         let text = format!("invalid address `{}`: expected HOST:PORT", wrong.escape_debug());
-        return Err(Refusal::new(RefusalCode::Invalid, text));
+        return Err(Refusal::invalid(text));
     }
     if addresses.len() > ADDRESSES_SET_MAX {
         let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
-        return Err(Refusal::new(RefusalCode::Limit, text));
+        return Err(Refusal::limit(text));
     }
     let node = cluster.member(name)?.key;
     let mut settings = cluster.settings_of(&node);
@@ -177,7 +177,7 @@ impl ClusterState {
     pub(crate) fn member(&self, name: &NodeName) -> Result<&Admission, Refusal> {
         self.nodes.by_name(name).ok_or_else(|| {
             let names: Vec<&str> = self.nodes.members().values().map(|member| member.name.as_str()).collect();
-            Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
+            Refusal::not_found(format!("there is no node `{name}` in this cluster"))
                 .hint(format!("its nodes are: {}", names.join(", ")))
         })
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::admission::Role;
 use narun_crdt::ticket::ticket_id;
@@ -79,20 +79,14 @@ impl Tickets {
     ) -> Result<Wall, Refusal> {
         let Grant { ttl, uses, role } = grant;
         if ttl.is_zero() || ttl > TTL_MAX {
-            return Err(Refusal::new(
-                RefusalCode::Invalid,
-                "a ticket must be valid for at least one second and at most 30 days",
-            ));
+            return Err(Refusal::invalid("a ticket must be valid for at least one second and at most 30 days"));
         }
         if uses == 0 || uses > USES_MAX {
-            return Err(Refusal::new(
-                RefusalCode::Invalid,
-                format!("a ticket admits 1 to {USES_MAX} nodes, not {uses}"),
-            ));
+            return Err(Refusal::invalid(format!("a ticket admits 1 to {USES_MAX} nodes, not {uses}")));
         }
         self.drop_old(now, out);
         if self.held.len() >= TICKETS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many tickets: the limit is {TICKETS_MAX}"))
+            return Err(Refusal::limit(format!("too many tickets: the limit is {TICKETS_MAX}"))
                 .hint("see `narun ticket list` and revoke unused tickets"));
         }
         let held = Held { expires: now.plus(ttl), uses_left: uses, role };
@@ -104,7 +98,7 @@ impl Tickets {
     pub(crate) fn redeem(&mut self, now: Wall, secret: &[u8; 32], out: &mut Out) -> Result<(String, Role), Refusal> {
         let id = ticket_id(secret);
         let refuse = |what: &str| {
-            Err(Refusal::new(RefusalCode::NotAllowed, format!("this ticket {what}"))
+            Err(Refusal::not_allowed(format!("this ticket {what}"))
                 .hint("create a new ticket with `narun ticket create` on a member"))
         };
         let Some(held) = self.held.get(&id).copied() else {
@@ -120,7 +114,7 @@ impl Tickets {
 
     pub(crate) fn revoke(&mut self, id: &str, out: &mut Out) -> Result<(), Refusal> {
         if self.held.remove(id).is_none() {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("this node has not issued a ticket `{id}`"))
+            return Err(Refusal::not_found(format!("this node has not issued a ticket `{id}`"))
                 .hint("list and revoke a ticket on the node that issued it"));
         }
         out.remove(Table::Tickets, id.as_bytes());

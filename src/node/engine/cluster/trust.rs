@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, NodeName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Peer, REMOVAL_DOMAIN, Removal, Signed, Welcome};
 use narun_crdt::catalog::{DocDelta, DocKey};
@@ -201,28 +201,26 @@ impl Engine {
                 return Ok(self.welcome(admit));
             }
             let text = format!("this node is already a member, named `{}`", member.name);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun start` resumes it"));
+            return Err(Refusal::conflict(text).hint("`narun start` resumes it"));
         }
         if let Some(gone) = self.cluster.trust_state.gone.get(&admit.key) {
-            return Err(Refusal::new(RefusalCode::NotAllowed, gone)
-                .hint("a removed key cannot rejoin: join with an empty data directory"));
+            return Err(
+                Refusal::not_allowed(gone).hint("a removed key cannot rejoin: join with an empty data directory")
+            );
         }
         if let Some(other) = self.cluster.nodes.by_name(&admit.name) {
             let text = format!("a node named `{}` has been a member since {}", admit.name, other.at);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(
+            return Err(Refusal::conflict(text).hint(
                 "choose another name with `--name`; if that node is permanently gone, `narun node remove` frees its name",
             ));
         }
         let members_max = self.cluster.config.members_max;
         if self.cluster.nodes.members().len() >= members_max {
-            return Err(Refusal::new(
-                RefusalCode::Limit,
-                format!("the cluster is full: the limit is {members_max} members"),
-            ));
+            return Err(Refusal::limit(format!("the cluster is full: the limit is {members_max} members")));
         }
         if self.cluster.trust_state.trust.admissions_made() >= ADMISSIONS_MAX {
             let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("create a new cluster and migrate to it"));
+            return Err(Refusal::limit(text).hint("create a new cluster and migrate to it"));
         }
         self.cluster.check_joining_version(&admit.version)?;
         let (ticket, role) = self.tickets.redeem(self.cluster.now.wall, &admit.secret, out)?;
@@ -264,11 +262,11 @@ impl Engine {
             if self.cluster.trust_state.gone.values().any(|gone| gone.name == *name) {
                 return Ok(Response::Removed { existed: false });
             }
-            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
+            return Err(Refusal::not_found(format!("there is no node `{name}` in this cluster"))
                 .hint("`narun node list` shows all nodes"));
         };
         if member.key == self.cluster.me {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is this node"))
+            return Err(Refusal::conflict(format!("`{name}` is this node"))
                 .hint("use `narun leave`, or remove it from another node"));
         }
         let delta = self.write_removal(member.key, &member.name, out);
@@ -320,12 +318,12 @@ impl Engine {
     /// has persisted the removal.
     pub(crate) fn leave(&mut self, id: u64, out: &mut Out) -> Option<Answer> {
         if self.cluster.nodes.members().len() == 1 {
-            return Some(Err(Refusal::new(RefusalCode::Conflict, "this node is the only member of its cluster")
+            return Some(Err(Refusal::conflict("this node is the only member of its cluster")
                 .hint("stop it with `narun stop`; you can then delete its data directory")));
         }
         if self.cluster.nodes.connected().is_empty() {
             let text = "cannot leave: no other member is reachable to record it";
-            return Some(Err(Refusal::new(RefusalCode::Unavailable, text)
+            return Some(Err(Refusal::unavailable(text)
                 .hint("stop it with `narun stop`, then run `narun node remove` on another member")));
         }
         let name = self.cluster.config.name.clone();
@@ -416,7 +414,7 @@ impl Engine {
             }
             return Ok(Response::MembershipProof(Vec::new()));
         }
-        Err(Refusal::new(RefusalCode::NotAllowed, "this node is not known here"))
+        Err(Refusal::not_allowed("this node is not known here"))
     }
 }
 

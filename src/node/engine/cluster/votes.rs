@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use narun_core::ids::NodeKey;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_ledger_core::question::LedgerStatus;
 
 use super::handover::Verdict;
@@ -28,7 +28,7 @@ impl ClusterState {
         let name = self.shown(node);
         let refuse = |text: String, hint: &str| {
             let hint = format!("{hint}; `--force` removes it anyway");
-            Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
+            Verdict::Refuse(Refusal::unavailable(text).hint(hint))
         };
         let Some(standing) = standing else {
             let text = format!(

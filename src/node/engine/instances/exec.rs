@@ -4,7 +4,7 @@ use rand::RngExt;
 
 use narun_core::ids::{RunId, job_digits};
 use narun_core::plan::{LaunchPlan, Probe, STEP_COMMAND};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 
 use super::launch::{Start, beside, program_for};
 use crate::ClusterState;
@@ -18,7 +18,7 @@ use crate::requests::Answer;
 pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> Answer {
     let Exec { instance: id, job, command, env, terminal, grant } = exec;
     let gone = || {
-        Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", cluster.config.name))
+        Refusal::conflict(format!("`{id}` is not running on node `{}`", cluster.config.name))
             .hint("`narun service info` and `narun job info` show where instances run")
     };
     let job_rev = job.and_then(|body| cluster.rev_of_job(&body));

@@ -4,7 +4,7 @@
 
 use narun_core::ids::ServiceName;
 use narun_core::plan::Limitation;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::roster::HostProblem;
 
 use super::satisfied_by;
@@ -22,7 +22,7 @@ impl ClusterState {
     pub(crate) fn keeper_can_reload(&self, name: &ServiceName) -> Result<(), Refusal> {
         let is_of_0_4 = |one: &Limitation| matches!(one, Limitation::FieldsIgnored { service, .. } if service == name);
         if self.host.limitations.iter().any(is_of_0_4) {
-            return Err(Refusal::new(RefusalCode::Invalid, not_reloaded(name)).hint(restart_hint(name)));
+            return Err(Refusal::invalid(not_reloaded(name)).hint(restart_hint(name)));
         }
         Ok(())
     }

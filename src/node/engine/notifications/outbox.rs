@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use narun_core::backoff::doubled;
 use narun_core::ids::ServiceName;
 use narun_core::time::Mono;
 use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
@@ -64,7 +65,7 @@ impl Outbox {
 
     /// Returns true if the failures have become a problem.
     fn fail(&mut self, now: Mono, retry_after: Option<Duration>) -> bool {
-        let pause = RETRY_MIN.saturating_mul(2_u32.saturating_pow(self.failures));
+        let pause = doubled(RETRY_MIN, self.failures, RETRY_MAX);
         self.not_before = now + pause.max(retry_after.unwrap_or_default()).min(RETRY_MAX);
         self.failures += 1;
         self.failures >= FAILURES_SHOWN

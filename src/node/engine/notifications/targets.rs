@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use rand::RngExt;
 
 use narun_core::ids::{SecretName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target};
 use narun_ledger_core::survey::Survey;
 
@@ -50,28 +50,26 @@ impl Request {
     }
 }
 
-fn invalid(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 fn check(target: &Target) -> Result<(), Refusal> {
     let has_filters = !target.kinds.is_empty() || !target.names.is_empty();
     match (target.format == Format::Heartbeat, target.every_seconds) {
-        (true, _) if has_filters => return Err(invalid("a heartbeat has no content, so it takes no filters")),
+        (true, _) if has_filters => return Err(Refusal::invalid("a heartbeat has no content, so it takes no filters")),
         (true, Some(seconds)) if HEARTBEAT_SECONDS.contains(&seconds) => {}
-        (true, _) => return Err(invalid("the interval of a heartbeat must be between one second and one day")),
-        (false, Some(_)) => return Err(invalid("only a heartbeat has an interval")),
+        (true, _) => {
+            return Err(Refusal::invalid("the interval of a heartbeat must be between one second and one day"));
+        }
+        (false, Some(_)) => return Err(Refusal::invalid("only a heartbeat has an interval")),
         (false, None) => {}
     }
     if target.names.len() > PATTERNS_MAX {
-        return Err(Refusal::new(RefusalCode::Limit, format!("too many names: the limit is {PATTERNS_MAX}")));
+        return Err(Refusal::limit(format!("too many names: the limit is {PATTERNS_MAX}")));
     }
     let is_valid = |pattern: &str| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-*".contains(c);
         (1..=PATTERN_LEN_MAX).contains(&pattern.len()) && pattern.chars().all(is_allowed)
     };
     match target.names.iter().find(|pattern| !is_valid(pattern)) {
-        Some(wrong) => Err(invalid(format!("invalid name `{}`", wrong.escape_debug()))
+        Some(wrong) => Err(Refusal::invalid(format!("invalid name `{}`", wrong.escape_debug()))
             .hint("give a name in which `*` stands for any text, as in `shop-*`")),
         None => Ok(()),
     }
@@ -101,14 +99,14 @@ impl Notifications {
         cluster.all_know("notifications", Feature::Notifications)?;
         if cluster.services.iter().any(|service| service.name.as_str() == SENDER) {
             let text = format!("notifications need the name `{SENDER}`, which a service has");
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("deploy the service under another name"));
+            return Err(Refusal::conflict(text).hint("deploy the service under another name"));
         }
         let targets = &self.targets;
         match targets.contains_key(name) {
-            true if !may_replace => Err(invalid(format!("the target `{name}` already exists"))
+            true if !may_replace => Err(Refusal::invalid(format!("the target `{name}` already exists"))
                 .hint("use `--replace` to replace it, or choose another name")),
             false if targets.len() >= TARGETS_MAX => {
-                Err(Refusal::new(RefusalCode::Limit, format!("too many targets: the limit is {TARGETS_MAX}")))
+                Err(Refusal::limit(format!("too many targets: the limit is {TARGETS_MAX}")))
             }
             _ => Ok(()),
         }
@@ -124,15 +122,13 @@ impl Notifications {
             at: cluster.now.wall,
         };
         let Some(known) = self.targets.get(name) else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("there is no notification target `{name}`"))
+            return Err(Refusal::not_found(format!("there is no notification target `{name}`"))
                 .hint("`narun notify list` shows all targets"));
         };
         match cluster.delivery(name, known, vec![notice], 0) {
             Some(delivery) => Ok(Response::TestMessage(Box::new(delivery))),
-            None => {
-                Err(Refusal::new(RefusalCode::Unavailable, format!("this node cannot decrypt the URL of `{name}`"))
-                    .hint("use a node that runs services"))
-            }
+            None => Err(Refusal::unavailable(format!("this node cannot decrypt the URL of `{name}`"))
+                .hint("use a node that runs services")),
         }
     }
 }
@@ -141,7 +137,7 @@ impl ClusterState {
     /// Refuses a service with the name of the sender's lease.
     pub(crate) fn check_not_sender(&self, name: &ServiceName) -> Result<(), Refusal> {
         match name.as_str() == SENDER && self.secrets.internal(AREA).next().is_some() {
-            true => Err(invalid(format!("the name `{SENDER}` is reserved"))),
+            true => Err(Refusal::invalid(format!("the name `{SENDER}` is reserved"))),
             false => Ok(()),
         }
     }

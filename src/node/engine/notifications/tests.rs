@@ -28,7 +28,7 @@ impl World {
     }
 
     fn add(&mut self, target: &str, kinds: &[Kind], names: &[&str]) {
-        let new = NewSecret { name: Request::secret_of(&name(target)), description: None, services: None, nodes: None };
+        let new = NewSecret::unchanged(Request::secret_of(&name(target)));
         let asked = self.solo.node.request(input::Request::SealFor(Box::new(new.clone())));
         let Ok(Response::ToSeal { version, readers, .. }) = asked else { panic!("{asked:?}") };
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_core::backoff::doubled;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
 
@@ -168,7 +169,7 @@ impl Notifications {
         let quiet = sender.progress.open.get(&key).map_or(seen.quiet, |open| {
             let is_deleted = cluster.view().service(open.about.name()).is_none();
             let quiet = if is_deleted { QUIET } else { seen.quiet };
-            quiet.saturating_mul(2_u32.saturating_pow(open.relapses)).min(RELAPSE_WITHIN)
+            doubled(quiet, open.relapses, RELAPSE_WITHIN)
         });
         let now = cluster.now.mono;
         let due = (seen.last + quiet.saturating_sub(seen.absent_before)).max(sender.watch.began + QUIET);

@@ -6,6 +6,7 @@ use narun_core::ids::{BlobHash, InstanceId, RunId, VolumeId, VolumeName, attempt
 use narun_core::layout::Layout;
 use narun_core::plan::{Ended, GivenVolume, LaunchPlan};
 use narun_core::release::{BUILD_CACHE, Blob};
+use narun_core::shell_error::ShellError;
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::recipe::Report;
 
@@ -48,13 +49,13 @@ impl Runs {
     }
 
     /// Handles the result of storing a build. The job fails if that failed.
-    pub(crate) fn build_stored(&mut self, attempt: RunId, stored: Result<Vec<Blob>, String>) {
+    pub(crate) fn build_stored(&mut self, attempt: RunId, stored: Result<Vec<Blob>, ShellError>) {
         let Some(ended) = self.storing.remove(&attempt) else { return };
         let (code, report) = match stored {
             Ok(built) => (ended.code, Report { built: Some(built), ..Report::default() }),
             Err(error) => (
                 Some(super::steps::NOT_STORED),
-                Report { built: Some(Vec::new()), error: Some(error), ..Report::default() },
+                Report { built: Some(Vec::new()), error: Some(error.to_string()), ..Report::default() },
             ),
         };
         self.runner.reported(attempt, report);

@@ -132,7 +132,7 @@ impl Engine {
                 Told { workflow_run: of.workflow_run, context, plan, archives, workspace, secret },
             ) {
                 Ok(given) => Some(given),
-                Err(error) => return self.cluster.runs.runner.failed_to_start(now, attempt, error),
+                Err(error) => return self.cluster.runs.runner.failed_to_start(now, attempt, error.to_string()),
             },
             None => None,
         };

@@ -30,6 +30,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Now, Wall};
 use narun_ledger_core::command::{CronKey, LeaseKey};
 use narun_ledger_core::question::LedgerStatus;
@@ -171,10 +172,10 @@ impl Runs {
     }
 
     /// Records whether the workflow run of a slot was started.
-    pub(crate) fn workflow_started(&mut self, now: Now, attempt: RunId, started: Result<(), String>) {
+    pub(crate) fn workflow_started(&mut self, now: Now, attempt: RunId, started: Result<(), Refusal>) {
         match started {
             Ok(()) => self.runner.delegated(attempt),
-            Err(error) => self.runner.failed_to_start(now, attempt, error),
+            Err(error) => self.runner.failed_to_start(now, attempt, error.to_string()),
         }
     }
 

@@ -36,7 +36,7 @@ fn prepared(solo: &mut SoloCluster) -> LaunchPlan {
 }
 
 fn store_secret(node: &mut Node) {
-    let new = NewSecret { name: SecretName::new("db").unwrap(), description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(SecretName::new("db").unwrap());
     let Ok(Response::ToSeal { version, readers, .. }) = node.request(Request::SealFor(Box::new(new.clone()))) else {
         panic!("no readers")
     };

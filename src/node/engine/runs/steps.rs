@@ -15,7 +15,9 @@ use narun_core::ids::{
     attempt_digits, attempt_service, workflow_run_digits, workflow_run_service,
 };
 use narun_core::layout::Layout;
+use narun_core::permanent;
 use narun_core::plan::{Ended, GivenFile, GivenSecret, GivenVolume, LaunchPlan};
+use narun_core::shell_error::ShellError;
 use narun_core::time::Wall;
 use narun_crdt::shared_file::{Content, Pinned};
 use narun_spec::workflow::STEP_VARIABLES;
@@ -152,7 +154,12 @@ impl Engine {
     }
 
     /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
-    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>, out: &mut Out) {
+    pub(crate) fn archive_stored(
+        &mut self,
+        attempt: RunId,
+        stored: Result<(BlobHash, u64), ShellError>,
+        out: &mut Out,
+    ) {
         if let Ok((hash, size)) = stored {
             self.apply_blob(BlobEvent::Uploaded(hash, size));
         }
@@ -179,12 +186,13 @@ impl Engine {
 
 impl ClusterState {
     /// Adds the workflow context to a step's revision, and returns its additional inputs.
-    pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, String> {
+    pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, ShellError> {
         let Told { workflow_run, context, plan, archives, workspace, secret } = told;
-        let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
+        let context =
+            context.ok_or_else(|| permanent!("too many steps with large outputs are starting on this node at once"))?;
         let spec = Arc::make_mut(&mut rev.spec);
-        let mut recipe =
-            Recipe::of_args(&spec.args).ok_or("this version of narun cannot read the step's definition")?;
+        let mut recipe = Recipe::of_args(&spec.args)
+            .ok_or_else(|| permanent!("this version of narun cannot read the step's definition"))?;
         if recipe.state().is_some() {
             let (context, matrix) = (serde_json::from_str(&context).unwrap_or_default(), recipe.matrix.clone());
             recipe.resolve_state(&Names { context: &context, matrix: &matrix })?;
@@ -215,7 +223,7 @@ impl ClusterState {
                     (format!("artifacts of {}", step.replace('/', "-")), format!("{}/{number:04}", places::ARCHIVES))
                 }
             };
-            let name = FileName::new(&name).map_err(|error| error.to_string())?;
+            let name = FileName::new(&name).map_err(ShellError::permanent)?;
             spec.mounts.push(Mount { path, source: Source::File(name.clone()), mode: None, owner: None });
             let content = Content { hash, size, is_folder: false, is_executable: false, at: Wall(0) };
             rev.files.push(Pinned { name, content });
@@ -229,10 +237,14 @@ impl ClusterState {
         let plan = match recipe.given {
             Some(path) => {
                 let path = if has_large_plan { places::GIVEN_PLAN_KEY.to_owned() } else { path };
-                let (name, sealed) = plan.ok_or("the plan to apply is missing")?;
-                let name = SecretName::new(&name).map_err(|error| error.to_string())?;
+                let (name, sealed) = plan.ok_or_else(|| permanent!("the plan to apply is missing"))?;
+                let name = SecretName::new(&name).map_err(ShellError::permanent)?;
                 let sealed = BASE64.decode(sealed.as_bytes());
-                Some(GivenPlan { path, name, sealed: sealed.map_err(|error| format!("its plan is corrupt: {error}"))? })
+                Some(GivenPlan {
+                    path,
+                    name,
+                    sealed: sealed.map_err(|error| permanent!("its plan is corrupt: {error}"))?,
+                })
             }
             None => None,
         };

@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
 use narun_ledger_core::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob, PLAIN_BLOBS_MAX};
@@ -25,7 +25,7 @@ use crate::services::programs;
 pub(crate) fn prepare_submission(cluster: &ClusterState, submission: Submission, out: &mut Out) -> Answer {
     if cluster.departures.is_final(&cluster.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
         let text = "this node is leaving the cluster and cannot store the job's files";
-        return Err(Refusal::new(RefusalCode::Unavailable, text).hint("submit the job to another node"));
+        return Err(Refusal::unavailable(text).hint("submit the job to another node"));
     }
     prepare_job(cluster, submission, false, out).map(|job| Response::JobPrepared(Box::new(job)))
 }
@@ -41,20 +41,18 @@ pub(crate) fn prepare_job(
     cluster.all_know("jobs", Feature::Jobs)?;
     let RunMode::Job(job) = spec.mode.clone() else {
         let text = format!("`{}` is not a job", spec.name);
-        return Err(Refusal::new(RefusalCode::Invalid, text)
-            .hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
+        return Err(Refusal::invalid(text).hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
     };
     if spec.has_volumes() {
         let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
-        return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
+        return Err(Refusal::invalid(text).hint("write to a host path or to a server instead"));
     }
     let files = cluster.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
     let blobs = blobs(&images, &files, cluster.me);
     let class = class_of(&spec, &images);
     let revision = cluster.revision(&spec, Draft::of_job(images, files), None);
     let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
-    let limit =
-        |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
+    let limit = |text: String| Err(Refusal::limit(text).hint("pass long text as a file with `--file`"));
     if body.0.len() > BODY_LEN_MAX {
         return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
     }

@@ -10,7 +10,7 @@ use crate::input::{Input, Request};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
 
 fn set(node: &mut Node, name: &str, value: &str) {
-    let new = NewSecret { name: SecretName::new(name).unwrap(), description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(SecretName::new(name).unwrap());
     let Ok(Response::ToSeal { version, readers, .. }) = node.request(Request::SealFor(Box::new(new.clone()))) else {
         panic!("the secret is refused")
     };

@@ -268,7 +268,7 @@ impl Sealer {
 /// Changes description, services and nodes of a secret, but not its value.
 pub(crate) fn change_secret(cluster: &ClusterState, new: NewSecret, out: &mut Out) -> Answer {
     let Some(secret) = cluster.secrets.of.get(&new.name).cloned() else {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{}`", new.name)));
+        return Err(Refusal::not_found(format!("no secret `{}`", new.name)));
     };
     cluster.check_settings(&new)?;
     let changed = Secret {
@@ -293,7 +293,7 @@ pub(crate) fn put_secret(cluster: &ClusterState, sealed: SealedSecret, out: &mut
     cluster.check_settings(&new)?;
     if version != cluster.next_version(&new.name) {
         let text = format!("`{}` was changed concurrently by another client", new.name);
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("try again"));
+        return Err(Refusal::conflict(text).hint("try again"));
     }
     let before = cluster.secrets.of.get(&new.name).cloned();
     let (created, sealing) = before.as_ref().map_or((cluster.now.wall, 0), |it| (it.created, it.sealings_asked));
@@ -324,7 +324,7 @@ pub(crate) fn put_secret(cluster: &ClusterState, sealed: SealedSecret, out: &mut
 /// Requests a new encryption, for the nodes that need the secret now.
 pub(crate) fn renew_secret(cluster: &ClusterState, name: &SecretName, out: &mut Out) -> Answer {
     let Some(secret) = cluster.secrets.of.get(name).cloned() else {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+        return Err(Refusal::not_found(format!("no secret `{name}`")));
     };
     let asked = secret.sealings_asked + 1;
     write_secret(name, Secret { sealings_asked: asked, asked_by: BTreeSet::new(), ..secret }, out);
@@ -334,7 +334,7 @@ pub(crate) fn renew_secret(cluster: &ClusterState, name: &SecretName, out: &mut 
 /// Asks for this node to be made a reader of a secret.
 pub(crate) fn ask_for_secret(cluster: &ClusterState, name: &SecretName, out: &mut Out) -> Answer {
     let Some(mut secret) = cluster.secrets.of.get(name).cloned() else {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+        return Err(Refusal::not_found(format!("no secret `{name}`")));
     };
     let version = secret.version;
     if secret.readers.contains(&cluster.secrets.me) {
@@ -344,7 +344,7 @@ pub(crate) fn ask_for_secret(cluster: &ClusterState, name: &SecretName, out: &mu
         let nodes = secret.nodes.iter().filter_map(|node| cluster.name_of(node));
         let nodes: Vec<String> = nodes.map(|node| format!("`{node}`")).collect();
         let text = format!("this node may not read the secret `{name}`");
-        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(format!(
+        return Err(Refusal::not_allowed(text).hint(format!(
             "only {} may read it; to export from this node, omit it: `narun export --without-secret '{name}'`",
             nodes.join(" and ")
         )));
@@ -367,7 +367,7 @@ pub(crate) fn delete_secret(
     if cluster.secrets.of.contains_key(name) && !users.is_empty() && !force {
         let text = format!("`{name}` is used by {}", users.join(", "));
         let hint = "deploy them without it or cancel them first, or use `--force` to delete it; they then cannot start";
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        return Err(Refusal::conflict(text).hint(hint));
     }
     let key = DocKey::secret(name);
     Ok(Response::Deleted { existed: cluster.delete_document(&key, out) })
@@ -389,7 +389,7 @@ impl ClusterState {
     pub(crate) fn next_sealing(&self, new: &NewSecret) -> Result<(u32, Vec<(Reader, String)>), Refusal> {
         self.all_know("secrets", Feature::Secrets)?;
         if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
+            return Err(Refusal::limit(format!("too many secrets: the limit is {SECRETS_MAX}")));
         }
         let nodes = self.nodes_of(new)?;
         self.check_settings(new)?;
@@ -398,7 +398,7 @@ impl ClusterState {
         let audience = self.audience(|name| *name == new.name);
         let readers = self.readers(&audience, &new.name, (&self.me, &BTreeSet::new()), &nodes, present);
         if readers.is_empty() {
-            let refusal = |text| Err(Refusal::new(RefusalCode::Unavailable, text));
+            let refusal = |text| Err(Refusal::unavailable(text));
             return match nodes.iter().any(|node| self.nodes.is_member(node)) {
                 false if !nodes.is_empty() => {
                     refusal(format!("`{}` is limited to nodes that have left the cluster", new.name)).map_err(
@@ -416,7 +416,7 @@ impl ClusterState {
 
     /// Refuses oversized settings, and a list of allowed services that excludes one which uses the secret.
     fn check_settings(&self, new: &NewSecret) -> Result<(), Refusal> {
-        let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
+        let invalid = |text: String| Err(Refusal::invalid(text));
         if let Some(len) = new.description.as_ref().map(String::len).filter(|len| *len > DESCRIPTION_LEN_MAX) {
             return invalid(format!("the description is {len} bytes long; the limit is {DESCRIPTION_LEN_MAX}"));
         }
@@ -437,8 +437,7 @@ impl ClusterState {
             return Ok(());
         }
         let text = format!("`{}` is also used by {}, which could then no longer start", new.name, users.join(", "));
-        Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint("add them to `--for`, or deploy them without the secret first"))
+        Err(Refusal::conflict(text).hint("add them to `--for`, or deploy them without the secret first"))
     }
 
     /// The possible readers of the secrets that `is_relevant` selects.
@@ -563,7 +562,7 @@ impl ClusterState {
         let key = |name| match self.member(name) {
             Ok(member) if !member.role.carries_work() => {
                 let text = format!("node `{name}` is an operator-only member and stores no secrets");
-                Err(Refusal::new(RefusalCode::Invalid, text))
+                Err(Refusal::invalid(text))
             }
             Ok(member) => Ok(member.key),
             Err(refusal) => Err(Refusal { code: RefusalCode::Invalid, ..refusal }),
@@ -584,12 +583,12 @@ impl ClusterState {
     pub(crate) fn check_secret(&self, name: &SecretName, service: &ServiceName) -> Result<(), Refusal> {
         let Some(secret) = self.secrets.of.get(name) else {
             let hint = format!("create it with `narun secret set '{name}'`");
-            return Err(Refusal::new(RefusalCode::Invalid, format!("there is no secret `{name}`")).hint(hint));
+            return Err(Refusal::invalid(format!("there is no secret `{name}`")).hint(hint));
         };
         if !secret.is_for(service) {
             // The names may be outside the caller's scope.
             let text = format!("the secret `{name}` is restricted to other services than `{service}`");
-            return Err(Refusal::new(RefusalCode::NotAllowed, text)
+            return Err(Refusal::not_allowed(text)
                 .hint("`narun secret list -o json` shows them, and `narun secret set --for` changes them"));
         }
         Ok(())
@@ -691,7 +690,7 @@ mod tests {
     use crate::tests::{Node, exchange, two_nodes};
 
     fn new(name: &str) -> NewSecret {
-        NewSecret { name: SecretName::new(name).unwrap(), description: None, services: None, nodes: None }
+        NewSecret::unchanged(SecretName::new(name).unwrap())
     }
 
     /// Stores a value like the API, but encrypted for the first `readers_max` readers only.

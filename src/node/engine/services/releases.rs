@@ -40,7 +40,7 @@ pub enum Build {
 }
 
 fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
-    Err(Refusal::new(RefusalCode::Invalid, text).hint(hint))
+    Err(Refusal::invalid(text).hint(hint))
 }
 
 /// The builds that a deploy of a folder needs: one for each platform on which the service can run.
@@ -51,7 +51,7 @@ pub(crate) fn prepare_builds(cluster: &ClusterState, submission: Submission, out
         return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
     }
     cluster.check_release(&spec, &images, true)?;
-    spec.resolve_local(&cluster.config.name).map_err(|it| Refusal::new(RefusalCode::Invalid, it.to_string()))?;
+    spec.resolve_local(&cluster.config.name).map_err(|it| Refusal::invalid(it.to_string()))?;
     let revision = cluster.revision(&spec, Draft::of_job(images.clone(), Vec::new()), None);
     let rev = Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &cluster.files, &cluster.secrets);
     let Some(current) = rev else { return refuse(RefusalCode::Invalid, "invalid specification".to_owned()) };
@@ -116,7 +116,7 @@ impl ClusterState {
         self.for_each_container(|_, _, _| has_images = true);
         if Feature::Releases.is_missing_from(version) && (self.services.iter().any(runs_folder) || has_images) {
             let text = "the cluster has services or images that this node's version of narun cannot run";
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"));
+            return Err(Refusal::conflict(text).hint("install narun 0.13 or later, and join again"));
         }
         self.check_joiner_refuses_root(version)
     }
@@ -153,7 +153,7 @@ impl ClusterState {
         for Release { parts, commit, built } in releases {
             if parts.len() > PARTS_MAX || commit.as_ref().is_some_and(|commit| commit.len() > COMMIT_LEN_MAX) {
                 let text = format!("a release has at most {PARTS_MAX} parts, and a commit of {COMMIT_LEN_MAX} bytes");
-                return Err(Refusal::new(RefusalCode::Limit, text));
+                return Err(Refusal::limit(text));
             }
             let is_source = built.is_none() && (dry_run || spec.is_build());
             if !is_source

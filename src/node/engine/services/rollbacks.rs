@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_spec::{RunMode, ServiceSpec};
 
 use super::{Rev, Service};
@@ -100,9 +100,7 @@ impl ClusterState {
     /// The revision with this number, or else the one that a rollback selects.
     pub(crate) fn rollback_target<'a>(&self, service: &'a Service, number: Option<u32>) -> Result<&'a Rev, Refusal> {
         let name = &service.name;
-        let refuse = |text: String| {
-            Err(Refusal::new(RefusalCode::NotFound, text).hint(format!("see `narun service history {name}`")))
-        };
+        let refuse = |text: String| Err(Refusal::not_found(text).hint(format!("see `narun service history {name}`")));
         let earlier = match number {
             // Both sides of a partition may have used the same number.
             Some(number) => {
@@ -120,7 +118,7 @@ impl ClusterState {
                     );
                     let hint =
                         format!("`narun service history {name}` lists the revisions; name one to roll back to it");
-                    return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
+                    return Err(Refusal::not_found(text).hint(hint));
                 }
             },
         };
@@ -207,6 +205,7 @@ fn runs_the_same(one: &Rev, other: &Rev) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::refusal::RefusalCode;
     use std::time::Duration;
 
     use narun_core::plan::{PortProbe, ProcessEvent};

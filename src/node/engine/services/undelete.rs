@@ -4,7 +4,7 @@
 //! distinguished by their *origin*: the number of the revision that recreated the service.
 
 use narun_core::ids::{FileName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::revision::Revision;
@@ -26,11 +26,11 @@ pub(crate) const DELETE: &str = "delete";
 impl Engine {
     pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         if self.cluster.services.get(name).is_some() || self.cluster.services.unreadable().contains(name) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
+            return Err(Refusal::conflict(format!("service `{name}` already exists"))
                 .hint("only deleted services can be restored"));
         }
         let Some(content) = self.cluster.deleted(name) else {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("no deleted service `{name}`"))
+            return Err(Refusal::not_found(format!("no deleted service `{name}`"))
                 .hint("services can be restored for a day after `narun service delete`"));
         };
         let Some((id, spec, revision)) = last_alive(content, number) else {
@@ -38,7 +38,7 @@ impl Engine {
                 Some(number) => format!("revision {number} of `{name}` is no longer retained"),
                 None => format!("no revision of `{name}` is retained"),
             };
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
+            return Err(Refusal::not_found(text).hint("deploy it again"));
         };
         if content.released.contains(&id) {
             return Err(released(name, id.number));
@@ -155,6 +155,7 @@ fn last_alive(content: &Content, number: Option<u32>) -> Option<(RevisionId, Ser
 
 #[cfg(test)]
 mod tests {
+    use narun_core::refusal::RefusalCode;
     use std::time::Duration;
 
     use super::*;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use narun_blobs_core::limits::{Limit, Limits};
 use narun_core::ids::{NodeKey, NodeName, SecretName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
@@ -122,10 +122,6 @@ fn key_of(setting: Setting, node: Option<NodeKey>) -> DocKey {
     DocKey::checked(&format!("value/{scope}/{}", setting.name())).expect("the names of settings are short")
 }
 
-fn invalid(text: String) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 impl RunSettings {
     /// Reads the document with this `SCOPE/NAME`. A value that this version cannot parse counts as unset. Returns false
     /// for a setting of a later version.
@@ -205,16 +201,17 @@ fn change_setting(
 ) -> Result<bool, Refusal> {
     let Row { name, scope, .. } = setting.row();
     if node.is_some() && scope == Scope::Cluster {
-        return Err(invalid(format!("`{name}` applies to the whole cluster")).hint("omit the node"));
+        return Err(Refusal::invalid(format!("`{name}` applies to the whole cluster")).hint("omit the node"));
     }
     let node = node.map(|name| cluster.member(name).map(|member| member.key)).transpose()?;
     let secret = setting.secret();
     let key = secret.as_ref().map_or_else(|| key_of(setting, node), DocKey::secret);
     match text {
         None => Ok(cluster.delete_document(&key, out)),
-        Some(_) if secret.is_some() => Err(invalid(format!("the value of `{name}` must be encrypted"))),
+        Some(_) if secret.is_some() => Err(Refusal::invalid(format!("the value of `{name}` must be encrypted"))),
         Some(text) => {
-            let value = setting.parse(text).map_err(|why| invalid(format!("invalid value for `{name}`: {why}")))?;
+            let value =
+                setting.parse(text).map_err(|why| Refusal::invalid(format!("invalid value for `{name}`: {why}")))?;
             cluster.all_know("settings", Feature::Settings)?;
             if setting == Setting::CompatRelease {
                 cluster.all_know("`compat.release`", Feature::CompatRelease)?;

@@ -2,6 +2,8 @@
 
 use std::net::Ipv6Addr;
 
+use narun_core::refusal::Refusal;
+
 use super::{Setting, Values};
 
 /// A kind of data that OTLP carries.
@@ -39,23 +41,27 @@ pub fn exports(values: &Values, signal: Signal) -> bool {
     values.text(Setting::OtlpEndpoint).is_some() && signals.any(|word| Signal::named(word) == Some(signal))
 }
 
-pub(super) fn signals(text: &str) -> Result<(), String> {
+pub(super) fn signals(text: &str) -> Result<(), Refusal> {
     match text.split(',').find(|word| Signal::named(word).is_none()) {
-        Some(word) => Err(format!("unknown signal `{}`: expected `logs`, `metrics` or `traces`", word.trim())),
+        Some(word) => {
+            Err(Refusal::invalid(format!("unknown signal `{}`: expected `logs`, `metrics` or `traces`", word.trim())))
+        }
         None => Ok(()),
     }
 }
 
-pub(super) fn headers(text: &str) -> Result<(), String> {
+pub(super) fn headers(text: &str) -> Result<(), Refusal> {
     parse_headers(text).map(drop)
 }
 
 /// Parses the syntax of `OTEL_EXPORTER_OTLP_HEADERS`, in which values may be percent-encoded. `Name: value` is accepted
 /// too. The errors do not repeat the text, which is secret.
-pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
+pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, Refusal> {
     const OWN: [&str; 5] = ["host", "content-type", "content-encoding", "content-length", "transfer-encoding"];
     let header = |(index, pair): (usize, &str)| {
-        let invalid = || format!("header {} is invalid: expected `Name=value`, with `%2C` for a comma", index + 1);
+        let invalid = || {
+            Refusal::invalid(format!("header {} is invalid: expected `Name=value`, with `%2C` for a comma", index + 1))
+        };
         let (name, value) = pair.split_once(['=', ':']).ok_or_else(invalid)?;
         let (name, value) = (name.trim().to_ascii_lowercase(), narun_spec::unescaped(value.trim()));
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
@@ -63,7 +69,7 @@ pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
             return Err(invalid());
         }
         match OWN.into_iter().find(|own| *own == name) {
-            Some(own) => Err(format!("narun sets the header `{own}` itself")),
+            Some(own) => Err(Refusal::invalid(format!("narun sets the header `{own}` itself"))),
             None => Ok((name, value)),
         }
     };
@@ -71,11 +77,13 @@ pub fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 /// The errors do not repeat the URL, which may contain a password.
-pub(super) fn endpoint(url: &str) -> Result<(), String> {
-    let invalid = || "expected a URL such as `http://collector:4318`".to_owned();
+pub(super) fn endpoint(url: &str) -> Result<(), Refusal> {
+    let invalid = || Refusal::invalid("expected a URL such as `http://collector:4318`");
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).ok_or_else(invalid)?;
     if rest.contains(['@', '?', '#']) {
-        return Err("the URL must not have a user, a password or a query; put credentials in `otlp.headers`".to_owned());
+        return Err(Refusal::invalid(
+            "the URL must not have a user, a password or a query; put credentials in `otlp.headers`",
+        ));
     }
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (host, port) = authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, "80"));
@@ -89,7 +97,7 @@ pub(super) fn endpoint(url: &str) -> Result<(), String> {
     }
     let has_suffix = |signal: &Signal| path.trim_end_matches('/').ends_with(&format!("v1/{}", signal.word()));
     match Signal::ALL.into_iter().find(has_suffix) {
-        Some(signal) => Err(format!("omit `/v1/{}` from the URL; narun appends it", signal.word())),
+        Some(signal) => Err(Refusal::invalid(format!("omit `/v1/{}` from the URL; narun appends it", signal.word()))),
         None => Ok(()),
     }
 }
@@ -105,7 +113,7 @@ mod tests {
         }
         let wrong = ["collector:4318", "grpc://a", "http://", "http://a:0", "http://a:x", "http://::1", "http://a/b c"];
         for url in wrong.into_iter().chain(["http://a/v1/logs", "https://me:hunter2@a", "https://a/?key=hunter2"]) {
-            assert!(endpoint(url).is_err_and(|error| !error.contains("hunter2")), "{url}");
+            assert!(endpoint(url).is_err_and(|error| !error.to_string().contains("hunter2")), "{url}");
         }
     }
 
@@ -115,7 +123,7 @@ mod tests {
         let expected = [("authorization", "Basic YTpi=="), ("x-scope-orgid", "100%")];
         assert_eq!(parsed, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
         for wrong in ["hunter2", "Bearer hunter2=", "key=hunter2%0D%0Ax", "key=", "Host=hunter2"] {
-            assert!(headers(wrong).is_err_and(|error| !error.contains("hunter2")), "{wrong}");
+            assert!(headers(wrong).is_err_and(|error| !error.to_string().contains("hunter2")), "{wrong}");
         }
     }
 

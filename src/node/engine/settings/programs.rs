@@ -6,7 +6,7 @@
 
 use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::user::is_root;
 use narun_spec::ServiceSpec;
 
@@ -79,7 +79,7 @@ impl ClusterState {
             return Ok(());
         }
         let text = format!("`{}` would run as root, which `programs.allow-root` forbids in this cluster", spec.name);
-        Err(Refusal::new(RefusalCode::NotAllowed, text).hint("set `user` to another user"))
+        Err(Refusal::not_allowed(text).hint("set `user` to another user"))
     }
 
     /// Refuses a node that would ignore the refusal of root. It places instances on itself, and accepts deploys.
@@ -88,7 +88,7 @@ impl ClusterState {
             return Ok(());
         }
         let text = "this node's version of narun cannot enforce the cluster's setting `programs.allow-root`";
-        Err(Refusal::new(RefusalCode::Conflict, text).hint("install narun 0.13 or later, and join again"))
+        Err(Refusal::conflict(text).hint("install narun 0.13 or later, and join again"))
     }
 
     /// Refuses to forbid root while services or triggered workflows depend on it: they would fail at their next start.
@@ -110,7 +110,7 @@ impl ClusterState {
         names.truncate(NAMED_MAX);
         let more = more.map_or_else(String::new, |more| format!(" and {more} more"));
         let text = format!("cannot forbid root: no other user is set for {}{more}", names.join(", "));
-        Err(Refusal::new(RefusalCode::Conflict, text)
+        Err(Refusal::conflict(text)
             .hint("set `user` in their specifications or set `programs.user`, and deploy them again"))
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use narun_blobs_core::limits::Limit;
 use narun_core::ids::SecretName;
+use narun_core::refusal::Refusal;
 use narun_core::time;
 use narun_spec::SLOTS_MAX;
 
@@ -133,9 +134,9 @@ pub enum Kind {
     Rate,
     Choice(&'static [&'static str]),
     /// One line of text that this function accepts.
-    Text(fn(&str) -> Result<(), String>),
+    Text(fn(&str) -> Result<(), Refusal>),
     /// Like `Text`, but encrypted and never shown. The scope must be the cluster, and errors must not quote the text.
-    Secret(fn(&str) -> Result<(), String>),
+    Secret(fn(&str) -> Result<(), Refusal>),
 }
 
 /// A valid value.
@@ -182,13 +183,13 @@ impl Setting {
     }
 
     /// Parses a value as users type it.
-    pub fn parse(self, text: &str) -> Result<Value, String> {
+    pub fn parse(self, text: &str) -> Result<Value, Refusal> {
         let text = text.trim();
         if text.len() > VALUE_LEN_MAX || text.is_empty() || text.chars().any(char::is_control) {
-            return Err(format!("expected one line of 1 to {VALUE_LEN_MAX} bytes"));
+            return Err(Refusal::invalid(format!("expected one line of 1 to {VALUE_LEN_MAX} bytes")));
         }
         let (kind, lower) = (self.row().kind, text.to_ascii_lowercase());
-        let wrong = || format!("found `{text}`, expected {}", kind.expected());
+        let wrong = || Refusal::invalid(format!("found `{text}`, expected {}", kind.expected()));
         let (text, parsed) = match kind {
             Kind::Flag => match lower.as_str() {
                 "true" | "yes" | "on" => ("true".to_owned(), Parsed::Flag(true)),
@@ -204,8 +205,8 @@ impl Setting {
                 let span = time::duration(&lower).ok().filter(|span| bounds.contains(span)).ok_or_else(wrong)?;
                 (written(span), Parsed::Duration(span))
             }
-            Kind::Size => (text.to_owned(), Parsed::Limit(Limit::size(text)?)),
-            Kind::Rate => (text.to_owned(), Parsed::Limit(Limit::rate(text)?)),
+            Kind::Size => (text.to_owned(), Parsed::Limit(Limit::size(text).map_err(Refusal::invalid)?)),
+            Kind::Rate => (text.to_owned(), Parsed::Limit(Limit::rate(text).map_err(Refusal::invalid)?)),
             Kind::Choice(words) if words.contains(&lower.as_str()) => (lower, Parsed::Text),
             Kind::Choice(_) => return Err(wrong()),
             Kind::Text(check) | Kind::Secret(check) => check(text).map(|()| (text.to_owned(), Parsed::Text))?,
@@ -286,31 +287,33 @@ impl Values {
 }
 
 /// A level, or levels by module, as in `NARUN_LOG`.
-fn log_filter(text: &str) -> Result<(), String> {
+fn log_filter(text: &str) -> Result<(), Refusal> {
     const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
     for part in text.split(',') {
         let (module, level) = part.split_once('=').unwrap_or(("narun", part));
         if module.is_empty() || !module.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == ':') {
-            return Err(format!("invalid module `{module}`: expected a name such as `narun_ledger`"));
+            return Err(Refusal::invalid(format!("invalid module `{module}`: expected a name such as `narun_ledger`")));
         }
         if !LEVELS.contains(&level.to_ascii_lowercase().as_str()) {
-            return Err(format!("invalid log level `{level}`: expected error, warn, info, debug or trace"));
+            return Err(Refusal::invalid(format!(
+                "invalid log level `{level}`: expected error, warn, info, debug or trace"
+            )));
         }
     }
     Ok(())
 }
 
-fn user(text: &str) -> Result<(), String> {
+fn user(text: &str) -> Result<(), Refusal> {
     /// The limit of the field `user`.
     const LEN_MAX: usize = 253;
     match text.len() <= LEN_MAX && !text.contains(|c: char| c.is_whitespace() || c == ':' || c == '/') {
         true => Ok(()),
-        false => Err(format!("invalid user `{text}`: expected a name or an ID")),
+        false => Err(Refusal::invalid(format!("invalid user `{text}`: expected a name or an ID"))),
     }
 }
 
-fn title(text: &str) -> Result<(), String> {
+fn title(text: &str) -> Result<(), Refusal> {
     /// Leaves most of a mail's subject for the news.
     const LEN_MAX: usize = 40;
-    if text.len() <= LEN_MAX { Ok(()) } else { Err(format!("expected at most {LEN_MAX} bytes")) }
+    if text.len() <= LEN_MAX { Ok(()) } else { Err(Refusal::invalid(format!("expected at most {LEN_MAX} bytes"))) }
 }

@@ -1,6 +1,7 @@
 //! Settings on one and two nodes.
 
 use narun_core::confinement::Group;
+use narun_core::refusal::RefusalCode;
 use narun_crdt::doc_kind::DocKind;
 
 use super::*;
@@ -46,7 +47,7 @@ fn values_are_read_as_users_type_them() {
         (Setting::DefaultUser, "", "one line"),
         (Setting::NotificationTitle, "a\nb", "one line"),
     ] {
-        assert!(setting.parse(typed).unwrap_err().contains(reason), "{typed}");
+        assert!(setting.parse(typed).unwrap_err().to_string().contains(reason), "{typed}");
     }
 }
 

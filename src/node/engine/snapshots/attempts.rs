@@ -290,7 +290,9 @@ impl Snapshots {
             }
             (Event::Progress(_, read), _) => run.report.read = read,
             _ if run.error.is_some() => {}
-            (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => fail(cluster, &mut run, &error, out),
+            (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => {
+                fail(cluster, &mut run, &error.to_string(), out)
+            }
             (Event::Read(..), Stage::FirstPass) => pause(cluster, &mut run, out),
             (Event::Read(..), Stage::LastPass) if run.consistency == Consistency::Stop => {
                 resume(cluster, &mut run, out);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeId, VolumeName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::snapshot::{Cause, Order, Snapshot, SnapshotId};
 use narun_spec::backup::{Consistency, Targets};
@@ -132,7 +132,7 @@ fn delete_snapshots(cluster: &ClusterState, id: SnapshotId, volume: Option<&Volu
         cluster.pinned_snapshots().contains(&id.to_string()).then_some("a backup of the cluster")
     };
     if let Some(user) = user.filter(|_| !keys.is_empty()) {
-        return Err(Refusal::new(RefusalCode::Conflict, format!("snapshot `{id}` is needed for {user}")));
+        return Err(Refusal::conflict(format!("snapshot `{id}` is needed for {user}")));
     }
     keys.iter().for_each(|key| release_snapshot(cluster, key, out));
     Ok(Response::SnapshotsChanged(keys.len()))
@@ -146,7 +146,7 @@ impl ClusterState {
         if take.consistency == Some(Consistency::Stop)
             && service.is_some_and(|service| service.current.spec.mode != RunMode::Service)
         {
-            return Err(Refusal::new(RefusalCode::Invalid, "`consistency: stop` applies only to services"));
+            return Err(Refusal::invalid("`consistency: stop` applies only to services"));
         }
         let mut meant: BTreeMap<(NodeKey, InstanceId), Vec<VolumeId>> = BTreeMap::new();
         for (at, held) in service.into_iter().flat_map(|service| self.volumes_of(service)) {
@@ -161,7 +161,7 @@ impl ClusterState {
         }
         if meant.is_empty() {
             let text = format!("`{name}` has no such volume");
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("`narun volume list` lists the volumes"));
+            return Err(Refusal::not_found(text).hint("`narun volume list` lists the volumes"));
         }
         Ok(meant)
     }
@@ -170,13 +170,13 @@ impl ClusterState {
         let requested = self.series(node, volume).into_iter().filter(|it| it.cause == Cause::Request);
         if !self.is_up(node) {
             let text = format!("`{volume}` is on `{}`, which is down", self.shown(node));
-            Err(Refusal::new(RefusalCode::Unavailable, text))
+            Err(Refusal::unavailable(text))
         } else if self.is_transferring(&volume.instance) {
-            Err(Refusal::new(RefusalCode::Conflict, format!("`{volume}` is being restored or moved")))
+            Err(Refusal::conflict(format!("`{volume}` is being restored or moved")))
         } else if cause == Cause::Request && requested.count() >= REQUESTED_MAX {
             let text = format!("`{volume}` already has {REQUESTED_MAX} snapshots that were taken on request");
             let hint = "`narun volume snapshots delete` deletes some; retention applies only to `backup.schedule`";
-            Err(Refusal::new(RefusalCode::Limit, text).hint(hint))
+            Err(Refusal::limit(text).hint(hint))
         } else {
             Ok(())
         }
@@ -190,6 +190,6 @@ impl ClusterState {
     fn check_targets(&self, targets: &Targets) -> Result<(), Refusal> {
         let Some(unknown) = targets.buckets.iter().find(|name| !self.has_target(name.as_str())) else { return Ok(()) };
         let text = format!("no backup target is named `{unknown}`");
-        Err(Refusal::new(RefusalCode::NotFound, text).hint("`narun backup-target add` adds one"))
+        Err(Refusal::not_found(text).hint("`narun backup-target add` adds one"))
     }
 }

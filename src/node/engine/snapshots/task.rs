@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
 use narun_core::release::Blob;
+use narun_core::shell_error::ShellError;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 
 use super::Source;
@@ -52,12 +53,12 @@ pub enum Event {
     Progress(SnapshotId, u64),
     /// A blob was added to this node's store.
     Stored(SnapshotId, Blob),
-    Read(SnapshotId, Result<(), String>),
+    Read(SnapshotId, Result<(), ShellError>),
     /// The content of each part.
-    Written(SnapshotId, Result<Vec<Content>, String>),
+    Written(SnapshotId, Result<Vec<Content>, ShellError>),
     /// The uploads that have failed.
     Uploaded(SnapshotId, Vec<FailedUpload>),
-    Forgotten(Result<(), String>),
+    Forgotten(Result<(), ShellError>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -62,7 +62,8 @@ fn serve(node: &mut Node, failing: &str, hanging: &str) -> Vec<String> {
             let checked =
                 |step: &str, run| (step.to_owned(), vec![ProcessEvent::Checked { run, error: error(step) }.into()]);
             let read = |step: &str, id| {
-                let events = [Event::Stored(id, PACK), Event::Read(id, error(step).map_or(Ok(()), Err))];
+                let events =
+                    [Event::Stored(id, PACK), Event::Read(id, error(step).map_or(Ok(()), |error| Err(error.into())))];
                 (step.to_owned(), events.into_iter().skip(usize::from(step != "read")).map(Input::Snapshots).collect())
             };
             let (step, inputs): (String, Vec<Input>) = match effect {
@@ -303,7 +304,7 @@ fn failed_pruning_is_a_problem_until_a_retry_succeeds() {
     for result in [Err("access denied".to_owned()), Ok(())] {
         let tasks = node.take(|effect| matches!(effect, Effect::Snapshots(Task::Forget { .. })).then_some(()));
         assert_eq!(tasks.len(), 1);
-        node.input(Input::Snapshots(Event::Forgotten(result.clone())));
+        node.input(Input::Snapshots(Event::Forgotten(result.clone().map_err(Into::into))));
         // The problem lasts while the retry runs.
         node.jump(Duration::from_secs(1_000));
         let problems = node.engine.cluster.snapshot_problems();

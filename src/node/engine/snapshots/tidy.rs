@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::VolumeId;
+use narun_core::shell_error::ShellError;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
@@ -118,13 +119,13 @@ impl Snapshots {
         self.forgetting.running = Some(key.clone());
     }
 
-    pub(super) fn snapshot_forgotten(&mut self, cluster: &ClusterState, error: Option<&String>, out: &mut Out) {
+    pub(super) fn snapshot_forgotten(&mut self, cluster: &ClusterState, error: Option<&ShellError>, out: &mut Out) {
         let Some(key) = self.forgetting.running.take() else { return };
         self.is_dirty = true;
         self.forgetting.failed.remove(&key);
         out.dirty.check_problems_by(cluster.now.mono);
         if let Some(error) = error {
-            self.forgetting.failed.insert(key, (cluster.now.mono + FORGET_AGAIN_AFTER, one_line(error)));
+            self.forgetting.failed.insert(key, (cluster.now.mono + FORGET_AGAIN_AFTER, one_line(&error.to_string())));
         } else if cluster.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
             out.delete_document(&key);
         }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::state::{Record, Standing, Version};
@@ -219,7 +219,7 @@ impl ClusterState {
 
 fn out_of_date(name: &ServiceName, unsaved: &Version) -> Refusal {
     let text = format!("the state `{name}` is out of date: {}", unsaved_message(unsaved));
-    Refusal::new(RefusalCode::Conflict, text).hint(unsaved_hint(name))
+    Refusal::conflict(text).hint(unsaved_hint(name))
 }
 
 fn unsaved_message(version: &Version) -> String {
@@ -236,6 +236,7 @@ fn unsaved_hint(name: &ServiceName) -> String {
 #[cfg(test)]
 mod tests {
     use narun_core::ids::{NodeKey, RunId, SecretName};
+    use narun_core::refusal::RefusalCode;
     use narun_core::time::Wall;
     use narun_crdt::state::{KEY_AREA, StateContent};
 

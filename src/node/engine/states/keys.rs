@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 
 use narun_core::ids::SecretName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::KEY_AREA;
@@ -27,7 +27,7 @@ pub(super) fn key_for_writing(cluster: &ClusterState, out: &mut Out) -> Result<S
         return Ok(StateResponse::Key(sealed));
     }
     let name = SecretName::internal(KEY_AREA, &format!("{:016x}", out.rng.random::<u64>()));
-    let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(name.clone());
     let (version, readers) = cluster.next_sealing(&new)?;
     Ok(StateResponse::NewKey { name, version, readers })
 }
@@ -50,7 +50,7 @@ impl ClusterState {
         match self.readability(name) {
             Readability::Readable(sealed) => Ok(sealed),
             Readability::Coming | Readability::Missing => {
-                Err(Refusal::new(RefusalCode::Unavailable, "this node cannot decrypt the states yet")
+                Err(Refusal::unavailable("this node cannot decrypt the states yet")
                     .hint("it gets the key from a member that was in the cluster before it; try again"))
             }
         }
@@ -59,7 +59,7 @@ impl ClusterState {
     fn check_carries_states(&self) -> Result<(), Refusal> {
         match self.carries_states() {
             true => Ok(()),
-            false => Err(Refusal::new(RefusalCode::NotAllowed, "an operator-only member cannot decrypt states")
+            false => Err(Refusal::not_allowed("an operator-only member cannot decrypt states")
                 .hint("connect to a node that runs workloads, with `--api`")),
         }
     }

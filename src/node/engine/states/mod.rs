@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, ServiceName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::secret::Reader;
@@ -222,12 +222,12 @@ impl Component for StateRequests {
 }
 
 fn unavailable() -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, "a majority of the ledger's voters does not respond")
+    Refusal::unavailable("a majority of the ledger's voters does not respond")
         .hint("`narun status` shows the voters and which of them are down")
 }
 
 fn no_such_state(name: &ServiceName) -> Refusal {
-    Refusal::new(RefusalCode::NotFound, format!("there is no state `{name}`")).hint("see `narun state list`")
+    Refusal::not_found(format!("there is no state `{name}`")).hint("see `narun state list`")
 }
 
 impl StateRequests {
@@ -244,7 +244,7 @@ impl StateRequests {
         let cleanup = if let StateRequest::Write(name, write) = &request { write.cleanup(name) } else { None };
         if let Some(answer) = self.begin_state_request(cluster, id, request, step, out).transpose() {
             cleanup.into_iter().for_each(|cleanup| out.mutate(cleanup));
-            out.answer(id, answer.map(|response| Response::States(Box::new(response))));
+            out.answer(id, answer.map(Response::States));
         }
     }
 
@@ -264,7 +264,7 @@ impl StateRequests {
         }
         if self.asking.len() + self.postponed.len() + self.copying.len() >= OPEN_MAX {
             let text = format!("this node is already serving {OPEN_MAX} requests for states");
-            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("try again"));
+            return Err(Refusal::unavailable(text).hint("try again"));
         }
         let asking = match request {
             StateRequest::List(name) => Asking::List(name),
@@ -355,7 +355,7 @@ impl StateRequests {
             }
         };
         if let Some(response) = response.transpose() {
-            out.reply(id, response.map(|response| Response::States(Box::new(response))));
+            out.reply(id, response.map(Response::States));
         }
     }
 
@@ -373,7 +373,7 @@ impl StateRequests {
                 conflict.map_or(Ok(StateResponse::Done), |conflict| in_conflict(name, conflict, *row))
             }
             Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-                Err(Refusal::new(RefusalCode::Invalid, format!("too many states: the limit is {STATES_MAX}"))
+                Err(Refusal::invalid(format!("too many states: the limit is {STATES_MAX}"))
                     .hint("`narun state delete` deletes a state that is not needed"))
             }
             _ => Err(unavailable()),
@@ -417,7 +417,7 @@ impl ClusterState {
     fn find_version(&self, name: &ServiceName, which: Which) -> Result<StateResponse, Refusal> {
         let history = self.states.of.get(name).ok_or_else(|| no_such_state(name))?;
         let missing = |what: &str| {
-            Refusal::new(RefusalCode::NotFound, format!("the state `{name}` has no {what}"))
+            Refusal::not_found(format!("the state `{name}` has no {what}"))
                 .hint(format!("`narun state show {name}` lists its versions"))
         };
         let version = match which {
@@ -451,5 +451,5 @@ fn in_conflict(name: &ServiceName, conflict: StateConflict, row: StateRow) -> Re
         }
         (StateConflict::Overtaken, _) => format!("another client has changed the state `{name}` in the meantime"),
     };
-    Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("`narun state show {name}` shows its versions")))
+    Err(Refusal::conflict(text).hint(format!("`narun state show {name}` shows its versions")))
 }

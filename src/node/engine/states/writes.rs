@@ -58,7 +58,7 @@ fn check_successor(name: &ServiceName, current: &StateContent, new: Option<&Stat
         }
         Some(_) => return Ok(()),
     };
-    Err(Refusal::new(RefusalCode::Conflict, text).hint(format!("`narun state {verb} --force` overrides this check")))
+    Err(Refusal::conflict(text).hint(format!("`narun state {verb} --force` overrides this check")))
 }
 
 impl StateRequests {
@@ -145,7 +145,7 @@ impl StateRequests {
                 let failed = self.fail_write(cluster, &name, version, step, Err(refusal), out);
                 unstage(cluster, &name, blob, out);
                 // The next failure may concern the same history.
-                return out.reply(id, failed.map(|response| Response::States(Box::new(response))));
+                return out.reply(id, failed.map(Response::States));
             }
         }
     }
@@ -198,7 +198,7 @@ pub(super) fn respond_when_stored(
     response: StateResponse,
     out: &mut Out,
 ) {
-    let (copies, response) = (cluster.copies_wanted() as u32, Box::new(Response::States(Box::new(response))));
+    let (copies, response) = (cluster.copies_wanted() as u32, Box::new(Response::States(response)));
     out.mutate(Mutation::ReplyWhenStored { request: id, key, copies, within: ACKNOWLEDGED_WITHIN, response });
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use narun_core::ids::ServiceName;
 use narun_core::proxy::PROXY_SERVICE;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
 use narun_spec::traffic::{Route, Tls};
@@ -116,7 +116,7 @@ pub(super) fn location(host: &str, path: &str) -> String {
 impl ClusterState {
     /// Refuses a user's request that stores `specs` and deletes `removed`, if a claim would then be held twice.
     pub(crate) fn check_claims(&self, specs: &[&ServiceSpec], removed: &[ServiceName]) -> Result<(), Refusal> {
-        let conflict = |text: String, hint: &str| Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        let conflict = |text: String, hint: &str| Err(Refusal::conflict(text).hint(hint));
         let replaced: BTreeSet<&ServiceName> = specs.iter().map(|spec| &spec.name).chain(removed).collect();
         let mut new: BTreeMap<(&str, &str), &ServiceName> = BTreeMap::new();
         for spec in specs {

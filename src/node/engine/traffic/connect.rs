@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::plan::LaunchPlan;
 use narun_core::ports::filled;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::traffic::{Port, ServiceAddress};
 use narun_spec::traffic::Connect;
 use narun_spec::{RunMode, ServiceSpec};
@@ -156,7 +156,7 @@ impl ClusterState {
         match all.find_map(|other| wanted.get(&address(other)).filter(|entry| !is_same_target(entry, other))) {
             Some(entry) => {
                 let text = format!("`connect`: `{entry}` would get the address of another target");
-                Err(Refusal::new(RefusalCode::Conflict, text).hint("name the port, as in `db:PORT`, or rename it"))
+                Err(Refusal::conflict(text).hint("name the port, as in `db:PORT`, or rename it"))
             }
             None => Ok(()),
         }

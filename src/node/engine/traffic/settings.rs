@@ -1,7 +1,7 @@
 //! Maintenance mode and the route of the API. Pure.
 
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 
 use narun_crdt::document::Content;
@@ -48,12 +48,12 @@ pub(crate) fn set_maintenance(
     let service = cluster.existing(name)?;
     if let Some(page) = &page {
         if service.current.spec.traffic.routes.is_empty() {
-            return Err(Refusal::new(RefusalCode::Invalid, format!("`{name}` has no routes"))
+            return Err(Refusal::invalid(format!("`{name}` has no routes"))
                 .hint("maintenance mode applies only to requests for `routes`"));
         }
         if page.len() > PAGE_LEN_MAX {
             let text = format!("the page has {} bytes; the limit is {PAGE_LEN_MAX}", page.len());
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("serve large images from another host"));
+            return Err(Refusal::limit(text).hint("serve large images from another host"));
         }
     }
     Ok(store_setting(cluster, &DocKey::maintenance(name), page.map(|page| Maintenance { page }), out))
@@ -87,19 +87,19 @@ where
 impl ClusterState {
     fn checked_api_route(&self, route: ApiRoute) -> Result<ApiRoute, Refusal> {
         self.all_know("a route for the API", Feature::Traffic)?;
-        let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
+        let invalid = |text: String| Refusal::invalid(text);
         let host = address::host(&route.host).map_err(invalid)?;
         if host.starts_with("*.") || host.parse::<std::net::IpAddr>().is_ok() {
             return Err(invalid(format!("invalid host `{host}` for the API; expected one host name")));
         }
         if let Some(service) = self.traffic.host_services(&host).next() {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{service}` has a route on `{host}`"))
+            return Err(Refusal::conflict(format!("`{service}` has a route on `{host}`"))
                 .hint("the API needs a host of its own"));
         }
         match &route.secret {
             Some(_) if route.is_plain => Err(invalid("a route without TLS has no certificate".to_owned())),
             Some(name) if !self.secrets.all().contains_key(name) => {
-                Err(Refusal::new(RefusalCode::NotFound, format!("there is no secret `{name}`")))
+                Err(Refusal::not_found(format!("there is no secret `{name}`")))
             }
             _ => Ok(ApiRoute { host, ..route }),
         }

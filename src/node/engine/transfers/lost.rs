@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::transfer::{Source, Stage, Transfer};
 
@@ -65,7 +65,7 @@ impl ClusterState {
             (None, _) => Ok(newest),
             (Some(old), Some(new)) if !is_recent => {
                 let text = format!("`{instance}` has started again with empty volumes since its node was removed");
-                Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
+                Err(Refusal::conflict(text).hint(format!(
                     "`--snapshot {}` restores the lost data, and `--snapshot {}` the data since then",
                     old.snapshot, new.snapshot
                 )))

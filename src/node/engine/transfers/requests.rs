@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::SnapshotId;
 use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
 use narun_ledger_core::command::{CommandError, Reply};
@@ -61,12 +61,8 @@ impl TransferRequest {
     }
 }
 
-fn invalid(text: String) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 fn busy(instance: &InstanceId, what: &str) -> Refusal {
-    Refusal::new(RefusalCode::Conflict, format!("another {what} of `{instance}` is in progress"))
+    Refusal::conflict(format!("another {what} of `{instance}` is in progress"))
         .hint(format!("`narun volume transfers` shows it, and `narun volume cancel {instance}` cancels it"))
 }
 
@@ -120,8 +116,9 @@ pub(super) fn start_requested(
         }
         _ if is_singleton => {
             let text = format!("`{}` is a singleton, and the ledger is unavailable", instance.service);
-            return Err(Refusal::new(RefusalCode::Unavailable, text)
-                .hint("`narun status` shows its voters; see also `narun ledger recover`"));
+            return Err(
+                Refusal::unavailable(text).hint("`narun status` shows its voters; see also `narun ledger recover`")
+            );
         }
         // The lost node may have been the only voter. The catalog then picks one winner.
         _ => planned.generation,
@@ -145,7 +142,7 @@ fn cancel_transfer(cluster: &ClusterState, instance: &InstanceId, out: &mut Out)
         Some(Transfer { stage: Stage::Switched, kind, to, .. }) => {
             let to = cluster.shown(&to);
             let text = format!("the {} has already switched `{instance}` to `{to}`", kind.word());
-            Err(Refusal::new(RefusalCode::Conflict, text)
+            Err(Refusal::conflict(text)
                 .hint(format!("if that node is lost, `narun node remove {to}` returns to the previous volumes")))
         }
         _ => Ok(Response::Transfers(Vec::new())),
@@ -162,16 +159,16 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     let of = |name: &VolumeName| Source { volume: name.clone(), snapshot: id, taken_from: name.clone() };
     let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
     let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("`{instance}` has no volumes to move"))
+        return Err(Refusal::not_found(format!("`{instance}` has no volumes to move"))
             .hint("volumes are created when the instance first starts; see `narun volume list`"));
     };
     if !cluster.is_up(from) {
         let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
-        return Err(Refusal::new(RefusalCode::Unavailable, text)
+        return Err(Refusal::unavailable(text)
             .hint(format!("`narun volume restore {instance}` starts from the newest snapshot instead")));
     }
     if places.to.as_ref() == Some(name) {
-        return Err(Refusal::new(RefusalCode::Conflict, format!("`{instance}` is already on `{name}`")));
+        return Err(Refusal::conflict(format!("`{instance}` is already on `{name}`")));
     }
     let to = cluster.other_node(service, places, &current, &[])?;
     Ok(cluster.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
@@ -190,7 +187,7 @@ fn plan_restore(
     let volumes = service.current.spec.volumes.iter().map(|volume| &volume.name);
     let volumes: Vec<&VolumeName> = volumes.filter(|name| volume.is_none_or(|volume| volume == *name)).collect();
     if let Some(volume) = volume.filter(|_| volumes.is_empty()) {
-        return Err(Refusal::new(RefusalCode::NotFound, format!("`{}` has no volume `{volume}`", service.name)));
+        return Err(Refusal::not_found(format!("`{}` has no volume `{volume}`", service.name)));
     }
     let mut sources = match snapshot {
         Some(snapshot) => cluster.sources_in(service, snapshot, &volumes)?,
@@ -199,7 +196,7 @@ fn plan_restore(
     sources.retain(|source| volumes.contains(&&source.volume));
     if sources.is_empty() {
         let text = format!("`{instance}` has no snapshot that can be read");
-        return Err(Refusal::new(RefusalCode::NotFound, text)
+        return Err(Refusal::not_found(text)
             .hint("`narun volume snapshots` lists the snapshots of all services; `--snapshot ID` selects one"));
     }
     let alive = current.0.filter(|from| cluster.is_up(from));
@@ -213,8 +210,9 @@ fn plan_restore(
     });
     if let Some((_, held)) = left.next() {
         let text = format!("the volume `{}` would stay behind: this restore has no snapshot of it", held.id);
-        return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("restore without `--node`, then run `narun volume move {instance}`")));
+        return Err(
+            Refusal::conflict(text).hint(format!("restore without `--node`, then run `narun volume move {instance}`"))
+        );
     }
     Ok(cluster.new_transfer(service, instance, (id, Kind::Restore), (current, to), sources))
 }
@@ -243,7 +241,7 @@ impl ClusterState {
         let service = self.existing(&instance.service)?;
         let spec = &service.current.spec;
         if !spec.has_volumes() {
-            return Err(invalid(format!("`{}` has no volumes", service.name)));
+            return Err(Refusal::invalid(format!("`{}` has no volumes", service.name)));
         }
         let replicas = match &spec.placement {
             _ if spec.mode != RunMode::Service => 1,
@@ -252,7 +250,7 @@ impl ClusterState {
         };
         if instance.index >= replicas {
             let text = format!("no instance `{instance}`: the last index is {}", replicas.saturating_sub(1));
-            return Err(Refusal::new(RefusalCode::NotFound, text));
+            return Err(Refusal::not_found(text));
         }
         // Another transfer can take over from a node that is lost, or that cannot put the volumes in place.
         let is_advancing = |open: &&Transfer| self.is_up(&open.to) && open.reason.is_none();
@@ -294,7 +292,7 @@ impl ClusterState {
             _ if holders.len() == 1 || (holders.is_empty() && is_unique(spec)) => {
                 Ok((holders.first().copied(), holders.first().and_then(|node| self.name_of(node)).cloned()))
             }
-            _ => Err(invalid(format!("several nodes can have an instance `{instance}`"))
+            _ => Err(Refusal::invalid(format!("several nodes can have an instance `{instance}`"))
                 .hint("`--from NODE` selects one of them")),
         }
     }
@@ -309,12 +307,12 @@ impl ClusterState {
     ) -> Result<NodeKey, Refusal> {
         let (instance, spec) = (&places.instance, &service.current.spec);
         if let Some(why) = why_pinned(service, from_name.as_ref()) {
-            return Err(invalid(format!("`{instance}` cannot change its node: {why}")));
+            return Err(Refusal::invalid(format!("`{instance}` cannot change its node: {why}")));
         }
         let Some(name) = &places.to else {
             let best = self.destinations(service, (instance.index, *from), sources).first().copied();
             return best.ok_or_else(|| {
-                Refusal::new(RefusalCode::Conflict, format!("no other node can run `{instance}`"))
+                Refusal::conflict(format!("no other node can run `{instance}`"))
                     .hint("`--node NAME` reports what a node lacks")
             });
         };
@@ -327,7 +325,7 @@ impl ClusterState {
             false => self.why_cannot_take(service, &node),
         };
         match why {
-            Some(why) => Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` cannot run `{instance}`: {why}"))),
+            Some(why) => Err(Refusal::conflict(format!("`{name}` cannot run `{instance}`: {why}"))),
             None => Ok(node),
         }
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use narun_core::ids::{InstanceId, NodeKey, VolumeId, VolumeName};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::transfer::{Kind, Source, Stage, Transfer};
 use narun_spec::{Placement, Volume};
@@ -98,7 +98,7 @@ impl ClusterState {
             |volume: &&VolumeName| Some(source(volume, snapshots.iter().find(|it| it.volume.name == **volume)?));
         let sources: Vec<Source> = match (&snapshots[..], volumes) {
             ([], _) => {
-                return Err(Refusal::new(RefusalCode::NotFound, format!("no complete snapshot `{id}`"))
+                return Err(Refusal::not_found(format!("no complete snapshot `{id}`"))
                     .hint("`narun volume snapshots` lists the snapshots"));
             }
             ([snapshot], [volume]) if service.current.spec.volumes.iter().all(|it| it.name != snapshot.volume.name) => {
@@ -109,10 +109,10 @@ impl ClusterState {
         if sources.is_empty() {
             let names: Vec<String> = snapshots.iter().map(|it| format!("`{}`", it.volume.name)).collect();
             let text = format!("no volume has the name of one in the snapshot `{id}`, which has {}", names.join(", "));
-            return Err(Refusal::new(RefusalCode::Invalid, text).hint("name the volume to fill, as in `db-0/data`"));
+            return Err(Refusal::invalid(text).hint("name the volume to fill, as in `db-0/data`"));
         }
         if sources.iter().filter_map(|source| self.snapshot_of(source)).any(|snapshot| !self.is_readable(snapshot)) {
-            return Err(Refusal::new(RefusalCode::Unavailable, format!("no node that has the snapshot `{id}` is up")));
+            return Err(Refusal::unavailable(format!("no node that has the snapshot `{id}` is up")));
         }
         Ok(sources)
     }

@@ -4,7 +4,7 @@ use rand::RngExt;
 
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::version::Version;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::upgrade::{Action, Order, PowerOff, Upgrade};
@@ -60,10 +60,6 @@ pub enum UpgradeResponse {
     PowerOff(Option<PowerOff>),
 }
 
-fn invalid(text: impl std::fmt::Display) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text)
-}
-
 pub(crate) fn upgrade_request(cluster: &ClusterState, request: UpgradeRequest, out: &mut Out) -> Answer {
     let response = match request {
         UpgradeRequest::Status => {
@@ -84,7 +80,7 @@ pub(crate) fn upgrade_request(cluster: &ClusterState, request: UpgradeRequest, o
             UpgradeResponse::PowerOff(report.and_then(|report| report.power_off.clone()))
         }
     };
-    Ok(Response::Upgrades(Box::new(response)))
+    Ok(Response::Upgrades(response))
 }
 
 fn start_upgrade(cluster: &ClusterState, new: NewUpgrade, out: &mut Out) -> Result<UpgradeResponse, Refusal> {
@@ -98,7 +94,7 @@ fn start_upgrade(cluster: &ClusterState, new: NewUpgrade, out: &mut Out) -> Resu
         match status.state {
             UpgradeState::Running if !is_same => {
                 let text = format!("another upgrade, to {}, is in progress", current.version);
-                return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun upgrade --cancel` ends it"));
+                return Err(Refusal::conflict(text).hint("`narun upgrade --cancel` ends it"));
             }
             UpgradeState::Running | UpgradeState::Waiting | UpgradeState::Complete if is_same => {
                 return Ok(UpgradeResponse::Started { status, changed: false });
@@ -123,7 +119,7 @@ impl ClusterState {
         };
         if let Some(newer) = names(&|node| self.version_of(node).is_some_and(|own| own > *version)) {
             let text = format!("cannot downgrade to {version}: a later version runs on {newer}");
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("an earlier version may not read their data"));
+            return Err(Refusal::conflict(text).hint("an earlier version may not read their data"));
         }
         let missing = |node: &NodeKey| {
             let platform = &self.reports.facts(node)?.platform;
@@ -132,18 +128,18 @@ impl ClusterState {
         };
         let Some(platform) = self.nodes.members().keys().find_map(missing) else { return Ok(()) };
         let nodes = names(&|node| missing(node) == Some(platform)).unwrap_or_default();
-        Err(invalid(format!("there is no binary for {platform}, the platform of {nodes}"))
+        Err(Refusal::invalid(format!("there is no binary for {platform}, the platform of {nodes}"))
             .hint("pass one binary for each platform"))
     }
 }
 
 /// Checks the form of the setting `upgrade.keys`. A key is 42 bytes in Base64, of which the first two are `Ed`.
-pub(crate) fn check_keys(text: &str) -> Result<(), String> {
+pub(crate) fn check_keys(text: &str) -> Result<(), Refusal> {
     let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/".contains(&byte);
     let is_key = |key: &str| key.len() == 56 && key.starts_with("RW") && key.bytes().all(is_base64);
     // The text is not repeated, because it may be the secret key.
     let expected = "invalid key: expected the second line of `minisign.pub`, which has 56 characters";
-    if text.split(',').map(str::trim).all(is_key) { Ok(()) } else { Err(expected.to_owned()) }
+    if text.split(',').map(str::trim).all(is_key) { Ok(()) } else { Err(Refusal::invalid(expected)) }
 }
 
 /// The version of all the binaries, and the binaries by platform.
@@ -152,12 +148,12 @@ fn one_version(mut given: Vec<(Version, Image)>) -> Result<(Version, Vec<Image>)
     for pair in given.windows(2) {
         let ((first, a), (second, b)) = (&pair[0], &pair[1]);
         if first != second {
-            return Err(invalid(format!("the binaries have different versions: {first} and {second}")));
+            return Err(Refusal::invalid(format!("the binaries have different versions: {first} and {second}")));
         }
         if a.platform == b.platform {
-            return Err(invalid(format!("two binaries are for {}", a.platform)));
+            return Err(Refusal::invalid(format!("two binaries are for {}", a.platform)));
         }
     }
-    let version = given.first().ok_or_else(|| invalid("an upgrade needs a binary"))?.0.clone();
+    let version = given.first().ok_or_else(|| Refusal::invalid("an upgrade needs a binary"))?.0.clone();
     Ok((version, given.into_iter().map(|(_, binary)| binary).collect()))
 }

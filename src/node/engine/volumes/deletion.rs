@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, VolumeId};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::node_settings::NodeSettings;
 use narun_crdt::roster::HeldVolume;
 
@@ -50,7 +50,7 @@ pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out
     if newest.is_empty() {
         let text = format!("`{}` has no such deleted volume", which.service);
         let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
-        return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
+        return Err(Refusal::not_found(text).hint(hint));
     }
     cluster.all_know("`volume undelete`", Feature::VolumeUndelete)?;
     for ((node, id), (is_pending, _)) in &newest {
@@ -61,7 +61,7 @@ pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out
                 "`narun volume delete {instance}/{name} --node {shown} --now` discards the new one and keeps the \
                  deleted one; `narun volume list --deleted` shows the folders of both"
             );
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+            return Err(Refusal::conflict(text).hint(hint));
         }
     }
     let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
@@ -93,7 +93,7 @@ fn request_changes(
         }
         if settings.discarded.len().max(settings.purged.len()).max(settings.undeleted.len()) > PENDING_MAX {
             let text = format!("`{}` already has {PENDING_MAX} volumes with pending changes", cluster.shown(&node));
-            return Err(Refusal::new(RefusalCode::Limit, text));
+            return Err(Refusal::limit(text));
         }
         changed.push((node, settings));
     }
@@ -140,7 +140,7 @@ impl ClusterState {
             true => format!("`narun service stop {}` stops it", which.service),
             false => "`--unused` deletes only the unused volumes".to_owned(),
         };
-        Err(Refusal::new(RefusalCode::Conflict, text).hint(hint))
+        Err(Refusal::conflict(text).hint(hint))
     }
 
     /// The problems of deleted volumes that a concurrent start has kept in use.

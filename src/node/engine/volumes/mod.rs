@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report};
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
@@ -216,7 +216,7 @@ impl ClusterState {
         let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
-        Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
+        Err(Refusal::conflict(text).hint(format!(
             "`narun volume move {name}-0 --from {left} --node {to}` moves them; \
              `narun volume delete {name} --node {left}` deletes them"
         )))
@@ -283,6 +283,7 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::refusal::RefusalCode;
     use std::time::Duration;
 
     use narun_blobs_core::event::BlobEvent;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
 use narun_core::image::Image;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, REVISIONS_MAX, RevisionId};
@@ -51,7 +51,7 @@ impl Engine {
         out: &mut Out,
     ) -> Answer {
         self.cluster.all_know("workflows", Feature::Workflows)?;
-        let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
+        let limit = |text: String| Err(Refusal::limit(text));
         if text.len() > TEXT_LEN_MAX {
             return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));
         }
@@ -136,7 +136,7 @@ impl Engine {
 
     /// The workflow keeps its deployer, and with that its rights.
     pub(crate) fn pause_workflow(&mut self, name: &ServiceName, is_paused: bool, out: &mut Out) -> Answer {
-        let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
+        let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let WorkflowFile { text, by, deployer, images, .. } =
             (*self.cluster.workflows.get(name).ok_or_else(missing)?.file).clone();
         self.put_workflow(name, (text, images, Some(is_paused)), (by, deployer), out)

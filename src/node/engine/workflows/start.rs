@@ -132,10 +132,6 @@ impl Library for Deployed<'_> {
     }
 }
 
-fn invalid(text: impl ToString) -> Refusal {
-    Refusal::new(RefusalCode::Invalid, text.to_string())
-}
-
 impl Component for Starts {
     fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
         self.prepare_queued(cluster, out);
@@ -180,7 +176,9 @@ impl Starts {
             Ok(inputs) => {
                 self.queue_start(Start { new: NewWorkflowRun { inputs, ..new }, before: None, client, grant }, out);
             }
-            Err(error) => self.cannot_start(cluster, Start { new, before: None, client, grant }, invalid(error), out),
+            Err(error) => {
+                self.cannot_start(cluster, Start { new, before: None, client, grant }, Refusal::invalid(error), out)
+            }
         }
     }
 
@@ -250,7 +248,7 @@ impl Starts {
     fn queue_start(&mut self, start: Start, out: &mut Out) {
         if self.queued.len() + self.held.len() + self.sending.len() >= STARTS_MAX {
             let text = format!("this node is already starting {STARTS_MAX} workflow runs");
-            return end_start(start.client, Err(Refusal::new(RefusalCode::Limit, text).hint("try again")), out);
+            return end_start(start.client, Err(Refusal::limit(text).hint("try again")), out);
         }
         self.queued.push_back((start, None));
     }
@@ -311,7 +309,7 @@ impl Starts {
                 true => "the run was not started: the ledger does not respond",
                 false => "`concurrency`, `fail-fast` and approval rules need a ledger that all members have upgraded",
             };
-            let refusal = Refusal::new(RefusalCode::Unavailable, text).hint("`narun status` shows the ledger's state");
+            let refusal = Refusal::unavailable(text).hint("`narun status` shows the ledger's state");
             self.cannot_start(cluster, start, refusal, out);
         }
     }
@@ -415,7 +413,7 @@ fn prepare_steps(
             }
             Work::Job { .. } | Work::Approval(_) => {}
             Work::Uses { workflow, .. } => {
-                return Err(invalid(format!("the steps of `{workflow}` were not expanded")));
+                return Err(Refusal::invalid(format!("the steps of `{workflow}` were not expanded")));
             }
         }
         so_far.steps.push(prepared);
@@ -434,7 +432,7 @@ fn end_start(client: Client, outcome: Result<WorkflowRunId, Refusal>, out: &mut 
             out.answer(id, outcome.map(Response::WorkflowStarted));
         }
         Client::Slot(attempt) => {
-            out.mutate(Mutation::SlotStarted(attempt, outcome.map(drop).map_err(|refusal| refusal.message)));
+            out.mutate(Mutation::SlotStarted(attempt, outcome.map(drop)));
         }
     }
 }
@@ -443,16 +441,18 @@ impl ClusterState {
     /// Parses the workflow, validates the inputs and includes the workflows that it uses.
     fn begin_preparation(&self, start: &mut Start) -> Result<Preparation, Refusal> {
         let workflow = Workflow::parse(&start.new.text).map_err(|mistakes| {
-            invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
+            Refusal::invalid(format!("this version of narun cannot run the workflow:\n{mistakes}"))
+                .hint("deploy it again")
         })?;
         if start.before.is_none() && !matches!(start.client, Client::Check(_)) {
-            start.new.inputs = workflow.inputs_of(&std::mem::take(&mut start.new.inputs)).map_err(invalid)?;
+            start.new.inputs = workflow.inputs_of(&std::mem::take(&mut start.new.inputs)).map_err(Refusal::invalid)?;
         }
         if let Some(concurrency) = &workflow.concurrency {
-            start.new.group = Some(concurrency.group_of(start.new.id.to_string(), &start.new.inputs).map_err(invalid)?);
+            start.new.group =
+                Some(concurrency.group_of(start.new.id.to_string(), &start.new.inputs).map_err(Refusal::invalid)?);
         }
         let known = Deployed { cluster: self, top: workflow.name.as_str(), grant: start.grant.as_ref() };
-        let Flat { mut steps, scopes } = flat(&workflow, &known).map_err(invalid)?;
+        let Flat { mut steps, scopes } = flat(&workflow, &known).map_err(Refusal::invalid)?;
         if !matches!(start.client, Client::Check(_)) {
             steps.iter_mut().try_for_each(|(step, _)| self.empower(step, &workflow.name, &start.new.text))?;
         }
@@ -473,7 +473,7 @@ impl ClusterState {
     }
 
     fn new_run(&self, id: WorkflowRunId, name: &ServiceName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
-        let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
+        let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let file = &self.workflows.get(name).ok_or_else(missing)?.file;
         Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
     }
@@ -493,7 +493,7 @@ impl ClusterState {
     /// The images of a step's stored program, for all platforms; empty if the step has none.
     fn images_named(&self, name: &str, known: &mut BTreeMap<String, Vec<Image>>) -> Result<Vec<Image>, Refusal> {
         if !name.is_empty() && !known.contains_key(name) {
-            let images = named(&self.stored_programs(), name).map_err(|error| invalid(error).hint(NOT_STORED))?;
+            let images = named(&self.stored_programs(), name).map_err(|refusal| refusal.hint(NOT_STORED))?;
             known.insert(name.to_owned(), images);
         }
         Ok(known.get(name).cloned().unwrap_or_default())
@@ -535,5 +535,5 @@ fn unavailable(in_doubt: Option<WorkflowRunId>) -> Refusal {
         Some(id) => format!("the ledger has not confirmed the run `{id}`, which may have started"),
         None => "cannot start the workflow: a majority of the ledger's voters does not respond".to_owned(),
     };
-    Refusal::new(RefusalCode::Unavailable, text).hint("`narun status` shows the voters and which of them are down")
+    Refusal::unavailable(text).hint("`narun status` shows the voters and which of them are down")
 }

@@ -22,7 +22,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, watch};
@@ -32,12 +32,15 @@ use tokio::time::timeout;
 use narun_core::ids::NodeKey;
 use narun_core::layout::Layout;
 use narun_engine::view::View;
+use narun_gossip::transport::Protocol;
+use narun_sys::blocking;
 
-use super::serve::{ask, read_frame};
+use super::serve::read_frame;
 use super::wire::Question;
-use super::{Duplex, LogPeers};
 use crate::host_watch::Problems;
+use crate::peers::{self, Duplex, Peers};
 
+use parking_lot::Mutex;
 pub use read::CopiedEvents;
 pub use rules::Budget;
 use store::Store;
@@ -61,7 +64,7 @@ pub struct Copies(Arc<Shared>);
 struct Shared {
     views: watch::Receiver<Arc<View>>,
     layout: Layout,
-    peers: Arc<dyn LogPeers>,
+    peers: Arc<dyn Peers>,
     /// Opened at its first use.
     store: Mutex<Option<Store>>,
     /// Requests a round from each sender, which drops the value afterwards.
@@ -69,7 +72,7 @@ struct Shared {
 }
 
 impl Copies {
-    pub fn new(views: watch::Receiver<Arc<View>>, layout: Layout, peers: Arc<dyn LogPeers>) -> Self {
+    pub fn new(views: watch::Receiver<Arc<View>>, layout: Layout, peers: Arc<dyn Peers>) -> Self {
         Self(Arc::new(Shared { views, layout, peers, store: Mutex::default(), flushes: broadcast::channel(1).0 }))
     }
 
@@ -113,7 +116,7 @@ impl Copies {
     async fn with_store<T: Send + 'static>(&self, work: impl FnOnce(&mut Store) -> T + Send + 'static) -> T {
         let shared = self.0.clone();
         blocking(move || {
-            let mut store = shared.store.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut store = shared.store.lock();
             work(store.get_or_insert_with(|| Store::open(&shared.layout.log_copies())))
         })
         .await
@@ -127,21 +130,13 @@ impl Copies {
             tokio::spawn(async move { drop(copies.serve(far, question).await) });
             return Ok(Box::new(near));
         }
-        let mut stream = timeout(OPEN_WITHIN, self.0.peers.open(node)).await?.map_err(io::Error::other)?;
-        timeout(FRAME_WITHIN, ask(stream.as_mut(), &question)).await?.map_err(io::Error::other)?;
+        let mut stream =
+            timeout(OPEN_WITHIN, self.0.peers.connect(node, Protocol::Logs)).await?.map_err(io::Error::other)?;
+        timeout(FRAME_WITHIN, peers::send(stream.as_mut(), &question)).await?.map_err(io::Error::other)?;
         Ok(stream)
     }
 }
 
 async fn receive<T: for<'b> minicbor::Decode<'b, ()>>(stream: &mut (impl Duplex + ?Sized)) -> io::Result<T> {
     timeout(FRAME_WITHIN, read_frame(&mut &mut *stream)).await?.map_err(io::Error::other)
-}
-
-/// Runs file operations on a thread. The future stays pending if the runtime shuts down first.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => std::future::pending().await,
-    }
 }

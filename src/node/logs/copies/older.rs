@@ -8,8 +8,9 @@ use narun_core::layout::Layout;
 use narun_core::proxy::PROXY_SERVICE;
 use narun_engine::view::View;
 use narun_exec::logs::UNREDACTED_NAME;
+use narun_sys::blocking;
 
-use super::{Copies, blocking};
+use super::Copies;
 use crate::host_watch::ProblemSlot;
 use crate::logs::parse_instance;
 

@@ -20,6 +20,7 @@ use super::wire::{Listed, Request};
 use super::{Copies, receive, rules};
 use crate::logs::wire::{Frame, Question};
 use crate::logs::{LogItem, LogQuery};
+use crate::peers::Duplex;
 use crate::sessions::Answer;
 
 /// How long a member may take to list its copies. A user is waiting, and another member has the same copies.
@@ -150,7 +151,7 @@ impl Copies {
     ) -> BoxStream<'static, io::Result<T>> {
         let copies = self.clone();
         let opened = stream::once(async move { copies.request(holder, question).await });
-        let frames = move |opened: io::Result<Box<dyn crate::logs::Duplex>>| {
+        let frames = move |opened: io::Result<Box<dyn Duplex>>| {
             stream::unfold(Some(opened), move |opened| async move {
                 let mut stream = match opened? {
                     Ok(stream) => stream,

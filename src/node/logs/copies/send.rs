@@ -15,15 +15,17 @@ use narun_engine::view::View;
 use narun_exec::logs::blocks::Block;
 use narun_exec::logs::is_unredacted;
 use narun_exec::logs::tail::Position;
+use narun_sys::blocking;
 use narun_sys::polling::next_poll;
 
 use super::rules::{Budget, Policy, copies_unredacted, policy};
 use super::wire::{Append, LOGS_PER_FRAME, Reply, Request, Step, is_full_batch};
-use super::{Copies, FRAME_WITHIN, blocking, receive};
+use super::{Copies, FRAME_WITHIN, receive};
 use crate::host_watch::ProblemSlot;
+use crate::logs::LogQuery;
 use crate::logs::changes::Changes;
 use crate::logs::wire::{Question, encode};
-use crate::logs::{Duplex, LogQuery};
+use crate::peers::Duplex;
 
 /// The interval of rounds, and thus the output that is lost with a node. Larger blocks compress better.
 const ROUND_EVERY: Duration = Duration::from_secs(2);

@@ -20,7 +20,8 @@ use super::wire::{Append, LOGS_PER_FRAME, Listed, Reply, Request, Step, is_full_
 use super::{Copies, read, receive};
 use crate::logs::serve::{StreamError, send_items};
 use crate::logs::wire::{Question, encode};
-use crate::logs::{Duplex, LocalItem, LocalLogs, Start, disk, local};
+use crate::logs::{LocalItem, LocalLogs, Start, disk, local};
+use crate::peers::Duplex;
 use crate::sessions::Answer;
 
 impl Copies {

@@ -18,14 +18,14 @@ use narun_engine::view::View;
 use narun_exec::logs::blocks::Block;
 use narun_exec::logs::tail::Position;
 use narun_exec::logs::{segment_name, segments};
+use narun_sys::blocking;
+use narun_sys::clock;
 
+use super::Copies;
 use super::rules::{Duty, Policy, Standing, holders, policy};
 use super::send::Upload;
 use super::store::{FIRST_BLOCK, dir_of, sources};
 use super::wire::{Append, LOGS_PER_FRAME, Step};
-use super::{Copies, blocking};
-use crate::clock::SystemClock;
-use crate::shells::Clock;
 
 /// How often copies are checked for their age, and a failure is retried.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ impl Copies {
 
     async fn maintain(&self, view: &Arc<View>, source: NodeKey, upkeep: &mut Upkeep) -> io::Result<()> {
         let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
-        let (me, holders, now) = (view.me.key, holders(view, source), SystemClock.now().wall);
+        let (me, holders, now) = (view.me.key, holders(view, source), clock::now());
         let standing = Standing::of(status, view.former.contains_key(&source), holders.contains(&me));
         let (span, gone_at) = match standing {
             Standing::Surplus => (upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed(), None),

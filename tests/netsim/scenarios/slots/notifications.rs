@@ -16,7 +16,7 @@ const QUIET: Duration = Duration::from_secs(100);
 async fn add(world: &mut World, format: Format) {
     let name = service_name(format.word());
     let secret = notifications::Request::secret_of(&name);
-    let new = NewSecret { name: secret, description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(secret);
     let asked = world.ask(0, Request::SealFor(Box::new(new.clone()))).await;
     let Some(Ok(Response::ToSeal { version, readers, .. })) = asked else { panic!("{asked:?}") };
     let (sealed, readers) = (sealed_for(&readers, "value"), readers.into_iter().map(|(reader, _)| reader).collect());

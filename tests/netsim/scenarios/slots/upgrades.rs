@@ -28,7 +28,7 @@ const UPGRADED_WITHIN: Duration = Duration::from_secs(180);
 
 async fn ask(world: &mut World, host: usize, request: UpgradeRequest) -> Result<UpgradeResponse, Refusal> {
     match world.ask(host, Request::Upgrades(Box::new(request))).await.expect("a response")? {
-        Response::Upgrades(response) => Ok(*response),
+        Response::Upgrades(response) => Ok(response),
         other => panic!("{other:?}"),
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn password(user: &mut User) -> String {
 
 /// Encrypts a value for the nodes that the user's node names.
 pub(super) async fn seal(user: &User, name: SecretName, value: &str) -> Option<SealedSecret> {
-    let new = NewSecret { name, description: None, services: None, nodes: None };
+    let new = NewSecret::unchanged(name);
     let Response::ToSeal { version, readers, .. } = user.send(Request::SealFor(Box::new(new.clone()))).await? else {
         panic!("a node has not named the readers of a secret");
     };

@@ -24,7 +24,7 @@ fn name() -> ServiceName {
 
 async fn ask(user: &User, request: StateRequest) -> Result<StateResponse, RefusalCode> {
     match user.try_send(Request::States(Box::new(request))).await {
-        Ok(Response::States(response)) => Ok(*response),
+        Ok(Response::States(response)) => Ok(response),
         Ok(other) => panic!("{other:?}"),
         Err(refusal) => Err(refusal.code),
     }
@@ -34,7 +34,7 @@ async fn key(user: &User) -> Option<SecretName> {
     match ask(user, StateRequest::Key(name())).await.ok()? {
         StateResponse::Key(sealed) => Some(sealed.name),
         StateResponse::NewKey { name: key, version, readers } => {
-            let new = NewSecret { name: key.clone(), description: None, services: None, nodes: None };
+            let new = NewSecret::unchanged(key.clone());
             let sealed = sealed_for(&readers, "key");
             let readers = readers.into_iter().map(|(reader, _)| reader).collect();
             let sealed = SealedSecret { new, version, sealed, readers };

@@ -205,7 +205,7 @@ fn a_build_ends_when_its_result_is_stored_and_is_not_repeated() {
         assert_eq!(folders.first(), plan.build_dir().as_ref().filter(|_| code == 0));
         if let Some(stored) = stored {
             assert_eq!(last(&solo).state(), JobState::Running);
-            solo.node.input(Input::Blob(BlobEvent::BuildStored(plan.run, stored)));
+            solo.node.input(Input::Blob(BlobEvent::BuildStored(plan.run, stored.map_err(Into::into))));
             pass(&mut solo);
         }
         assert_eq!(last(&solo).state(), state);
