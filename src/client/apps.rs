@@ -1,45 +1,19 @@
 //! Client methods for apps. A shell.
 
-use hyper::Method;
-
+use crate::endpoints::*;
 use crate::wire::apps::{App, AppDeleted, AppDeletion, AppRevised, AppRevision, AppRollback, AppWait, Up};
-use crate::{Client, ClientError, decode, empty, escaped, query_of};
 
-impl Client {
+methods! {
     /// All apps.
-    pub async fn apps(&self) -> Result<Vec<App>, ClientError> {
-        self.get("/v1/apps").await
-    }
-
-    pub async fn app(&self, name: &str) -> Result<App, ClientError> {
-        self.get(&path(name, "")).await
-    }
-
+    apps() -> Vec<App> = LIST_APPS.at([]);
+    app(name: &str) -> App = SHOW_APP.at([name]);
     /// The revisions of an app, newest first.
-    pub async fn app_history(&self, name: &str) -> Result<Vec<AppRevision>, ClientError> {
-        self.get(&path(name, "/history")).await
-    }
-
+    app_history(name: &str) -> Vec<AppRevision> = LIST_APP_REVISIONS.at([name]);
     /// Deploys all parts of an app as one revision.
-    pub async fn up(&self, up: &Up) -> Result<AppRevised, ClientError> {
-        self.awaiting("the node to fetch the programs").post("/v1/apps", up).await
-    }
-
-    pub async fn roll_back_app(&self, name: &str, rollback: &AppRollback) -> Result<AppRevised, ClientError> {
-        self.post(&path(name, "/rollback"), rollback).await
-    }
-
+    up(up: &Up) -> AppRevised = DEPLOY_APP.at([]).body(up).awaiting("the node to fetch the programs");
+    roll_back_app(name: &str, rollback: &AppRollback) -> AppRevised = ROLL_BACK_APP.at([name]).body(rollback);
     /// Waits until a revision has an outcome or the timeout expires, and returns the app with that revision.
-    pub async fn wait_for_app(&self, name: &str, wanted: &AppWait) -> Result<App, ClientError> {
-        self.holding(wanted.timeout_ms).get(&format!("{}?{}", path(name, "/wait"), query_of(wanted))).await
-    }
-
+    wait_for_app(name: &str, wanted: &AppWait) -> App = WAIT_FOR_APP.at([name]).query(wanted).held(wanted.timeout_ms);
     /// Deletes an app and all its parts.
-    pub async fn delete_app(&self, name: &str, deletion: AppDeletion) -> Result<AppDeleted, ClientError> {
-        decode(&self.send(Method::DELETE, &format!("{}?{}", path(name, ""), query_of(&deletion)), empty()).await?)
-    }
-}
-
-fn path(name: &str, verb: &str) -> String {
-    format!("/v1/apps/{}{verb}", escaped(name))
+    delete_app(name: &str, deletion: AppDeletion) -> AppDeleted = DELETE_APP.at([name]).query(&deletion);
 }

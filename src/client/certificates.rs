@@ -1,26 +1,15 @@
 //! Client methods for certificates.
 
+use crate::endpoints::*;
 use crate::wire::certificates::{AcmeSettings, Certificate, RenewalRequested};
-use crate::{Client, ClientError, escaped};
 
-impl Client {
+methods! {
     /// The certificates of all hosts that routes serve over TLS.
-    pub async fn certificates(&self) -> Result<Vec<Certificate>, ClientError> {
-        self.get("/v1/certificates").await
-    }
-
+    certificates() -> Vec<Certificate> = LIST_CERTIFICATES.at([]);
     /// Requests a new certificate for a host.
-    pub async fn renew_certificate(&self, host: &str) -> Result<RenewalRequested, ClientError> {
-        self.post(&format!("/v1/certificates/{}/renew", escaped(host)), &serde_json::json!({})).await
-    }
-
+    renew_certificate(host: &str) -> RenewalRequested = RENEW_CERTIFICATE.at([host]);
     /// Where and how the cluster orders certificates.
-    pub async fn acme_settings(&self) -> Result<AcmeSettings, ClientError> {
-        self.get("/v1/acme").await
-    }
-
+    acme_settings() -> AcmeSettings = SHOW_ACME_SETTINGS.at([]);
     /// Changes some of the settings, and returns all of them.
-    pub async fn change_acme_settings(&self, change: &AcmeSettings) -> Result<AcmeSettings, ClientError> {
-        self.post("/v1/acme", change).await
-    }
+    change_acme_settings(change: &AcmeSettings) -> AcmeSettings = CHANGE_ACME_SETTINGS.at([]).body(change);
 }

@@ -1,10 +1,10 @@
 //! Client methods for jobs and queues. A shell.
 
-use hyper::Method;
 use hyper::header::LINK;
 
+use crate::endpoints::*;
 use crate::wire::jobs::{CHANGED_HEADER, Job, JobDeleted, Jobs, NewJob, Queue, QueueChange, Submitted};
-use crate::{Client, ClientError, LEDGER, decode, empty, escaped, query_text, whole};
+use crate::{Client, ClientError, LEDGER, decode};
 
 /// A page of jobs.
 #[derive(Debug)]
@@ -15,77 +15,31 @@ pub struct Page {
     pub changed: u64,
 }
 
-impl Client {
+methods! {
     /// Submits a job.
-    pub async fn submit_job(&self, new: &NewJob) -> Result<Submitted, ClientError> {
-        self.awaiting(LEDGER).post("/v1/jobs", new).await
-    }
-
-    /// A page of jobs, newest first.
-    pub async fn jobs(&self, wanted: &Jobs) -> Result<Page, ClientError> {
-        let texts = [
-            ("state", &wanted.state),
-            ("queue", &wanted.queue),
-            ("owner", &wanted.owner),
-            ("metadata", &wanted.metadata),
-        ];
-        let numbers = [
-            ("limit", wanted.limit.map(u64::from)),
-            ("before", wanted.before),
-            ("changed_after", wanted.changed_after),
-            ("timeout_ms", Some(wanted.timeout_ms).filter(|millis| *millis > 0)),
-        ];
-        let mut pairs: Vec<(&str, String)> =
-            texts.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect();
-        pairs.extend(numbers.into_iter().filter_map(|(key, value)| Some((key, value?.to_string()))));
-        let pairs: Vec<(&str, &String)> = pairs.iter().map(|(key, value)| (*key, value)).collect();
-        let path = format!("/v1/jobs?{}", query_text(&pairs));
-        let patient = if wanted.timeout_ms > 0 { self.holding(wanted.timeout_ms) } else { self.awaiting(LEDGER) };
-        let answer = async {
-            let response = self.respond(Method::GET, &path, empty()).await?;
-            let has_more = response.headers().contains_key(LINK);
-            let changed = response.headers().get(CHANGED_HEADER).and_then(|number| number.to_str().ok()?.parse().ok());
-            Ok(Page { jobs: decode(&whole(response).await?)?, has_more, changed: changed.unwrap_or_default() })
-        };
-        let answer = tokio::time::timeout(patient.timeout, patient.told_when_slow(answer));
-        answer.await.map_err(|_| ClientError::TimedOut(patient.timeout))?
-    }
-
+    submit_job(new: &NewJob) -> Submitted = SUBMIT_JOB.at([]).body(new).awaiting(LEDGER);
     /// The job with this ID prefix.
-    pub async fn job(&self, id: &str) -> Result<Job, ClientError> {
-        self.awaiting(LEDGER).get(&path(id, "")).await
-    }
-
+    job(id: &str) -> Job = SHOW_JOB.at([id]).awaiting(LEDGER);
     /// The specification that a job was submitted with.
-    pub async fn job_spec(&self, id: &str) -> Result<NewJob, ClientError> {
-        self.awaiting(LEDGER).get(&path(id, "/spec")).await
-    }
-
-    pub async fn cancel_job(&self, id: &str) -> Result<Job, ClientError> {
-        self.awaiting(LEDGER).post(&path(id, "/cancel"), &()).await
-    }
-
+    job_spec(id: &str) -> NewJob = SHOW_JOB_SPECIFICATION.at([id]).awaiting(LEDGER);
+    cancel_job(id: &str) -> Job = CANCEL_JOB.at([id]).awaiting(LEDGER);
     /// Resubmits a job.
-    pub async fn retry_job(&self, id: &str) -> Result<Submitted, ClientError> {
-        self.awaiting(LEDGER).post(&path(id, "/retry"), &()).await
-    }
-
+    retry_job(id: &str) -> Submitted = RETRY_JOB.at([id]).awaiting(LEDGER);
     /// Deletes a finished job.
-    pub async fn delete_job(&self, id: &str) -> Result<JobDeleted, ClientError> {
-        decode(&self.awaiting(LEDGER).send(Method::DELETE, &path(id, ""), empty()).await?)
-    }
-
+    delete_job(id: &str) -> JobDeleted = DELETE_JOB.at([id]).awaiting(LEDGER);
     /// All queues.
-    pub async fn queues(&self) -> Result<Vec<Queue>, ClientError> {
-        self.awaiting(LEDGER).get("/v1/queues").await
-    }
-
+    queues() -> Vec<Queue> = LIST_QUEUES.at([]).awaiting(LEDGER);
     /// Changes a queue.
-    pub async fn change_queue(&self, name: &str, change: &QueueChange) -> Result<Queue, ClientError> {
-        self.awaiting(LEDGER).post(&format!("/v1/queues/{}", escaped(name)), change).await
-    }
+    change_queue(name: &str, change: &QueueChange) -> Queue = CHANGE_QUEUE.at([name]).body(change).awaiting(LEDGER);
 }
 
-fn path(id: &str, verb: &str) -> String {
-    format!("/v1/jobs/{}{verb}", escaped(id))
+impl Client {
+    /// A page of jobs, newest first.
+    pub async fn jobs(&self, wanted: &Jobs) -> Result<Page, ClientError> {
+        let call = LIST_JOBS.at([]).query(wanted);
+        let call = if wanted.timeout_ms > 0 { call.held(wanted.timeout_ms) } else { call.awaiting(LEDGER) };
+        let (headers, body) = self.send(call).await?;
+        let changed = headers.get(CHANGED_HEADER).and_then(|number| number.to_str().ok()?.parse().ok());
+        Ok(Page { jobs: decode(&body)?, has_more: headers.contains_key(LINK), changed: changed.unwrap_or_default() })
+    }
 }

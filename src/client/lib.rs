@@ -5,6 +5,10 @@
 //!
 //! Each request opens its own connection: on a local socket that costs microseconds, and no state can go stale.
 
+#[macro_use]
+mod call;
+pub mod endpoints;
+
 mod access;
 mod apps;
 mod certificates;
@@ -32,26 +36,24 @@ pub mod web;
 pub mod wire;
 mod workflows;
 
-use std::future::Future;
 use std::io;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -62,8 +64,11 @@ pub use remote::Remote;
 
 use narun_sys::socket;
 
+use crate::call::Call;
+use crate::endpoints::*;
 use crate::wire::Departure;
 use crate::wire::impact::{Impact, ImpactWanted};
+use crate::wire::{Deletion, FileDeletion, Part, SecretDeletion, ServiceStop};
 use wire::{
     BackedUp, Backup, Blob, Deleted, Deploy, ErrorBody, ErrorWords, FileDeleted, FileStored, HasLeft, Image,
     InstanceRestart, InstanceRestarted, Label, Labelled, LogEvent, Logs, MadeTicket, NewFile, NewSecret, NewTicket,
@@ -80,12 +85,6 @@ const LINE_LEN_MAX: usize = 8 * 1024 * 1024;
 /// Connect timeout. On a local socket, connecting blocks only if the node's backlog is full.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
-/// A command that waits longer than this for a response reports what it is waiting for.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
-
-/// Extra time allowed for the response to a long poll.
-const HELD_ANSWER_SLACK: Duration = Duration::from_secs(5);
-
 /// Timeout of a node removal: 30 s for another member to take over the vote, and 10 s for it to learn of the removal.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(45);
 
@@ -94,6 +93,8 @@ const BACKUP_WITHIN: Duration = Duration::from_secs(1_800);
 
 /// What requests to the ledger wait for.
 const LEDGER: &str = "the ledger's voters";
+
+const OTHER_NODES: &str = "other nodes";
 
 type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -146,8 +147,6 @@ fn broken(error: impl std::fmt::Display) -> ClientError {
 pub struct Client {
     place: Place,
     timeout: Duration,
-    /// What a slow request is waiting for, as shown to the user.
-    awaits: &'static str,
     teller: Option<Teller>,
 }
 
@@ -169,20 +168,105 @@ struct Teller {
     has_told: Arc<AtomicBool>,
 }
 
+methods! {
+    version() -> Version = VERSION.at([]);
+    /// A summary of the cluster.
+    status() -> Status = STATUS.at([]).awaiting(LEDGER);
+    /// Stops the instances, the keeper and the node, without waiting for them to exit.
+    stop() -> () = STOP_NODE.at([]);
+    /// Backs up the node into an empty directory on its host. The duration depends on the disk.
+    backup(backup: &Backup) -> BackedUp =
+        BACK_UP_NODE.at([]).body(backup).at_least(BACKUP_WITHIN).awaiting("the backup to be written");
+    /// All members.
+    nodes() -> Vec<Node> = LIST_NODES.at([]);
+    /// One member.
+    node(name: &str) -> Node = SHOW_NODE.at([name]);
+    /// Sets and removes labels of a member.
+    label_node(name: &str, label: &Label) -> Labelled = LABEL_NODE.at([name]).body(label);
+    /// Sets the addresses of a member.
+    address_node(name: &str, addresses: &SetAddresses) -> NodeSet = ADDRESS_NODE.at([name]).body(addresses);
+    /// Stops placing work on a member, and moves its instances away.
+    drain_node(name: &str) -> NodeSet = DRAIN_NODE.at([name]);
+    /// Makes a drained member available again.
+    uncordon_node(name: &str) -> NodeSet = UNCORDON_NODE.at([name]);
+    /// Waits until a member has finished draining or the timeout expires, and returns its state.
+    wait_for_drain(name: &str, wanted: &WaitForDrain) -> Node =
+        WAIT_FOR_NODE.at([name]).query(wanted).held(wanted.timeout_ms);
+    /// Removes a member permanently.
+    remove_node(name: &str, how: &Departure) -> RemovedNode = handing_over(REMOVE_NODE.at([name]), how);
+    /// Permanently removes the connected node from its cluster. The node then exits.
+    leave(how: &Departure) -> HasLeft = handing_over(LEAVE.at([]), how);
+    /// What an operation would move, stop or lose. Nodes before 0.13.0 respond with `not_found`.
+    impact(wanted: &ImpactWanted) -> Impact = SHOW_IMPACT.at([]).query(wanted).awaiting(LEDGER);
+    /// All services.
+    services() -> Vec<Service> = LIST_SERVICES.at([]);
+    /// One service.
+    service(name: &str) -> Service = SHOW_SERVICE.at([name]);
+    /// The current resource usage of a service's instances.
+    usage(name: &str) -> ServiceUsage = SHOW_USAGE.at([name]);
+    /// All kept revisions of a service, newest first.
+    history(name: &str) -> Vec<Revision> = LIST_REVISIONS.at([name]);
+    /// Stores a revision. The request's `timeout_ms` is added to the client's timeout.
+    deploy(deploy: &Deploy) -> Revised =
+        DEPLOY.at([]).body(deploy).longer_by(deploy.timeout_ms).awaiting("the nodes that would run it");
+    /// Deletes a service. Its data is deleted a day later, unless `keep_data` is set.
+    delete(name: &str, keep_data: bool) -> Deleted = DELETE_SERVICE.at([name]).query(&Deletion { keep_data });
+    /// Changes the number of replicas.
+    scale(name: &str, scale: &Scale) -> Revised = SCALE_SERVICE.at([name]).body(scale);
+    /// Stops all instances of a service.
+    stop_service(name: &str) -> Revised = STOP_SERVICE.at([name]);
+    /// Stops a service, or a schedule together with its runs in progress.
+    stop_with_runs(name: &str) -> Revised = STOP_SERVICE.at([name]).query(&ServiceStop { cancel_runs: true });
+    /// Starts a stopped service.
+    start_service(name: &str) -> Revised = START_SERVICE.at([name]);
+    /// Replaces every instance of a service.
+    restart_service(name: &str) -> Revised = RESTART_SERVICE.at([name]);
+    /// Restarts one instance.
+    restart_instance(name: &str, node: Option<String>) -> InstanceRestarted =
+        RESTART_INSTANCE.at([name]).body(&InstanceRestart { node });
+    /// Signals every instance of a service to reload its files.
+    reload_service(name: &str) -> Revised = RELOAD_SERVICE.at([name]);
+    /// Waits until a revision has rolled out or failed, or the timeout expires.
+    wait(name: &str, wanted: &WaitFor) -> Waited = WAIT_FOR_SERVICE.at([name]).query(wanted).held(wanted.timeout_ms);
+    /// All images.
+    images() -> Vec<Image> = LIST_IMAGES.at([]);
+    /// Uploads a blob, without a timeout. An error in `content` aborts the upload, which leaves nothing on the node.
+    upload(content: BoxStream<'static, io::Result<Bytes>>) -> Blob = UPLOAD.at([]).stream(content);
+    /// All shared files.
+    files() -> Vec<SharedFile> = LIST_FILES.at([]);
+    /// Stores uploaded content under a name.
+    add_file(new: &NewFile) -> FileStored = ADD_FILE.at([]).body(new);
+    /// Deletes a shared file.
+    delete_file(name: &str, force: bool) -> FileDeleted = DELETE_FILE.at([name]).query(&FileDeletion { force });
+    /// All secrets, without their values.
+    secrets() -> Vec<Secret> = LIST_SECRETS.at([]);
+    /// Stores the value of a secret.
+    set_secret(new: &NewSecret) -> SecretStored = SET_SECRET.at([]).body(new);
+    /// Re-encrypts a secret.
+    rotate_secret(name: &str) -> SecretRenewed = ROTATE_SECRET.at([name]);
+    /// Deletes a secret.
+    delete_secret(name: &str, force: bool) -> SecretDeleted =
+        DELETE_SECRET.at([name]).query(&SecretDeletion { force });
+    /// The tickets that the node issued.
+    tickets() -> Vec<Ticket> = LIST_TICKETS.at([]);
+    create_ticket(new: &NewTicket) -> MadeTicket = CREATE_TICKET.at([]).body(new);
+    revoke_ticket(id: &str) -> () = REVOKE_TICKET.at([id]);
+}
+
 impl Client {
     /// A client for the API at `socket`. `timeout` applies to each response, but not to streams.
     pub fn new(socket: impl Into<PathBuf>, timeout: Duration) -> Self {
-        Self { place: Place::Socket(socket.into()), timeout, awaits: "this node", teller: None }
+        Self { place: Place::Socket(socket.into()), timeout, teller: None }
     }
 
     /// A client for a workflow's `deploy` step.
     pub fn of_step(socket: impl Into<PathBuf>, token: String, timeout: Duration) -> Self {
-        Self { place: Place::Step(socket.into(), token), timeout, awaits: "this node", teller: None }
+        Self { place: Place::Step(socket.into(), token), timeout, teller: None }
     }
 
     /// A client for a remote node.
     pub fn remote(remote: Remote, timeout: Duration) -> Self {
-        Self { place: Place::Remote(Arc::new(remote)), timeout, awaits: "the node", teller: None }
+        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None }
     }
 
     /// Sets another timeout, and disables reporting of slow responses.
@@ -195,16 +279,6 @@ impl Client {
         Self { teller: Some(Teller { tell, has_told: Arc::default() }), ..self }
     }
 
-    /// A client for a request that depends on more than this node.
-    fn awaiting(&self, awaits: &'static str) -> Self {
-        Self { awaits, ..self.clone() }
-    }
-
-    /// A client for a long poll of this length, whose caller reports progress itself.
-    fn holding(&self, held_ms: u64) -> Self {
-        Self { timeout: Duration::from_millis(held_ms) + HELD_ANSWER_SLACK, teller: None, ..self.clone() }
-    }
-
     /// The socket path; `None` for a remote node.
     pub fn socket(&self) -> Option<&Path> {
         match &self.place {
@@ -213,210 +287,17 @@ impl Client {
         }
     }
 
-    pub async fn version(&self) -> Result<Version, ClientError> {
-        self.get("/v1/version").await
-    }
-
-    /// A summary of the cluster.
-    pub async fn status(&self) -> Result<Status, ClientError> {
-        self.awaiting(LEDGER).get("/v1/status").await
-    }
-
-    /// Stops the instances, the keeper and the node, without waiting for them to exit.
-    pub async fn stop(&self) -> Result<(), ClientError> {
-        self.send(Method::POST, "/v1/stop", empty()).await.map(drop)
-    }
-
-    /// Backs up the node into an empty directory on its host. The duration depends on the disk.
-    pub async fn backup(&self, backup: &Backup) -> Result<BackedUp, ClientError> {
-        let patient = Self { timeout: self.timeout.max(BACKUP_WITHIN), ..self.awaiting("the backup to be written") };
-        patient.post("/v1/backup", backup).await
-    }
-
-    /// All members.
-    pub async fn nodes(&self) -> Result<Vec<Node>, ClientError> {
-        self.get("/v1/nodes").await
-    }
-
-    /// One member.
-    pub async fn node(&self, name: &str) -> Result<Node, ClientError> {
-        self.get(&node_path(name, "")).await
-    }
-
-    /// Sets and removes labels of a member.
-    pub async fn label_node(&self, name: &str, label: &Label) -> Result<Labelled, ClientError> {
-        self.post(&node_path(name, "/labels"), label).await
-    }
-
-    /// Sets the addresses of a member.
-    pub async fn address_node(&self, name: &str, addresses: &SetAddresses) -> Result<NodeSet, ClientError> {
-        self.post(&node_path(name, "/addresses"), addresses).await
-    }
-
-    /// Stops placing work on a member, and moves its instances away.
-    pub async fn drain_node(&self, name: &str) -> Result<NodeSet, ClientError> {
-        self.post(&node_path(name, "/drain"), &()).await
-    }
-
-    /// Makes a drained member available again.
-    pub async fn uncordon_node(&self, name: &str) -> Result<NodeSet, ClientError> {
-        self.post(&node_path(name, "/uncordon"), &()).await
-    }
-
-    /// Waits until a member has finished draining or the timeout expires, and returns its state.
-    pub async fn wait_for_drain(&self, name: &str, wanted: &WaitForDrain) -> Result<Node, ClientError> {
-        let query = query_text(&[("timeout_ms", &wanted.timeout_ms.to_string())]);
-        self.holding(wanted.timeout_ms).get(&format!("{}?{query}", node_path(name, "/wait"))).await
-    }
-
-    /// Removes a member permanently.
-    pub async fn remove_node(&self, name: &str, how: &Departure) -> Result<RemovedNode, ClientError> {
-        let path = format!("/v1/nodes/{}?{}", escaped(name), query_of(how));
-        decode(&self.handing_over(how).send(Method::DELETE, &path, empty()).await?)
-    }
-
-    /// Permanently removes the connected node from its cluster. The node then exits.
-    pub async fn leave(&self, how: &Departure) -> Result<HasLeft, ClientError> {
-        decode(&self.handing_over(how).send(Method::POST, &format!("/v1/leave?{}", query_of(how)), empty()).await?)
-    }
-
-    /// What an operation would move, stop or lose. Nodes before 0.13.0 respond with `not_found`.
-    pub async fn impact(&self, wanted: &ImpactWanted) -> Result<Impact, ClientError> {
-        self.awaiting(LEDGER).get(&format!("/v1/impact?{}", query_of(wanted))).await
-    }
-
-    /// A client for requests that wait until a member has handed everything over.
-    fn handing_over(&self, how: &Departure) -> Self {
-        match how.timeout_ms {
-            Some(timeout_ms) => self.clone().within(Duration::from_millis(timeout_ms) + HANDED_OVER_WITHIN),
-            None => {
-                Self { timeout: self.timeout.max(HANDED_OVER_WITHIN), ..self.awaiting("other members to take over") }
-            }
-        }
-    }
-
-    /// All services.
-    pub async fn services(&self) -> Result<Vec<Service>, ClientError> {
-        self.get("/v1/services").await
-    }
-
-    /// One service.
-    pub async fn service(&self, name: &str) -> Result<Service, ClientError> {
-        self.get(&service_path(name, "")).await
-    }
-
-    /// The current resource usage of a service's instances.
-    pub async fn usage(&self, name: &str) -> Result<ServiceUsage, ClientError> {
-        self.get(&service_path(name, "/usage")).await
-    }
-
-    /// All kept revisions of a service, newest first.
-    pub async fn history(&self, name: &str) -> Result<Vec<Revision>, ClientError> {
-        self.get(&service_path(name, "/history")).await
-    }
-
-    /// Stores a revision. The request's `timeout_ms` is added to the client's timeout.
-    pub async fn deploy(&self, deploy: &Deploy) -> Result<Revised, ClientError> {
-        let timeout = self.timeout + Duration::from_millis(deploy.timeout_ms);
-        let patient = Self { timeout, ..self.awaiting("the nodes that would run it") };
-        patient.post("/v1/services", deploy).await
-    }
-
-    /// Deletes a service. Its data is deleted a day later, unless `keep_data` is set.
-    pub async fn delete(&self, name: &str, keep_data: bool) -> Result<Deleted, ClientError> {
-        let path = service_path(name, &format!("?keep_data={keep_data}"));
-        decode(&self.send(Method::DELETE, &path, empty()).await?)
-    }
-
-    /// Changes the number of replicas.
-    pub async fn scale(&self, name: &str, scale: &Scale) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/scale"), scale).await
-    }
-
-    /// Stops all instances of a service.
-    pub async fn stop_service(&self, name: &str) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/stop"), &()).await
-    }
-
-    /// Stops a service, or a schedule together with its runs in progress.
-    pub async fn stop_with_runs(&self, name: &str) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/stop?cancel_runs=true"), &()).await
-    }
-
-    /// Starts a stopped service.
-    pub async fn start_service(&self, name: &str) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/start"), &()).await
-    }
-
-    /// Replaces every instance of a service.
-    pub async fn restart_service(&self, name: &str) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/restart"), &()).await
-    }
-
-    /// Restarts one instance.
-    pub async fn restart_instance(&self, name: &str, node: Option<String>) -> Result<InstanceRestarted, ClientError> {
-        self.post(&format!("/v1/instances/{}/restart", escaped(name)), &InstanceRestart { node }).await
-    }
-
-    /// Signals every instance of a service to reload its files.
-    pub async fn reload_service(&self, name: &str) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/reload"), &()).await
-    }
-
-    /// Waits until a revision has rolled out or failed, or the timeout expires.
-    pub async fn wait(&self, name: &str, wanted: &WaitFor) -> Result<Waited, ClientError> {
-        let (revision, timeout_ms) = (wanted.revision.to_string(), wanted.timeout_ms.to_string());
-        let mut query = vec![("revision", &revision), ("timeout_ms", &timeout_ms)];
-        query.extend(wanted.id.as_ref().map(|id| ("id", id)));
-        let query = query_text(&query);
-        self.holding(wanted.timeout_ms).get(&format!("{}?{query}", service_path(name, "/wait"))).await
-    }
-
-    /// All images.
-    pub async fn images(&self) -> Result<Vec<Image>, ClientError> {
-        self.get("/v1/images").await
-    }
-
     /// The size of a blob, or `None` if the node does not have it.
     pub async fn blob(&self, hash: BlobHash) -> Result<Option<Blob>, ClientError> {
-        match self.get(&format!("/v1/blobs/{hash}")).await {
-            Ok(blob) => Ok(Some(blob)),
+        match self.call(SHOW_BLOB.at([&hash.to_string()])).await {
             Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
+            blob => blob.map(Some),
         }
-    }
-
-    /// Uploads a blob, without a timeout. An error in `content` aborts the upload, which leaves nothing on the node.
-    pub async fn upload(&self, content: BoxStream<'static, io::Result<Bytes>>) -> Result<Blob, ClientError> {
-        let body = StreamBody::new(content.map_ok(Frame::data)).boxed_unsync();
-        let response = self.respond(Method::POST, "/v1/blobs", body).await?;
-        decode(&whole(response).await?)
-    }
-
-    /// All shared files.
-    pub async fn files(&self) -> Result<Vec<SharedFile>, ClientError> {
-        self.get("/v1/files").await
-    }
-
-    /// Stores uploaded content under a name.
-    pub async fn add_file(&self, new: &NewFile) -> Result<FileStored, ClientError> {
-        self.post("/v1/files", new).await
-    }
-
-    /// Deletes a shared file.
-    pub async fn delete_file(&self, name: &str, force: bool) -> Result<FileDeleted, ClientError> {
-        let path = format!("/v1/files/{}?force={force}", escaped(name));
-        decode(&self.send(Method::DELETE, &path, empty()).await?)
     }
 
     /// Downloads a shared file, without a timeout. The node may have to fetch it first.
     pub async fn file_content(&self, name: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, ClientError> {
-        self.content(&format!("/v1/files/{}/content", escaped(name))).await
-    }
-
-    /// All secrets, without their values.
-    pub async fn secrets(&self) -> Result<Vec<Secret>, ClientError> {
-        self.get("/v1/secrets").await
+        self.content(DOWNLOAD_FILE.at([name])).await
     }
 
     /// Whether a secret exists. Reads one entry of the list instead of all.
@@ -425,98 +306,14 @@ impl Client {
         let mut before = name.to_string();
         let last = before.pop().and_then(|last| char::from_u32(u32::from(last).saturating_sub(1)));
         before.extend(last.into_iter().chain([char::MAX]));
-        let query = query_text(&[("after", &before), ("limit", &1.to_string())]);
-        let page: Vec<Secret> = self.get(&format!("/v1/secrets?{query}")).await?;
+        let page = Part { after: Some(before), limit: Some(NonZeroU32::MIN) };
+        let page = self.call(LIST_SECRETS.at([]).query(&page)).await?;
         Ok(page.iter().any(|secret| secret.name == name.as_str()))
-    }
-
-    /// Stores the value of a secret.
-    pub async fn set_secret(&self, new: &NewSecret) -> Result<SecretStored, ClientError> {
-        self.post("/v1/secrets", new).await
-    }
-
-    /// Re-encrypts a secret.
-    pub async fn rotate_secret(&self, name: &str) -> Result<SecretRenewed, ClientError> {
-        self.post(&format!("/v1/secrets/{}/rotate", escaped(name)), &()).await
-    }
-
-    /// Deletes a secret.
-    pub async fn delete_secret(&self, name: &str, force: bool) -> Result<SecretDeleted, ClientError> {
-        let path = format!("/v1/secrets/{}?force={force}", escaped(name));
-        decode(&self.send(Method::DELETE, &path, empty()).await?)
-    }
-
-    /// The tickets that the node issued.
-    pub async fn tickets(&self) -> Result<Vec<Ticket>, ClientError> {
-        self.get("/v1/tickets").await
-    }
-
-    pub async fn create_ticket(&self, new: &NewTicket) -> Result<MadeTicket, ClientError> {
-        self.post("/v1/tickets", new).await
-    }
-
-    pub async fn revoke_ticket(&self, id: &str) -> Result<(), ClientError> {
-        self.send(Method::DELETE, &format!("/v1/tickets/{}", escaped(id)), empty()).await.map(drop)
     }
 
     /// Streams log lines. The stream ends with [`LogEvent::End`], or with an error if it was interrupted.
     pub async fn logs(&self, query: &Logs) -> Result<BoxStream<'static, Result<LogEvent, ClientError>>, ClientError> {
-        let mut pairs: Vec<(&str, String)> = Vec::new();
-        let texts = [
-            ("app", &query.app),
-            ("node", &query.node),
-            ("instance", &query.instance),
-            ("run", &query.run),
-            ("stream", &query.stream),
-            ("grep", &query.grep),
-        ];
-        pairs.extend(texts.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))));
-        let numbers = [("since_ns", query.since_ns), ("until_ns", query.until_ns), ("tail", query.tail)];
-        pairs.extend(numbers.into_iter().filter_map(|(key, value)| Some((key, value?.to_string()))));
-        pairs.push(("follow", query.follow.to_string()));
-        // Earlier versions refuse the key.
-        pairs.extend(query.access.then(|| ("access", true.to_string())));
-        let query = query_text(&pairs.iter().map(|(key, value)| (*key, value)).collect::<Vec<_>>());
-        let path = format!("/v1/logs?{query}");
-        let asked = self.respond(Method::GET, &path, empty());
-        let response =
-            tokio::time::timeout(self.timeout, asked).await.map_err(|_| ClientError::TimedOut(self.timeout))??;
-        Ok(lines(response.into_body(), |event| *event == LogEvent::End))
-    }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        decode(&self.send(Method::GET, path, empty()).await?)
-    }
-
-    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        let bytes = serde_json::to_vec(body).map_err(broken)?;
-        decode(&self.send(Method::POST, path, full(bytes)).await?)
-    }
-
-    /// Sends a request and reads the whole response, within the timeout.
-    async fn send(&self, method: Method, path: &str, body: RequestBody) -> Result<Bytes, ClientError> {
-        let answer = async { whole(self.respond(method, path, body).await?).await };
-        let answer = tokio::time::timeout(self.timeout, self.told_when_slow(answer));
-        answer.await.map_err(|_| ClientError::TimedOut(self.timeout))?
-    }
-
-    async fn told_when_slow<T>(&self, answer: impl Future<Output = T>) -> T {
-        let mut answer = pin!(answer);
-        if let Some(Teller { tell, has_told }) = &self.teller {
-            if let Ok(answer) = tokio::time::timeout(SLOW_AFTER, &mut answer).await {
-                return answer;
-            }
-            if !has_told.swap(true, Ordering::Relaxed) {
-                tell(&format!("waiting for {}", self.awaits));
-            }
-        }
-        answer.await
-    }
-
-    /// Sends a request and returns the response. An error status becomes an error.
-    async fn respond(&self, method: Method, path: &str, body: RequestBody) -> Result<Response<Incoming>, ClientError> {
-        let request = self.ask(method, path).header(CONTENT_TYPE, "application/json").body(body).map_err(broken)?;
-        self.exchange(request).await
+        self.lines(LOGS.at([]).query(query), |event| *event == LogEvent::End).await
     }
 
     /// Builds the head of a request.
@@ -547,6 +344,14 @@ impl Client {
         // A proxy may close the connection before the end of its error page.
         let body = if is_page { Bytes::new() } else { whole(response).await? };
         Err(serde_json::from_slice::<ErrorBody>(&body).map_or(otherwise, |body| ClientError::Refused(body.error)))
+    }
+}
+
+/// A request that waits until a member has handed everything over.
+fn handing_over<R>(call: Call<Departure, (), R>, how: &Departure) -> Call<Departure, (), R> {
+    match how.timeout_ms {
+        Some(timeout_ms) => call.query(how).exactly(Duration::from_millis(timeout_ms) + HANDED_OVER_WITHIN),
+        None => call.query(how).at_least(HANDED_OVER_WITHIN).awaiting("other members to take over"),
     }
 }
 
@@ -638,14 +443,6 @@ fn lines<T: DeserializeOwned + Send + 'static>(
     .boxed()
 }
 
-fn node_path(name: &str, rest: &str) -> String {
-    format!("/v1/nodes/{}{rest}", escaped(name))
-}
-
-fn service_path(name: &str, rest: &str) -> String {
-    format!("/v1/services/{}{rest}", escaped(name))
-}
-
 /// Percent-encodes a path segment or query value (RFC 3986, 2.3).
 fn escaped(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -660,15 +457,3 @@ pub fn query_text(pairs: &[(&str, &String)]) -> String {
 
 /// A stream of bytes.
 pub type Content = BoxStream<'static, io::Result<Bytes>>;
-
-/// The query string for a struct of plain fields. Fields that are null or false are left out, since earlier versions
-/// reject keys that they do not know.
-fn query_of(fields: &impl Serialize) -> String {
-    let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(fields) else { return String::new() };
-    let pairs = fields.iter().filter_map(|(key, value)| match value {
-        serde_json::Value::Null | serde_json::Value::Bool(false) => None,
-        serde_json::Value::String(text) => Some(format!("{key}={}", escaped(text))),
-        other => Some(format!("{key}={other}")),
-    });
-    pairs.collect::<Vec<_>>().join("&")
-}

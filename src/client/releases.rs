@@ -1,32 +1,25 @@
 //! The requests for releases and builds. Shell.
 
+use crate::endpoints::*;
 use crate::sessions::Line;
 use crate::wire::jobs::Job;
 use crate::wire::releases::{Build, NewBuild, RevisionFile};
-use crate::{Client, ClientError, escaped, service_path};
+use crate::wire::sessions::JobEvents;
+use crate::{Client, ClientError};
+
+methods! {
+    /// The files of a service's current revision.
+    revision_files(service: &str) -> Vec<RevisionFile> = LIST_REVISION_FILES.at([service]);
+    /// Starts the builds that a deploy of a folder needs.
+    start_builds(new: &NewBuild) -> Vec<Build> = START_BUILDS.at([]).body(new);
+    /// A build, by the ID of its job.
+    build(id: &str) -> Build = SHOW_BUILD.at([id]);
+    cancel_build(id: &str) -> Job = CANCEL_BUILD.at([id]);
+}
 
 impl Client {
-    /// The files of a service's current revision.
-    pub async fn revision_files(&self, service: &str) -> Result<Vec<RevisionFile>, ClientError> {
-        self.get(&service_path(service, "/files")).await
-    }
-
-    /// Starts the builds that a deploy of a folder needs.
-    pub async fn start_builds(&self, new: &NewBuild) -> Result<Vec<Build>, ClientError> {
-        self.post("/v1/builds", new).await
-    }
-
-    /// A build, by the ID of its job.
-    pub async fn build(&self, id: &str) -> Result<Build, ClientError> {
-        self.get(&format!("/v1/builds/{}", escaped(id))).await
-    }
-
     /// Follows the output of a build until it has finished.
     pub async fn watch_build(&self, id: &str) -> Result<Line, ClientError> {
-        self.line(&format!("/v1/builds/{}/output?follow=true", escaped(id))).await
-    }
-
-    pub async fn cancel_build(&self, id: &str) -> Result<Job, ClientError> {
-        self.post(&format!("/v1/builds/{}/cancel", escaped(id)), &serde_json::json!({})).await
+        self.line(WATCH_BUILD.at([id]).query(&JobEvents { follow: true, ..JobEvents::default() })).await
     }
 }

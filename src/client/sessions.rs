@@ -11,8 +11,11 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
+use crate::call::Call;
+use crate::empty;
+use crate::endpoints::*;
 use crate::wire::sessions::{JobEvent, JobEvents, NewExec, Told};
-use crate::{Client, ClientError, broken, chain, empty, escaped, lines, query_text};
+use crate::{Client, ClientError, broken, chain};
 
 /// An interactive connection to a program.
 pub struct Line {
@@ -41,21 +44,18 @@ impl Client {
         id: &str,
         wanted: &JobEvents,
     ) -> Result<BoxStream<'static, Result<JobEvent, ClientError>>, ClientError> {
-        let path = format!("/v1/jobs/{}/events?{}", escaped(id), query_of(wanted));
-        let asked = self.respond(Method::GET, &path, empty());
-        let response =
-            tokio::time::timeout(self.timeout, asked).await.map_err(|_| ClientError::TimedOut(self.timeout))??;
-        Ok(lines(response.into_body(), |event| matches!(event, JobEvent::Job { .. })))
+        self.lines(FOLLOW_JOB.at([id]).query(&without_screen(wanted)), |event| matches!(event, JobEvent::Job { .. }))
+            .await
     }
 
     /// Attaches to a job, to receive its events and send it input.
     pub async fn attach(&self, id: &str, wanted: &JobEvents) -> Result<Line, ClientError> {
-        self.line(&format!("/v1/jobs/{}/attach?{}", escaped(id), query_of(wanted))).await
+        self.line(ATTACH_TO_JOB.at([id]).query(&without_screen(wanted))).await
     }
 
     /// Like [`Client::attach`], but without input, so that the permission to read logs is enough.
     pub async fn watch(&self, id: &str, wanted: &JobEvents) -> Result<Line, ClientError> {
-        match self.line(&format!("/v1/jobs/{}/output?{}", escaped(id), query_of(wanted))).await {
+        match self.line(WATCH_JOB.at([id]).query(&without_screen(wanted))).await {
             // Nodes before 0.13 do not have the route.
             Err(error) if error.is_not_found() => self.attach(&self.job(id).await?.job_id, wanted).await,
             line => line,
@@ -64,16 +64,16 @@ impl Client {
 
     /// Runs a command beside an instance.
     pub async fn exec(&self, new: NewExec) -> Result<Line, ClientError> {
-        let mut line = self.line("/v1/exec").await?;
+        let mut line = self.line(EXEC.at([])).await?;
         line.to.tell(&Told::Exec(new)).await?;
         Ok(line)
     }
 
-    pub(crate) async fn line(&self, path: &str) -> Result<Line, ClientError> {
+    pub(crate) async fn line<Q>(&self, call: Call<Q, (), ()>) -> Result<Line, ClientError> {
         let mut key = [0; 16];
         getrandom::fill(&mut key).map_err(broken)?;
         let request = self
-            .ask(Method::GET, path)
+            .ask(Method::GET, &call.path)
             .header(CONNECTION, "upgrade")
             .header(UPGRADE, "websocket")
             .header(SEC_WEBSOCKET_VERSION, "13")
@@ -130,13 +130,7 @@ impl ToProgram {
     }
 }
 
-fn query_of(wanted: &JobEvents) -> String {
-    let JobEvents { attempt, first_attempt, after, since_ns, follow, tail, screen: _ } = wanted;
-    let mut pairs: Vec<(&str, String)> = vec![("follow", follow.to_string())];
-    pairs.extend(attempt.map(|attempt| ("attempt", attempt.to_string())));
-    pairs.extend(first_attempt.map(|attempt| ("first_attempt", attempt.to_string())));
-    pairs.extend(Some(*after).filter(|after| *after > 0).map(|after| ("after", after.to_string())));
-    pairs.extend(Some(*since_ns).filter(|since| *since > 0).map(|since| ("since_ns", since.to_string())));
-    pairs.extend(tail.map(|tail| ("tail", tail.to_string())));
-    query_text(&pairs.iter().map(|(key, value)| (*key, value)).collect::<Vec<_>>())
+/// This client cannot decode screens, which only the web UI requests.
+fn without_screen(wanted: &JobEvents) -> JobEvents {
+    JobEvents { screen: false, ..wanted.clone() }
 }

@@ -2,42 +2,25 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-
+use crate::endpoints::*;
 use crate::wire::snapshots::{
     CheckedSnapshot, NewSnapshots, Snapshot, SnapshotAttempt, SnapshotsDeleted, SnapshotsWanted, WhichSnapshot,
 };
-use crate::{Client, ClientError, decode, empty, escaped, query_of};
 
 /// How long a check may take. It reads every copy of a volume, over whatever link.
 const CHECKED_WITHIN: Duration = Duration::from_secs(24 * 3_600);
 
-impl Client {
+methods! {
     /// The complete snapshots, oldest first.
-    pub async fn snapshots(&self, service: Option<&str>) -> Result<Vec<Snapshot>, ClientError> {
-        self.get(&format!("/v1/snapshots?{}", query_of(&SnapshotsWanted { service: service.map(str::to_owned) }))).await
-    }
-
+    snapshots(service: Option<&str>) -> Vec<Snapshot> =
+        LIST_SNAPSHOTS.at([]).query(&SnapshotsWanted { service: service.map(str::to_owned) });
     /// The current and recent attempts to take snapshots.
-    pub async fn snapshot_attempts(&self, service: Option<&str>) -> Result<Vec<SnapshotAttempt>, ClientError> {
-        let query = query_of(&SnapshotsWanted { service: service.map(str::to_owned) });
-        self.get(&format!("/v1/snapshot-attempts?{query}")).await
-    }
-
+    snapshot_attempts(service: Option<&str>) -> Vec<SnapshotAttempt> =
+        LIST_SNAPSHOT_ATTEMPTS.at([]).query(&SnapshotsWanted { service: service.map(str::to_owned) });
     /// Asks the nodes of a service's volumes for snapshots, without waiting for them.
-    pub async fn take_snapshots(&self, service: &str, new: &NewSnapshots) -> Result<Vec<SnapshotAttempt>, ClientError> {
-        self.post(&format!("/v1/volumes/{}/snapshots", escaped(service)), new).await
-    }
-
-    pub async fn delete_snapshot(&self, id: &str, which: &WhichSnapshot) -> Result<SnapshotsDeleted, ClientError> {
-        decode(
-            &self.send(Method::DELETE, &format!("/v1/snapshots/{}?{}", escaped(id), query_of(which)), empty()).await?,
-        )
-    }
-
+    take_snapshots(service: &str, new: &NewSnapshots) -> Vec<SnapshotAttempt> = TAKE_SNAPSHOT.at([service]).body(new);
+    delete_snapshot(id: &str, which: &WhichSnapshot) -> SnapshotsDeleted = DELETE_SNAPSHOT.at([id]).query(which);
     /// Reads every copy of a snapshot back.
-    pub async fn check_snapshot(&self, id: &str, which: &WhichSnapshot) -> Result<Vec<CheckedSnapshot>, ClientError> {
-        let patient = Self { timeout: self.timeout.max(CHECKED_WITHIN), ..self.awaiting("the snapshot to be read") };
-        patient.post(&format!("/v1/snapshots/{}/check", escaped(id)), which).await
-    }
+    check_snapshot(id: &str, which: &WhichSnapshot) -> Vec<CheckedSnapshot> =
+        CHECK_SNAPSHOT.at([id]).body(which).at_least(CHECKED_WITHIN).awaiting("the snapshot to be read");
 }

@@ -4,43 +4,36 @@ use std::io;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use hyper::Method;
 
+use crate::endpoints::*;
 use crate::wire::targets::{
-    BackupSchedule, BackupStarted, BackupTarget, BackupTargetAdded, BackupTargetDeleted, NewBackupTarget,
-    StoredSnapshot, TargetCheckEvent, TargetPruned,
+    BackupSchedule, BackupStarted, BackupTarget, BackupTargetAdded, BackupTargetDeleted, BackupTargetDeletion,
+    NewBackupTarget, StoredSnapshot, TargetCheckEvent, TargetPruned,
 };
-use crate::{Client, ClientError, decode, empty, escaped, lines};
+use crate::{Client, ClientError};
 
 /// How long a request may take for which the node lists or changes a bucket.
 const BUCKET_WITHIN_MS: u64 = 600_000;
 
-fn path(name: &str, rest: &str) -> String {
-    format!("/v1/backup-targets/{}{rest}", escaped(name))
+methods! {
+    backup_targets() -> Vec<BackupTarget> = LIST_BACKUP_TARGETS.at([]);
+    add_backup_target(new: &NewBackupTarget) -> BackupTargetAdded =
+        ADD_BACKUP_TARGET.at([]).body(new).held(BUCKET_WITHIN_MS);
+    schedule_backups(name: &str, change: &BackupSchedule) -> BackupTarget = SCHEDULE_BACKUPS.at([name]).body(change);
+    delete_backup_target(name: &str, force: bool) -> BackupTargetDeleted =
+        DELETE_BACKUP_TARGET.at([name]).query(&BackupTargetDeletion { force });
+    /// Starts a backup of the cluster.
+    back_up_cluster(name: &str) -> BackupStarted = BACK_UP_CLUSTER.at([name]);
+    /// What a target contains, oldest first.
+    stored_snapshots(name: &str) -> Vec<StoredSnapshot> = LIST_STORED_SNAPSHOTS.at([name]).held(BUCKET_WITHIN_MS);
+    /// Makes a snapshot in a target known to the cluster.
+    adopt_snapshot(name: &str, id: &str) -> Vec<StoredSnapshot> = ADOPT_SNAPSHOT.at([name, id]).held(BUCKET_WITHIN_MS);
+    /// Deletes a backup or snapshot from a target.
+    forget_snapshot(name: &str, id: &str) -> TargetPruned = FORGET_SNAPSHOT.at([name, id]).held(BUCKET_WITHIN_MS);
+    prune_backup_target(name: &str) -> TargetPruned = PRUNE_BACKUP_TARGET.at([name]).held(BUCKET_WITHIN_MS);
 }
 
 impl Client {
-    pub async fn backup_targets(&self) -> Result<Vec<BackupTarget>, ClientError> {
-        self.get("/v1/backup-targets").await
-    }
-
-    pub async fn add_backup_target(&self, new: &NewBackupTarget) -> Result<BackupTargetAdded, ClientError> {
-        self.holding(BUCKET_WITHIN_MS).post("/v1/backup-targets", new).await
-    }
-
-    pub async fn schedule_backups(&self, name: &str, change: &BackupSchedule) -> Result<BackupTarget, ClientError> {
-        self.post(&path(name, "/schedule"), change).await
-    }
-
-    pub async fn delete_backup_target(&self, name: &str, force: bool) -> Result<BackupTargetDeleted, ClientError> {
-        decode(&self.send(Method::DELETE, &path(name, &format!("?force={force}")), empty()).await?)
-    }
-
-    /// Starts a backup of the cluster.
-    pub async fn back_up_cluster(&self, name: &str) -> Result<BackupStarted, ClientError> {
-        self.post(&path(name, "/backups"), &()).await
-    }
-
     /// Downloads one of the files of a backup, without a timeout.
     pub async fn backup_file(
         &self,
@@ -48,27 +41,7 @@ impl Client {
         id: &str,
         file: &str,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, ClientError> {
-        self.holding(BUCKET_WITHIN_MS).content(&path(name, &format!("/backups/{}/{file}", escaped(id)))).await
-    }
-
-    /// What a target contains, oldest first.
-    pub async fn stored_snapshots(&self, name: &str) -> Result<Vec<StoredSnapshot>, ClientError> {
-        self.holding(BUCKET_WITHIN_MS).get(&path(name, "/snapshots")).await
-    }
-
-    /// Makes a snapshot in a target known to the cluster.
-    pub async fn adopt_snapshot(&self, name: &str, id: &str) -> Result<Vec<StoredSnapshot>, ClientError> {
-        self.holding(BUCKET_WITHIN_MS).post(&path(name, &format!("/snapshots/{}/adopt", escaped(id))), &()).await
-    }
-
-    /// Deletes a backup or snapshot from a target.
-    pub async fn forget_snapshot(&self, name: &str, id: &str) -> Result<TargetPruned, ClientError> {
-        let path = path(name, &format!("/snapshots/{}", escaped(id)));
-        decode(&self.holding(BUCKET_WITHIN_MS).send(Method::DELETE, &path, empty()).await?)
-    }
-
-    pub async fn prune_backup_target(&self, name: &str) -> Result<TargetPruned, ClientError> {
-        self.holding(BUCKET_WITHIN_MS).post(&path(name, "/prune"), &()).await
+        self.content(DOWNLOAD_BACKUP.at([name, id, file]).unlimited()).await
     }
 
     /// Reads everything in a target back, without a timeout.
@@ -76,7 +49,6 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<BoxStream<'static, Result<TargetCheckEvent, ClientError>>, ClientError> {
-        let response = self.respond(Method::POST, &path(name, "/check"), empty()).await?;
-        Ok(lines(response.into_body(), |event: &TargetCheckEvent| event.snapshots.is_some()))
+        self.lines(CHECK_BACKUP_TARGET.at([name]).unlimited(), |event| event.snapshots.is_some()).await
     }
 }

@@ -3,17 +3,14 @@
 use std::io;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use http_body_util::{BodyExt, StreamBody};
-use hyper::Method;
-use hyper::body::Frame;
 
+use crate::endpoints::*;
 use crate::wire::transfers::{
     FilesCopied, SnapshotFile, SnapshotFilesWanted, Transfer, TransferCancelled, VolumeFilesWanted, VolumeMove,
     VolumeRestore,
 };
-use crate::{Client, ClientError, decode, empty, escaped, query_of, whole};
+use crate::{Client, ClientError};
 
 type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
@@ -23,58 +20,32 @@ const LEDGER_WITHIN_MS: u64 = 15_000;
 /// How long the node may take to fetch a snapshot's index from another node or a bucket.
 const INDEX_WITHIN_MS: u64 = 120_000;
 
-fn instance_path(instance: &str, rest: &str) -> String {
-    format!("/v1/instances/{}/{rest}", escaped(instance))
+methods! {
+    /// The latest restore, move or failover of each instance.
+    transfers() -> Vec<Transfer> = LIST_VOLUME_TRANSFERS.at([]);
+    /// Starts a restore of an instance's volumes.
+    restore_volumes(instance: &str, restore: &VolumeRestore) -> Transfer =
+        RESTORE_VOLUMES.at([instance]).body(restore).held(LEDGER_WITHIN_MS);
+    /// Starts a move of an instance with its volumes.
+    move_volumes(instance: &str, wanted: &VolumeMove) -> Transfer =
+        MOVE_VOLUMES.at([instance]).body(wanted).held(LEDGER_WITHIN_MS);
+    cancel_transfer(instance: &str) -> TransferCancelled = CANCEL_TRANSFER.at([instance]);
+    /// Unpacks a tar archive in a volume, without a timeout.
+    put_volume_files(instance: &str, wanted: &VolumeFilesWanted, archive: Pieces) -> FilesCopied =
+        UPLOAD_VOLUME_FILES.at([instance]).query(wanted).stream(archive);
+    /// Lists a directory in a snapshot.
+    snapshot_files(id: &str, wanted: &SnapshotFilesWanted) -> Vec<SnapshotFile> =
+        LIST_SNAPSHOT_FILES.at([id]).query(wanted).held(INDEX_WITHIN_MS);
 }
 
 impl Client {
-    /// The latest restore, move or failover of each instance.
-    pub async fn transfers(&self) -> Result<Vec<Transfer>, ClientError> {
-        self.get("/v1/volume-transfers").await
-    }
-
-    /// Starts a restore of an instance's volumes.
-    pub async fn restore_volumes(&self, instance: &str, restore: &VolumeRestore) -> Result<Transfer, ClientError> {
-        self.holding(LEDGER_WITHIN_MS).post(&instance_path(instance, "restore"), restore).await
-    }
-
-    /// Starts a move of an instance with its volumes.
-    pub async fn move_volumes(&self, instance: &str, wanted: &VolumeMove) -> Result<Transfer, ClientError> {
-        self.holding(LEDGER_WITHIN_MS).post(&instance_path(instance, "move"), wanted).await
-    }
-
-    pub async fn cancel_transfer(&self, instance: &str) -> Result<TransferCancelled, ClientError> {
-        decode(&self.send(Method::DELETE, &instance_path(instance, "transfer"), empty()).await?)
-    }
-
     /// Downloads a path in a volume as a tar archive, without a timeout.
     pub async fn volume_files(&self, instance: &str, wanted: &VolumeFilesWanted) -> Result<Pieces, ClientError> {
-        self.content(&instance_path(instance, &format!("files?{}", query_of(wanted)))).await
-    }
-
-    /// Unpacks a tar archive in a volume, without a timeout.
-    pub async fn put_volume_files(
-        &self,
-        instance: &str,
-        wanted: &VolumeFilesWanted,
-        archive: Pieces,
-    ) -> Result<FilesCopied, ClientError> {
-        let body = StreamBody::new(archive.map_ok(Frame::data)).boxed_unsync();
-        let path = instance_path(instance, &format!("files?{}", query_of(wanted)));
-        decode(&whole(self.respond(Method::POST, &path, body).await?).await?)
-    }
-
-    /// Lists a directory in a snapshot.
-    pub async fn snapshot_files(
-        &self,
-        id: &str,
-        wanted: &SnapshotFilesWanted,
-    ) -> Result<Vec<SnapshotFile>, ClientError> {
-        self.holding(INDEX_WITHIN_MS).get(&format!("/v1/snapshots/{}/files?{}", escaped(id), query_of(wanted))).await
+        self.content(DOWNLOAD_VOLUME_FILES.at([instance]).query(wanted)).await
     }
 
     /// Downloads a path in a snapshot, without a timeout.
     pub async fn snapshot_content(&self, id: &str, wanted: &SnapshotFilesWanted) -> Result<Pieces, ClientError> {
-        self.content(&format!("/v1/snapshots/{}/content?{}", escaped(id), query_of(wanted))).await
+        self.content(DOWNLOAD_SNAPSHOT.at([id]).query(wanted)).await
     }
 }

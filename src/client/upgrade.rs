@@ -2,44 +2,26 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::json;
-
-use crate::wire::upgrade::{NewUpgrade, NodeOrdered, PowerOffStatus, Upgrade, UpgradeCancelled, UpgradeStarted};
-use crate::{Client, ClientError, decode, empty, escaped};
+use crate::endpoints::*;
+use crate::wire::upgrade::{
+    NewUpgrade, NodeOrdered, PowerOffStatus, PowerOffWanted, Upgrade, UpgradeCancelled, UpgradeStarted,
+};
 
 /// Minimum timeout of the start of an upgrade, in which the node reads and hashes all binaries.
 const VERIFIED_WITHIN: Duration = Duration::from_secs(300);
 
-impl Client {
+methods! {
     /// The cluster's latest upgrade.
-    pub async fn upgrade_status(&self) -> Result<Upgrade, ClientError> {
-        self.get("/v1/upgrade").await
-    }
-
+    upgrade_status() -> Upgrade = SHOW_UPGRADE.at([]);
     /// Starts or retries an upgrade to binaries that have been uploaded.
-    pub async fn start_upgrade(&self, new: &NewUpgrade) -> Result<UpgradeStarted, ClientError> {
-        let patient = Self { timeout: self.timeout.max(VERIFIED_WITHIN), ..self.awaiting("the verification") };
-        patient.post("/v1/upgrade", new).await
-    }
-
+    start_upgrade(new: &NewUpgrade) -> UpgradeStarted =
+        START_UPGRADE.at([]).body(new).at_least(VERIFIED_WITHIN).awaiting("the verification");
     /// Lets no further node switch.
-    pub async fn cancel_upgrade(&self) -> Result<UpgradeCancelled, ClientError> {
-        decode(&self.send(Method::DELETE, "/v1/upgrade", empty()).await?)
-    }
-
+    cancel_upgrade() -> UpgradeCancelled = CANCEL_UPGRADE.at([]);
     /// Tells a node to restart its process.
-    pub async fn restart_node(&self, name: &str) -> Result<NodeOrdered, ClientError> {
-        self.post(&format!("/v1/nodes/{}/restart", escaped(name)), &json!({})).await
-    }
-
+    restart_node(name: &str) -> NodeOrdered = RESTART_NODE.at([name]);
     /// Tells a node to power off its host.
-    pub async fn power_off_node(&self, name: &str, now: bool) -> Result<NodeOrdered, ClientError> {
-        self.post(&format!("/v1/nodes/{}/poweroff?now={now}", escaped(name)), &json!({})).await
-    }
-
+    power_off_node(name: &str, now: bool) -> NodeOrdered = POWER_OFF_NODE.at([name]).query(&PowerOffWanted { now });
     /// A node's response to its last order to power off.
-    pub async fn power_off_status(&self, name: &str) -> Result<PowerOffStatus, ClientError> {
-        self.get(&format!("/v1/nodes/{}/poweroff", escaped(name))).await
-    }
+    power_off_status(name: &str) -> PowerOffStatus = SHOW_POWER_OFF.at([name]);
 }

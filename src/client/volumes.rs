@@ -1,55 +1,28 @@
 //! Client methods for volumes, endpoints, rollback, rebalance and restore.
 
-use hyper::Method;
-
+use crate::OTHER_NODES;
+use crate::endpoints::*;
 use crate::wire::rebalance::{Rebalance, Rebalanced};
-use crate::wire::volumes::{Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted};
+use crate::wire::volumes::{Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted, VolumesWanted};
 use crate::wire::{Endpoint, Restoration, Revised, Rollback};
-use crate::{Client, ClientError, decode, empty, query_of, service_path};
 
-impl Client {
+methods! {
     /// All volumes.
-    pub async fn volumes(&self) -> Result<Vec<Volume>, ClientError> {
-        self.awaiting("other nodes").get("/v1/volumes").await
-    }
-
+    volumes() -> Vec<Volume> = LIST_VOLUMES.at([]).awaiting(OTHER_NODES);
     /// All volumes, including the deleted ones that can still be restored.
-    pub async fn volumes_with_deleted(&self) -> Result<Vec<Volume>, ClientError> {
-        self.awaiting("other nodes").get("/v1/volumes?deleted=true").await
-    }
-
+    volumes_with_deleted() -> Vec<Volume> =
+        LIST_VOLUMES.at([]).query(&VolumesWanted { deleted: true }).awaiting(OTHER_NODES);
     /// Restores deleted volumes of a service.
-    pub async fn undelete_volumes(
-        &self,
-        service: &str,
-        which: &VolumeUndeletion,
-    ) -> Result<VolumesUndeleted, ClientError> {
-        self.post(&format!("/v1/volumes/{}/undelete", crate::escaped(service)), which).await
-    }
-
+    undelete_volumes(service: &str, which: &VolumeUndeletion) -> VolumesUndeleted =
+        UNDELETE_VOLUME.at([service]).body(which);
     /// Deletes volumes of a service.
-    pub async fn delete_volumes(&self, service: &str, which: &VolumeDeletion) -> Result<VolumesDeleted, ClientError> {
-        let path = format!("/v1/volumes/{}?{}", crate::escaped(service), query_of(which));
-        decode(&self.send(Method::DELETE, &path, empty()).await?)
-    }
-
+    delete_volumes(service: &str, which: &VolumeDeletion) -> VolumesDeleted = DELETE_VOLUME.at([service]).query(which);
     /// The ports of a service's ready instances.
-    pub async fn endpoints(&self, name: &str) -> Result<Vec<Endpoint>, ClientError> {
-        self.get(&service_path(name, "/endpoints")).await
-    }
-
+    endpoints(name: &str) -> Vec<Endpoint> = LIST_ENDPOINTS.at([name]);
     /// Rolls a service back to an earlier revision.
-    pub async fn roll_back(&self, name: &str, rollback: Rollback) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/rollback"), &rollback).await
-    }
-
+    roll_back(name: &str, rollback: Rollback) -> Revised = ROLL_BACK_SERVICE.at([name]).body(&rollback);
     /// Moves the instances that are not where placement would put them now.
-    pub async fn rebalance(&self, rebalance: &Rebalance) -> Result<Vec<Rebalanced>, ClientError> {
-        self.post("/v1/rebalance", rebalance).await
-    }
-
+    rebalance(rebalance: &Rebalance) -> Vec<Rebalanced> = REBALANCE.at([]).body(rebalance);
     /// Restores a deleted service.
-    pub async fn restore_service(&self, name: &str, restoration: Restoration) -> Result<Revised, ClientError> {
-        self.post(&service_path(name, "/restore"), &restoration).await
-    }
+    restore_service(name: &str, restoration: Restoration) -> Revised = RESTORE_SERVICE.at([name]).body(&restoration);
 }

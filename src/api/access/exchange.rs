@@ -7,6 +7,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 
+use narun_client::endpoints::EXCHANGE_TOKEN;
 use narun_client::wire::access::{self as wire, MadeToken, TokenExchange, TokenRuleStored};
 use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -21,9 +22,6 @@ use super::{Access, Detail, State, Subject};
 use crate::ApiState;
 use crate::server::error::{ApiError, Body};
 use crate::services::service_name;
-
-/// The name of the exchange's route.
-pub(crate) const EXCHANGE: &str = "exchange-token";
 
 /// The claims that identify a job of GitHub Actions or GitLab, for the audit log.
 const NOTED_CLAIMS: [&str; 7] = ["sub", "actor", "user_login", "run_id", "job_id", "sha", "jti"];
@@ -95,7 +93,7 @@ pub(crate) async fn exchange(
     let noted = NOTED_CLAIMS.iter().filter(|name| token.claims.contains_key(**name));
     let noted: Vec<String> = noted.map(|name| format!("{name}={}", claim(&token.claims, name))).collect();
     let access = Access { who: name.to_string(), ..state.access.clone() };
-    ApiState { access, ..state }.note(EXCHANGE, format!("{} for {name}", made.id), noted.join(" ")).await;
+    ApiState { access, ..state }.note(EXCHANGE_TOKEN.name, format!("{} for {name}", made.id), noted.join(" ")).await;
     Ok(Json(made))
 }
 

@@ -51,7 +51,7 @@ use authentication::{Failures, refused};
 use revocations::Revocations;
 
 /// The webhook route, through which other programs start workflows.
-pub(crate) const HOOK: &str = "begin-workflow";
+pub(crate) const HOOK: &str = narun_client::endpoints::BEGIN_WORKFLOW.name;
 
 /// The caller's identity and rights. The default is the node itself, with all rights.
 #[derive(Clone, Debug, Default)]

@@ -14,7 +14,7 @@ use narun_client::wire::Hidden;
 use narun_crdt::target::Location;
 use narun_describe::backups::{credentials, stored};
 use narun_folders::beneath::Folder;
-use narun_snapshots::{Bucket, Error, Restore, Totals};
+use narun_snapshots::{Bucket, Restore, Totals};
 use narun_sys::blocking;
 
 use super::export::{key_file, passphrase_for};

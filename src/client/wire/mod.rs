@@ -28,6 +28,7 @@ pub mod terraform;
 pub mod transfers;
 pub mod upgrade;
 pub mod volumes;
+pub mod why;
 pub mod workflows;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,8 +5,6 @@
 mod cron;
 pub mod failure;
 
-use serde::{Deserialize, Deserializer, Serialize};
-
 use narun_client::wire::cron::CronHistory;
 use narun_client::wire::states::{InstanceState, NodeStatus};
 use narun_client::wire::{Instance, Node, Problem, Service, Status};
@@ -15,6 +13,8 @@ use narun_core::reason::{Awaited, InstanceSubject, Reason};
 use narun_core::time::Wall;
 
 use crate::words::{self, awaited, nearest};
+
+pub use narun_client::wire::why::Finding;
 
 pub use cron::{only, outcome};
 
@@ -41,35 +41,6 @@ pub fn routed_host<'a>(name: &str, hosts: impl Iterator<Item = &'a str>) -> Opti
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     hosts.filter(|host| *host == name || Some(*host) == wildcard.as_deref()).min_by_key(|host| *host != name)
-}
-
-/// One finding about a service, cron spec, instance or node.
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// The name of the object.
-    pub subject: String,
-    /// `service`, `cron`, `instance`, `node` or `route`; `problem` for any other object.
-    #[serde(deserialize_with = "kind")]
-    pub kind: Kind,
-    /// A short state label.
-    pub state: String,
-    /// Whether this is the desired state.
-    pub well: bool,
-    /// The state and its cause.
-    pub message: String,
-    /// What to do; null if no action is needed.
-    pub hint: Option<String>,
-    /// The last lines of the process that failed, if the finding is about one.
-    pub lines: Vec<String>,
-}
-
-/// Without an alias, serde would try to borrow the text from its input.
-type Kind = &'static str;
-
-fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
-    let word = String::deserialize(deserializer)?;
-    Ok(["service", "cron", "instance", "node", "route"].into_iter().find(|kind| *kind == word).unwrap_or("problem"))
 }
 
 /// The cluster state that findings are derived from.

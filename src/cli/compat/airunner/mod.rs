@@ -5,7 +5,7 @@ mod monitor;
 mod server;
 mod submit;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
