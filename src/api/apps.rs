@@ -21,12 +21,14 @@ use narun_spec::app::is_secret_of;
 use narun_spec::inherit::Given;
 use narun_spec::{ENV_MAX, ServiceSpec};
 
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
 use crate::explain::apps::{app_of, revision_of};
+use crate::names::{WAIT_MAX, service_name};
+use crate::secrets;
 use crate::server::error::{ApiError, Body, Params};
 use crate::services::images::expect_image;
-use crate::services::{WAIT_MAX, given_of, program_of, service_name};
-use crate::{ApiState, secrets};
+use crate::services::{given_of, program_of};
+use crate::state::{ApiState, State};
 
 type Revised = (Extension<Subject>, Extension<Detail>, Json<wire::AppRevised>);
 

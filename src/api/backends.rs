@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::shell_error::ShellError;
 use narun_core::traffic::RouteStatistics;
+use narun_crdt::admission::{Founding, Signatures};
+use narun_engine::snapshots::Source;
+use narun_exec::logs::growth::Growth;
 use narun_exec::usage::Usage;
 use narun_gossip::transport::{AddressFailure, ReachabilityHint, Transport};
 use narun_ledger::question::{Answer, LedgerStatus, Question};
@@ -236,5 +239,43 @@ impl StopSender {
     pub(crate) fn stop(&self) {
         // A full channel already holds the request, and a closed one means that the node is stopping.
         let _ = self.0.try_send(());
+    }
+}
+
+/// What a node needs to prove its membership.
+pub struct OwnIdentity {
+    /// Signs with the node's key.
+    pub signatures: Arc<dyn Signatures>,
+    /// The cluster's founding record.
+    pub founding: Founding,
+}
+
+/// The URL of the web UI for local users, if it is served.
+pub type PageUrl = Option<Arc<str>>;
+
+/// Reads snapshots.
+pub trait SnapshotBackend: Send + Sync {
+    fn open<'a>(&'a self, source: &'a Source) -> BoxFuture<'a, Result<narun_snapshots::Snapshot, Refusal>>;
+    /// Like `open`, but reads only from the holders and buckets of `source`, even if this node has the blobs.
+    fn open_exactly<'a>(&'a self, source: &'a Source) -> BoxFuture<'a, Result<narun_snapshots::Snapshot, Refusal>> {
+        self.open(source)
+    }
+}
+
+/// The journal's directory, and the notifier that wakes its readers.
+#[derive(Clone)]
+pub struct Journal {
+    events: PathBuf,
+    pub(crate) growth: Growth,
+}
+
+impl Journal {
+    /// A journal in `folder`, which need not exist yet.
+    pub fn at(folder: &std::path::Path, growth: Growth) -> Self {
+        Self { events: folder.join("events"), growth }
+    }
+
+    pub(crate) fn events_dir(&self) -> PathBuf {
+        self.events.clone()
     }
 }

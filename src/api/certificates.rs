@@ -14,9 +14,9 @@ use narun_engine::certificates::SettingsChange;
 use narun_engine::certificates::view::CertificateView;
 use narun_engine::view::View;
 
-use crate::ApiState;
-use crate::access::{Access, State};
+use crate::access::caller::Access;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/certificates`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Certificate>> {

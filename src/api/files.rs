@@ -13,10 +13,11 @@ use narun_describe::words::nearest;
 use narun_engine::input::{self};
 use narun_engine::view::{FileView, ServiceView, View};
 
-use crate::access::{Access, State, Subject};
+use crate::access::caller::{Access, Subject};
+use crate::blobs;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
-use crate::{ApiState, blobs};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/files`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<SharedFile>>) {

@@ -8,9 +8,9 @@ use narun_core::refusal::Refusal;
 use narun_ledger::command::{Command, CommandError, Reply};
 use narun_ledger::question::{Answer, Question};
 
-use crate::ApiState;
 use crate::backends::LedgerBackend;
 use crate::cluster::ledger::ledger;
+use crate::state::ApiState;
 
 /// Maximum attempts of a command whose outcome is unknown. The ledger applies it only once.
 const TURNS: usize = 3;

@@ -19,19 +19,10 @@ use narun_snapshots::Progress;
 use narun_spec::backup::Consistency;
 use narun_sys::blocking;
 
-use crate::ApiState;
-use crate::access::State;
+use crate::backends::SnapshotBackend;
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 use crate::volumes::which;
-
-/// Reads snapshots.
-pub trait SnapshotBackend: Send + Sync {
-    fn open<'a>(&'a self, source: &'a Source) -> BoxFuture<'a, Result<narun_snapshots::Snapshot, Refusal>>;
-    /// Like `open`, but reads only from the holders and buckets of `source`, even if this node has the blobs.
-    fn open_exactly<'a>(&'a self, source: &'a Source) -> BoxFuture<'a, Result<narun_snapshots::Snapshot, Refusal>> {
-        self.open(source)
-    }
-}
 
 impl SnapshotBackend for Reader {
     fn open<'a>(&'a self, source: &'a Source) -> BoxFuture<'a, Result<narun_snapshots::Snapshot, Refusal>> {

@@ -17,10 +17,10 @@ use narun_engine::traffic::view::RouteView;
 use narun_engine::view::{InstanceState, View};
 use narun_spec::traffic::Tls;
 
-use crate::ApiState;
-use crate::access::State;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body};
-use crate::services::{find, service_name};
+use crate::services::find;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/routes`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::Route>> {

@@ -8,10 +8,10 @@ use narun_core::ids::{InstanceId, NodeName, VolumeName};
 use narun_core::refusal::Refusal;
 use narun_engine::transfers::{Places, SourceView, TransferRequest, TransferView};
 
-use crate::ApiState;
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body};
-use crate::services::service_name;
+use crate::state::{ApiState, State};
 
 /// A transfer with its audit entry.
 type Started = (Extension<Subject>, Extension<Detail>, Json<Transfer>);

@@ -5,8 +5,6 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 
 use narun_client::wire::certificates::{AcmeSettings, Certificate as Row};
-use narun_client::{Client, ClientError};
-use narun_crdt::certificate::LETS_ENCRYPT;
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -99,15 +97,6 @@ impl Certificate {
                 output.answer(&settings, || settings_text(&settings))
             }
         }
-    }
-}
-
-/// The cluster's ACME settings, unless they are the defaults or the node is too old to have any.
-pub(super) async fn changed_settings(client: &Client) -> Result<Option<AcmeSettings>, ClientError> {
-    let defaults = AcmeSettings { directory: Some(LETS_ENCRYPT.to_owned()), ..AcmeSettings::default() };
-    match client.acme_settings().await {
-        Err(error) if error.is_not_found() => Ok(None),
-        settings => Ok(Some(settings?).filter(|settings| *settings != defaults)),
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use narun_api::testing::{Answer, Api, revised, settled, view};
 use narun_core::ids::ServiceName;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;

@@ -120,6 +120,8 @@ endpoints! {
     DOWNLOAD_BACKUP "download-backup" GET "/v1/backup-targets/{name}/backups/{id}/{file}" [Bytes];
     LIST_STORED_SNAPSHOTS "list-stored-snapshots" GET "/v1/backup-targets/{name}/snapshots" gives<Vec<StoredSnapshot>>;
     FORGET_SNAPSHOT "forget-snapshot" DELETE "/v1/backup-targets/{name}/snapshots/{id}" gives<TargetPruned>;
+    RESTORE_CONFIGURATION "restore-configuration" POST "/v1/backup-targets/{name}/snapshots/{id}/configuration"
+        takes<ConfigurationRestore> gives<Vec<ConfigurationItem>>;
     ADOPT_SNAPSHOT "adopt-snapshot" POST "/v1/backup-targets/{name}/snapshots/{id}/adopt" gives<Vec<StoredSnapshot>>;
     LIST_NODES "list-nodes" GET "/v1/nodes" query<Part> gives<Vec<Node>>;
     SHOW_NODE "show-node" GET "/v1/nodes/{name}" gives<Node>;

@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use crate::endpoints::*;
 use crate::wire::targets::{
     BackupSchedule, BackupStarted, BackupTarget, BackupTargetAdded, BackupTargetDeleted, BackupTargetDeletion,
-    NewBackupTarget, StoredSnapshot, TargetCheckEvent, TargetPruned,
+    ConfigurationItem, ConfigurationRestore, NewBackupTarget, StoredSnapshot, TargetCheckEvent, TargetPruned,
 };
 use crate::{Client, ClientError};
 
@@ -28,6 +28,9 @@ methods! {
     stored_snapshots(name: &str) -> Vec<StoredSnapshot> = LIST_STORED_SNAPSHOTS.at([name]).held(BUCKET_WITHIN_MS);
     /// Makes a snapshot in a target known to the cluster.
     adopt_snapshot(name: &str, id: &str) -> Vec<StoredSnapshot> = ADOPT_SNAPSHOT.at([name, id]).held(BUCKET_WITHIN_MS);
+    /// Lists or restores the settings and targets of a backup.
+    restore_configuration(name: &str, id: &str, restore: &ConfigurationRestore) -> Vec<ConfigurationItem> =
+        RESTORE_CONFIGURATION.at([name, id]).body(restore).held(BUCKET_WITHIN_MS);
     /// Deletes a backup or snapshot from a target.
     forget_snapshot(name: &str, id: &str) -> TargetPruned = FORGET_SNAPSHOT.at([name, id]).held(BUCKET_WITHIN_MS);
     prune_backup_target(name: &str) -> TargetPruned = PRUNE_BACKUP_TARGET.at([name]).held(BUCKET_WITHIN_MS);

@@ -166,7 +166,7 @@ impl DocKey {
         ServiceName::new(self.0.strip_prefix("service/")?).ok()
     }
 
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 

@@ -6,6 +6,7 @@
 use narun_core::ids::{FileName, InstanceId, NodeKey, SecretName, ServiceName};
 
 use crate::catalog::DocKey;
+use crate::{certificate, notification, state, target};
 
 /// What a document is about. A kind comes after those that are needed to read it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,6 +47,40 @@ pub enum DocKind<'a> {
     /// A document of a later version, or one with an invalid name. It is stored and relayed.
     Unknown,
 }
+
+/// What a secret holds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SecretKind<'a> {
+    User,
+    /// The value of the secret setting with this name.
+    Setting(&'a str),
+    NotificationTarget(ServiceName),
+    BackupTarget(ServiceName),
+    /// The key of a certificate or of an ACME account.
+    CertificateKey,
+    SnapshotKey,
+    StateKey,
+    /// An internal secret of a later version.
+    Unknown,
+}
+
+impl<'a> SecretKind<'a> {
+    pub fn of(secret: &'a SecretName) -> Self {
+        let Some((area, name)) = secret.as_str().split_once('/') else { return Self::User };
+        match (area, ServiceName::new(name)) {
+            (SETTING_AREA, _) => Self::Setting(name),
+            (notification::AREA, Ok(name)) => Self::NotificationTarget(name),
+            (target::AREA, Ok(name)) => Self::BackupTarget(name),
+            (certificate::KEY_AREA, _) => Self::CertificateKey,
+            (target::KEY_AREA, _) => Self::SnapshotKey,
+            (state::KEY_AREA, _) => Self::StateKey,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The area of the secrets that hold the values of secret settings.
+pub const SETTING_AREA: &str = "setting";
 
 impl DocKey {
     pub fn kind(&self) -> DocKind<'_> {

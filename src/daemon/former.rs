@@ -4,9 +4,8 @@
 //! with the same directory moves the key and the database aside and creates new ones, because a removed key can never
 //! rejoin.
 
-use std::fs;
-use std::io;
 use std::sync::Arc;
+use std::{fs, io};
 
 use tokio::sync::mpsc;
 

@@ -1,10 +1,9 @@
 //! Lists and classifies the addresses of this host's interfaces. Shell; pure functions parse the kernel's data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
+use std::{fs, io};
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, socket};

@@ -12,6 +12,7 @@
 
 mod adapters;
 mod address;
+mod backups;
 pub mod binary;
 mod blob_backend;
 mod certificates;
@@ -35,7 +36,6 @@ mod serve;
 pub mod service_manager;
 mod settings;
 mod signals;
-mod triggers;
 mod wind_down;
 
 use narun_core::layout::Layout;

@@ -1,14 +1,13 @@
 //! Opens the parts of a node and starts its engine. Wiring; `run` calls these functions in order.
 
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use narun_api::access::identity::OwnIdentity;
+use narun_api::backends::OwnIdentity;
 use narun_api::server::https::HttpsListener;
 use narun_api::server::peer::SocketListener;
 use narun_blobs::exchange::Exchange;
@@ -215,6 +214,7 @@ pub(crate) struct Core {
     pub(crate) blobs: BlobStore,
     pub(crate) streams: Arc<Streams>,
     pub(crate) proxy_seed: SecretValue,
+    pub(crate) api_socket: PathBuf,
 }
 
 /// Starts the engine's loop with its shells, and waits for the first view.
@@ -225,7 +225,7 @@ pub(crate) async fn start_engine(
     vault: &Arc<Vault>,
     log: OwnLog,
 ) -> Result<Started, RunError> {
-    let Core { engine, upgrades, inputs, store, blobs, streams, proxy_seed } = core;
+    let Core { engine, upgrades, inputs, store, blobs, streams, proxy_seed, api_socket } = core;
     let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
     let (show, view) = watch::channel(Arc::new(View::default()));
     let node = NodeHandle::new(commands, view);
@@ -260,6 +260,12 @@ pub(crate) async fn start_engine(
             cx.layout.clone(),
             cx.inputs.clone(),
         )),
+        backups: Box::new(crate::backups::BackupTasks {
+            node: node.clone(),
+            vault: vault.clone(),
+            client: narun_client::Client::new(api_socket, crate::backups::API_TIMEOUT),
+            inputs: cx.inputs.clone(),
+        }),
         staging: Box::new(narun_node::staging::StagingShell::new(
             cx.layout.clone(),
             narun_node::snapshots::Reader { node: node.clone(), vault: vault.clone(), exchange: exchange.clone() },

@@ -16,8 +16,7 @@ use narun_node::config::StartOptions;
 use narun_node::lock::DataDirLock;
 use narun_node::runtime::INPUTS_MAX;
 use narun_node::store::Store;
-use narun_sys::clock;
-use narun_sys::inet;
+use narun_sys::{clock, inet};
 
 use crate::address::{self, Place};
 use crate::options::Options;

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use narun_api::access::identity::OwnIdentity;
-use narun_api::backends::StopSender;
+use narun_api::backends::{OwnIdentity, StopSender};
 use narun_core::ids::{ClusterId, NodeKey, NodeName};
 use narun_core::layout::Layout;
 use narun_crdt::admission::{Founding, Role, Welcome};
@@ -93,7 +92,8 @@ pub(crate) async fn run(
         open::parts(cx, &store, ledger_store, founds, &vault, &api_socket).await?;
     let (successors, successor_asked) = mpsc::channel(1);
     let upgrades = UpgradeTasks { layout: layout.clone(), inputs: inputs.0.clone(), successors };
-    let core = Core { engine, upgrades, inputs: inputs.1, store, blobs, streams, proxy_seed };
+    let core =
+        Core { engine, upgrades, inputs: inputs.1, store, blobs, streams, proxy_seed, api_socket: api_socket.clone() };
     let Started { mut running, host, exchange, shell, proxy } =
         open::start_engine(cx, &parts, core, &vault, options.log).await?;
 

@@ -7,9 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use narun_api::ApiState;
-use narun_api::access::identity::OwnIdentity;
-use narun_api::backends::StopSender;
-use narun_api::monitoring::events::Journal;
+use narun_api::backends::{Journal, OwnIdentity, StopSender};
 use narun_api::server::https::HttpsListener;
 use narun_api::server::peer::SocketListener;
 use narun_blobs::exchange::Exchange;
@@ -17,7 +15,6 @@ use narun_blobs::shell::BlobShell;
 use narun_exec::logs::growth::Growth;
 use narun_gossip::transport::Protocol;
 use narun_ledger::raft::streams;
-use narun_node::alerts;
 use narun_node::audit::AuditLog;
 use narun_node::backup::Original;
 use narun_node::clock::SystemClock;
@@ -27,7 +24,6 @@ use narun_node::logs::copies::Copies;
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::gather::Gather;
 use narun_node::logs::serve::LogServer;
-use narun_node::peers;
 use narun_node::proxy_shell::ProxyShell;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Clock;
@@ -37,12 +33,13 @@ use narun_node::usage::disk::DiskUse;
 use narun_node::usage::gather::UsageGather;
 use narun_node::usage::past::Past;
 use narun_node::usage::serve::UsageServer;
+use narun_node::{alerts, peers};
 use narun_secrets::vault::Vault;
 
 use crate::address::Place;
 use crate::open::{Listeners, Parts, Running};
 use crate::run::Context;
-use crate::{adapters, blob_backend, dns, http, triggers};
+use crate::{adapters, blob_backend, dns, http};
 
 /// What the API and the tasks take over from the startup.
 pub(crate) struct Served {
@@ -81,7 +78,6 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), host: meter.clone(), proxy };
     let growth = Growth::start();
     let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
-    let metrics = Arc::<narun_api::Metrics>::default();
     let journal = Journal::at(&layout.journal(), growth);
     let audit = AuditLog::new(&layout.journal(), node.clone());
     let stores = Arc::new(Stores { node: node.clone(), shell, transport: transport.clone() });
@@ -102,27 +98,19 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         ledger: Arc::new(ledger.clone()),
         network: Arc::new(transport.clone()),
         sessions: Arc::new(adapters::SessionStreams { me, server: sessions.clone(), transport: transport.clone() }),
-        submits: Arc::default(),
-        uploads: Arc::default(),
-        listed: Arc::default(),
-        metrics: metrics.clone(),
         audit: audit.clone(),
-        issuers: Arc::default(),
         identity,
-        journal: journal.clone(),
-        links: Arc::default(),
-        deliveries: Arc::default(),
+        journal,
+        features: Default::default(),
         page: listeners.https.as_ref().and_then(http::page_url),
         stop,
     };
-    tasks.spawn(narun_api::backups::cluster::keep(state.clone(), layout.root().to_owned()));
-    let triggers = triggers::keep(state.clone());
+    let journal = narun_api::monitoring::events::journal::run(state.clone());
     let statuses = narun_api::workflows::statuses::keep(state.clone());
     tasks.spawn(narun_api::monitoring::telemetry::keep(state.clone(), layout.clone(), host.problems()));
     let api = start_api(state, socket, listeners.https, log_copies.clone());
-    tasks.spawn(triggers);
     tasks.spawn(statuses);
-    tasks.spawn(journal.keep(node.clone(), metrics));
+    tasks.spawn(journal);
     tasks.spawn(audit.clone().keep_reporting());
     tasks.spawn(audit.clone().keep_complete(transport.clone()));
     tasks.spawn(peers::serve(transport.clone(), Protocol::Audit, Arc::new(audit), AuditLog::answer));

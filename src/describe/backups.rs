@@ -10,6 +10,15 @@ use narun_snapshots::bucket::{Credentials, Label};
 /// The files of a backup.
 pub const EXPORT: &str = "export.tar";
 pub const IDENTITY: &str = "identity.txt";
+/// A [`Configuration`](narun_crdt::configuration::Configuration). Backups of 0.13.0 have none.
+pub const CONFIGURATION: &str = "configuration.cbor";
+
+/// The kind, name and advice of what a backup omits if it was made, or is restored, by a node of 0.13.0.
+pub const NO_CONFIGURATION: [&str; 3] = [
+    "configuration",
+    "settings, targets, labels and tokens",
+    "0.13.0 does not back up or restore them; set them again",
+];
 
 /// The start of the name of a cluster's series. The name of a volume has no space.
 pub const SERIES: &str = "cluster ";
@@ -61,6 +70,16 @@ pub fn record_of(label: &Label) -> Option<Snapshot> {
 
 pub fn backup_of(label: &Label) -> Option<Backup> {
     cluster_of(label).and_then(|_| minicbor::decode(&label.record).ok())
+}
+
+/// The series of a cluster's backups. Each cluster has its own, so that it never deletes those of another.
+pub fn series_of(cluster: impl std::fmt::Display) -> String {
+    format!("{SERIES}{cluster}")
+}
+
+/// The backups among the labels of a series.
+pub fn backups_in(labels: &[Label]) -> Vec<Backup> {
+    labels.iter().filter_map(backup_of).collect()
 }
 
 fn cluster_of(label: &Label) -> Option<&str> {

@@ -5,6 +5,6 @@
 pub mod raft;
 
 pub use narun_ledger_core::{
-    bugs, command, generation, job, leader, machine, question, rules, run, runner, states, survey, time, timetable,
-    voters, workflow_run,
+    bugs, command, event_queue, generation, job, leader, machine, question, rules, run, runner, states, survey, time,
+    timetable, voters, workflow_run,
 };

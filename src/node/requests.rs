@@ -26,7 +26,7 @@ use narun_crdt::roster::AuditEntry;
 use narun_crdt::secret::Reader;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::state::Version;
-use narun_crdt::target::{Backup, Location, RunState};
+use narun_crdt::target::{Backup, Location};
 use narun_crdt::ticket::Ticket;
 use narun_crdt::traffic::ApiRoute;
 use narun_crdt::upgrade::{Action, Order, PowerOff};
@@ -336,8 +336,8 @@ requests! {
             target(backups::Request::Put { name, may_replace, sealed });
         schedule_backups(name: ServiceName, expression: Option<String>, timezone: Option<String>, keep: Option<u32>) =
             target(backups::Request::Schedule { name, expression, timezone, keep });
-        report_backups(name: ServiceName, run: Option<(SnapshotId, RunState)>, backups: Option<Vec<Backup>>) =
-            target(backups::Request::Report { name, run, backups });
+        report_backups(name: ServiceName, backups: Vec<Backup>) =
+            target(backups::Request::Report { name, backups });
     }
     SnapshotId: Response::BackupTargets(backups::Response::Started(id)) => id; {
         back_up(name: ServiceName) = target(backups::Request::BackUp(name));

@@ -41,6 +41,8 @@ pub struct World<N, D, P, X, B, F, L, C> {
     /// Talks to CAs.
     pub certificates: Box<dyn Certificates + Send>,
     pub snapshots: Box<dyn crate::shells::Snapshots + Send>,
+    /// Stores backups of the cluster.
+    pub backups: Box<dyn crate::shells::Backups + Send>,
     /// Sends notifications.
     pub notifier: Box<dyn crate::shells::Notifier + Send>,
     /// Unpacks snapshots.
@@ -236,6 +238,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
             Effect::Certify { id, task } => self.world.certificates.start(id, *task),
             Effect::Notify { id, delivery } => self.world.notifier.send(id, *delivery),
             Effect::Snapshots(task) => self.world.snapshots.start(task),
+            Effect::Backup(task) => self.world.backups.start(*task),
             Effect::Upgrade(task) => self.world.upgrades.start(*task),
             Effect::AskLedger { id, question } => ledger.ask(id, question),
             Effect::Wants(wants) => ledger.wants(wants),

@@ -59,6 +59,12 @@ pub trait Snapshots {
     fn start(&mut self, task: narun_engine::snapshots::task::Task);
 }
 
+/// Stores backups of the cluster in buckets.
+pub trait Backups {
+    /// Starts a task. Its outcome arrives as [`Input::Backup`](narun_engine::input::Input::Backup).
+    fn start(&mut self, task: narun_engine::backups::task::Task);
+}
+
 /// Handles the node's own binary, process and host.
 pub trait Upgrades {
     /// Starts a task. Any outcome arrives as [`Input::Upgrade`](narun_engine::input::Input::Upgrade).

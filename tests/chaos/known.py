@@ -104,12 +104,6 @@ DATA = (
         repeat="--seed 1472 --steps 1",
     ),
     KnownFailure(
-        "rebuild-omits-configuration",
-        "A rebuilt cluster lacks its notification targets, backup schedule and settings, and no command says so.",
-        Match("rebuild", "neither restored nor named: notification, schedule, setting", "rebuild", is_transient=True),
-        repeat="--seed 1472 --steps 1",
-    ),
-    KnownFailure(
         "rebuild-loses-adopted-snapshot",
         "`restore --target` on several nodes sometimes loses the record of a snapshot that it has adopted.",
         Match("progress", ".*no node that has the snapshot `[0-9a-f]+` is up.*", "rebuild"),

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, ServiceName, VolumeId};
+use narun_crdt::configuration::Configuration;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
+use narun_crdt::target::Backup;
 
 use crate::volumes::Rows;
 
@@ -35,6 +37,7 @@ struct State {
     objects: BTreeSet<(ServiceName, SnapshotId, VolumeId)>,
     /// The rows of each snapshot by its root, wherever it is stored.
     contents: BTreeMap<BlobHash, Rows>,
+    backups: BTreeMap<ServiceName, Vec<(Backup, Configuration)>>,
 }
 
 impl Buckets {
@@ -59,6 +62,16 @@ impl Buckets {
             Some(Outage::Refuses) => Err(Failure { after: Duration::ZERO, error: format!("`{bucket}`: status 503") }),
             Some(Outage::Hangs) => Err(Failure { after: TIMEOUT, error: format!("`{bucket}`: timed out") }),
         }
+    }
+
+    /// Reads or changes the backups of the cluster in a bucket, oldest first.
+    pub(crate) fn with_backups<T>(
+        &self,
+        bucket: &ServiceName,
+        access: impl FnOnce(&mut Vec<(Backup, Configuration)>) -> T,
+    ) -> Result<T, Failure> {
+        self.reach(bucket)?;
+        Ok(access(self.lock().backups.entry(bucket.clone()).or_default()))
     }
 
     pub(crate) fn upload(&self, bucket: &ServiceName, snapshot: &Snapshot) -> Result<(), Failure> {

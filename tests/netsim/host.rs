@@ -74,7 +74,7 @@ pub(crate) struct Host {
     layout: Layout,
     seed: u64,
     fabric: Fabric,
-    buckets: Buckets,
+    pub(crate) buckets: Buckets,
     authority: Authority,
     trace: Trace,
 }
@@ -272,6 +272,11 @@ impl Host {
                 authority: self.authority.clone(),
                 host: self.name.to_string(),
                 clock: self.clock.clone(),
+                life: life.clone(),
+                outbox: Outbox::new(inputs.clone()),
+            }),
+            backups: Box::new(crate::backups::SimBackups {
+                buckets: self.buckets.clone(),
                 life: life.clone(),
                 outbox: Outbox::new(inputs.clone()),
             }),

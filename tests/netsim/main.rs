@@ -19,6 +19,7 @@ mod node_process;
 
 mod agreement;
 mod authority;
+mod backups;
 mod binaries;
 mod blobs;
 mod buckets;

@@ -148,6 +148,9 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         let volume = deploy(&old, script, more);
         fs::write(volume.join("table"), noise(1, 3 << 20)).unwrap();
         fs::write(volume.join("orders"), "first").unwrap();
+        old[1].ok(&["settings", "set", "notify.title", "shop"]);
+        old[1].ok(&["node", "label", "n1", "zone=a"]);
+        old[1].ok(&["token", "create", "--for", "ci", "--role", "read"]);
         let first = old[1].json(&["backup", "--target", "offsite"]);
         assert_eq!((first["snapshots"].as_array().unwrap().len(), &first["incomplete"]), (1, &json!([])));
 
@@ -170,7 +173,16 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         assert!(server.add_to(&new[0]).contains("has backups"));
         let planned = new[0].run(&["restore", "--target", "offsite", "--dry-run"]);
         assert!(planned.code == 1 && planned.stderr.contains("--node n1=NEW"), "{planned:?}");
-        new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
+        let restored = new[0].json(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
+        let omitted = restored["changes"].as_array().unwrap().iter().filter(|it| it["change"] == "omitted");
+        assert_eq!(
+            omitted.map(|it| (it["kind"].clone(), it["name"].clone())).collect::<Vec<_>>(),
+            [(json!("token"), json!("ci"))]
+        );
+        let settings = new[0].json(&["settings", "list"]);
+        assert!(settings.as_array().unwrap().iter().any(|it| it["cluster"] == "shop"), "{settings}");
+        assert_eq!(new[0].json(&["backup-target", "list"])[0]["keep"], 1);
+        eventually("the label", || (new[0].json(&["node", "list"])[0]["labels"]["zone"] == "a").then_some(()));
         new[0].running("db", 1);
         let lines =
             eventually("the first line", || Some(new[0].messages(&["--app", "db"])).filter(|lines| !lines.is_empty()));

@@ -1,8 +1,10 @@
 //! The cluster-wide audit log. Wiring.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::Json;
 
 use narun_client::wire::access::{Audit, AuditEntry};
@@ -14,10 +16,9 @@ use narun_engine::access::service_of_instance;
 use narun_ledger::workflow_run::Origin;
 use narun_node::audit::{Entry, Row};
 
-use super::State;
-use crate::ApiState;
+use crate::access::rule::Rules;
 use crate::server::error::{ApiError, Params};
-use crate::server::routes::routes;
+use crate::state::{ApiState, State};
 
 /// Default number of entries returned.
 const LIMIT_DEFAULT: usize = 1_000;
@@ -37,10 +38,11 @@ const CAUSED_AFTER: Duration = Duration::from_secs(5);
 /// `GET /v1/audit`: oldest first
 pub(crate) async fn list(
     State(state): State<ApiState>,
+    Extension(rules): Extension<Arc<Rules>>,
     Params(wanted): Params<Audit>,
 ) -> Result<Json<Vec<AuditEntry>>, ApiError> {
     let Audit { since_ms, limit, holder, action, name } = wanted;
-    let operations = action.as_deref().map(operations).transpose()?;
+    let operations = action.as_deref().map(|pattern| operations(&rules, pattern)).transpose()?;
     let is_wanted = move |entry: &Entry| {
         holder.as_ref().is_none_or(|holder| is_by(entry, holder))
             && operations.as_ref().is_none_or(|operations| operations.contains(entry.action.as_str()))
@@ -62,8 +64,8 @@ fn abbreviates(digits: &str, word: &str) -> bool {
 }
 
 /// The operations that match a pattern by their own name, or by the name of their action.
-fn operations(pattern: &str) -> Result<BTreeSet<&'static str>, Refusal> {
-    let rules = routes().into_iter().map(|route| route.rule).filter(|rule| {
+fn operations(rules: &Rules, pattern: &str) -> Result<BTreeSet<&'static str>, Refusal> {
+    let rules = rules.values().filter(|rule| {
         let action = rule.actions.unwrap_or_default().first();
         matches(pattern, rule.name) || action.is_some_and(|action| matches(pattern, action.word()))
     });
@@ -123,6 +125,9 @@ mod tests {
         assert!(is_by(&entry, "ci*") && is_by(&entry, "bbbb") && !is_by(&entry, "aaaa"));
         let id = "db".repeat(16);
         assert!(abbreviates(&id[..8], &id) && !abbreviates("db", &id) && !abbreviates("shop-w", "shop-web"));
-        assert!(operations("missing").unwrap().is_empty() && operations("mising").is_err());
+        assert!(
+            operations(&crate::server::routes::table().1, "missing").unwrap().is_empty()
+                && operations(&crate::server::routes::table().1, "mising").is_err()
+        );
     }
 }

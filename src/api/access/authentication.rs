@@ -1,16 +1,11 @@
 //! Finds out who sends a request, and slows down those who guess tokens. Wiring.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
@@ -19,17 +14,12 @@ use narun_engine::view::View;
 use narun_sys::clock;
 
 use super::credentials::{self, Absent};
-use super::{Access, Gate, HOOK, Held};
+use crate::access::caller::{Access, Held};
+use crate::access::failures::FAILURES_WITHIN;
+use crate::access::gate::{Gate, HOOK};
+use crate::access::rule::Rule;
 use crate::server::error::ApiError;
 use crate::server::peer::{Caller, Origin};
-use crate::server::routes::Rule;
-
-/// Invalid tokens that one address may send per minute before it is rate-limited.
-const FAILURES_MAX: u32 = 20;
-const FAILURES_WITHIN: Duration = Duration::from_secs(60);
-
-/// Maximum number of addresses with a failure count. Beyond it, all counts are reset.
-const ADDRESSES_MAX: usize = 10_000;
 
 impl Gate {
     pub(super) fn authenticate(&self, caller: &Caller, request: &Request, rule: &Rule) -> Result<Access, Refusal> {
@@ -101,51 +91,5 @@ pub(crate) fn known(view: &View, bearer: &Bearer, now: Wall) -> Result<(String, 
         None => Err(format!("the token `{id}` was revoked, or is not known on this node yet")),
         Some(known) if known.expires <= now => Err(format!("the token `{id}` expired at {}", known.expires)),
         Some(known) => Ok((id, known.clone())),
-    }
-}
-
-/// Counts of invalid tokens by source address. Valid tokens are accepted whatever the count.
-#[derive(Debug, Default)]
-pub(super) struct Failures(Mutex<BTreeMap<IpAddr, (Instant, u32)>>);
-
-impl Failures {
-    /// Records a failure. Fails if the address has had too many.
-    pub(super) fn count(&self, address: IpAddr) -> Result<(), Refusal> {
-        self.add(address, 1)
-    }
-
-    /// Fails if the address has had too many failures.
-    pub(super) fn check(&self, address: IpAddr) -> Result<(), Refusal> {
-        self.add(address, 0)
-    }
-
-    fn add(&self, address: IpAddr, failures: u32) -> Result<(), Refusal> {
-        let mut counts = self.0.lock();
-        if counts.len() >= ADDRESSES_MAX {
-            counts.clear();
-        }
-        let now = Instant::now();
-        let (since, count) = counts.entry(address).or_insert((now, 0));
-        if since.elapsed() >= FAILURES_WITHIN {
-            (*since, *count) = (now, 0);
-        }
-        *count = count.saturating_add(failures);
-        match *count <= FAILURES_MAX {
-            true => Ok(()),
-            false => Err(Refusal::limit("too many invalid tokens from this address")),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failures_are_counted_by_address() {
-        let failures = Failures::default();
-        let [one, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
-        assert!((0..FAILURES_MAX).all(|_| failures.count(one).is_ok()));
-        assert!(failures.count(one).is_err() && failures.count(other).is_ok());
     }
 }

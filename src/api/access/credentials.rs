@@ -3,13 +3,12 @@
 //! A proxy with its own sign-in makes browsers send its `Authorization` header with every request, or adds that header
 //! itself. Such a header must not hide a session, or the token in a webhook's URL.
 
-use axum::http::header::{ACCEPT, AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
-use axum::http::{Method, Request, Uri};
+use axum::http::header::{ACCEPT, AUTHORIZATION, COOKIE, SEC_WEBSOCKET_PROTOCOL};
+use axum::http::{HeaderMap, Method, Request, Uri};
+use data_encoding::HEXLOWER;
 
 use narun_core::ids::ClusterId;
 use narun_crdt::access::{Bearer, TokenError};
-
-use super::sign_in::{KEY_HEADER, bearer_of};
 
 /// The prefix of the WebSocket subprotocol that carries a token, because a browser cannot set other headers.
 const TOKEN_PROTOCOL: &str = "narun-token.";
@@ -85,6 +84,48 @@ pub(super) fn remove_key<B>(request: &mut Request<B>) {
 
 fn parameter<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
     uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// The header that carries the web UI's half of a session, and the query parameter for an `EventSource`.
+pub(crate) const KEY_HEADER: &str = "narun-key";
+
+/// The WebSocket subprotocol that nodes accept.
+pub(crate) const PROTOCOL: &str = "narun";
+
+/// Reassembles a session's token from its two halves. `in_query` is the key, if the query has it.
+pub(crate) fn bearer_of(headers: &HeaderMap, in_query: Option<&str>, cluster: ClusterId) -> Option<Bearer> {
+    if is_from_another_site(headers) {
+        return None;
+    }
+    let bytes = |text: &str| <[u8; 32]>::try_from(HEXLOWER.decode(text.trim().as_bytes()).ok()?).ok();
+    let name = cookie_name(cluster);
+    // The cookies of other programs on this host can contain any bytes.
+    let cookies: Vec<_> =
+        headers.get_all(COOKIE).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+    let mut pairs = cookies.iter().flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    let cookie = pairs.find_map(|(key, value)| if key == name { bytes(value) } else { None })?;
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let protocols =
+        || text(SEC_WEBSOCKET_PROTOCOL.as_str())?.split(',').find_map(|one| one.trim().strip_prefix(KEY_PROTOCOL));
+    let key = bytes(text(KEY_HEADER).or_else(protocols).or(in_query)?)?;
+    Some(Bearer { cluster, secret: joined(&cookie, &key) })
+}
+
+/// Prefix of the subprotocol that carries that half for a WebSocket, on which browsers can set no other header.
+pub(crate) const KEY_PROTOCOL: &str = "narun-key.";
+
+/// Browsers send a host's cookies to all its ports, so the name includes the cluster.
+pub(crate) fn cookie_name(cluster: ClusterId) -> String {
+    format!("narun-{}", cluster.short())
+}
+
+/// Whether the browser reports that another site initiated the request (Fetch Metadata Request Headers, 2.1).
+pub(crate) fn is_from_another_site(headers: &HeaderMap) -> bool {
+    headers.get("sec-fetch-site").is_some_and(|site| ["cross-site", "same-site"].iter().any(|other| site == other))
+}
+
+pub(crate) fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
+    std::array::from_fn(|at| one[at] ^ other[at])
 }
 
 #[cfg(test)]

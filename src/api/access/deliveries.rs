@@ -21,10 +21,11 @@ use narun_spec::workflow::triggers::delivery::Forge;
 use narun_sys::blocking;
 
 use super::signature::Signature;
-use super::{Access, Gate};
-use crate::ApiState;
+use crate::access::caller::Access;
+use crate::access::gate::Gate;
 use crate::secrets::export::value_of;
 use crate::server::peer::{Caller, Origin};
+use crate::state::ApiState;
 
 /// Maximum size of a delivery, in bytes: GitHub's own limit.
 const DELIVERY_LEN_MAX: usize = 25 << 20;
@@ -137,7 +138,7 @@ impl Gate {
         if secret.expose().len() < UNGUESSABLE_LEN {
             from.map_or(Ok(()), |from| self.failures.check(from))?;
         }
-        let shared = &self.state.deliveries;
+        let shared = &self.state.feature::<Deliveries>();
         let (body, _space) = shared.receive(std::mem::take(request.body_mut())).await?.ok_or_else(too_large)?;
         let verify =
             shared.decode(body.len(), move || (signatures.into_iter().find(|it| it.is_valid(&secret, &body)), body));
@@ -199,7 +200,8 @@ pub(crate) async fn secret_of(
     if !view.me.name.as_ref().is_some_and(|me| secret.readers.contains(me)) {
         return Err(unreadable());
     }
-    let cache = || state.deliveries.secrets.lock();
+    let deliveries = state.feature::<Deliveries>();
+    let cache = || deliveries.secrets.lock();
     let cached = cache().get(name).filter(|(known, _)| known == secret).map(|(_, value)| value.clone());
     if let Some(value) = cached {
         return Ok(value);

@@ -18,10 +18,11 @@ use narun_sys::clock;
 
 use super::jwt::Jwt;
 use super::tokens::{grant_of, issue};
-use super::{Access, Detail, State, Subject};
-use crate::ApiState;
+use crate::access::caller::{Access, Detail, Subject};
+use crate::access::issuers::Issuers;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body};
-use crate::services::service_name;
+use crate::state::{ApiState, State};
 
 /// The claims that identify a job of GitHub Actions or GitLab, for the audit log.
 const NOTED_CLAIMS: [&str; 7] = ["sub", "actor", "user_login", "run_id", "job_id", "sha", "jti"];
@@ -80,7 +81,7 @@ pub(crate) async fn exchange(
         return Err(refused(text).hint("`narun token rule list` shows the rules").into());
     };
     let is_signed =
-        state.issuers.has_signed(issuer, &token).await.map_err(|error| {
+        state.feature::<Issuers>().has_signed(issuer, &token).await.map_err(|error| {
             Refusal::unavailable(format!("cannot fetch the keys of the issuer `{issuer}`: {error}"))
         })?;
     if !is_signed {

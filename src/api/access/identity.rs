@@ -1,30 +1,19 @@
 //! `GET /v1/identity`: this node's proof of membership (see `narun_client::proof`). Wiring.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::extract::connect_info::ConnectInfo;
 
 use narun_client::proof;
 use narun_client::wire::access::{Identity, Nonce};
 use narun_core::refusal::Refusal;
-use narun_crdt::admission::{Founding, Signatures};
 
-use super::State;
-use crate::ApiState;
+use crate::backends::OwnIdentity;
 use crate::server::error::{ApiError, Params};
 use crate::server::peer::{Caller, Origin};
+use crate::state::{ApiState, State};
 
 /// Maximum nonce length, in bytes.
 const NONCE_LEN_MAX: usize = 64;
-
-/// What a node needs to prove its membership.
-pub struct OwnIdentity {
-    /// Signs with the node's key.
-    pub signatures: Arc<dyn Signatures>,
-    /// The cluster's founding record.
-    pub founding: Founding,
-}
 
 /// `GET /v1/identity`
 pub(crate) async fn identity(

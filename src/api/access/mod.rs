@@ -8,192 +8,40 @@
 
 pub(crate) mod audit;
 mod authentication;
-mod credentials;
+pub(crate) mod caller;
+pub(crate) mod credentials;
 pub mod deliveries;
 pub(crate) mod exchange;
+pub(crate) mod failures;
+pub(crate) mod gate;
 pub mod identity;
 pub mod issuers;
 mod jwt;
 mod revocations;
+pub(crate) mod rule;
 pub mod sign_in;
 pub(crate) mod signature;
 mod steps;
 pub(crate) mod tokens;
 pub(crate) mod visibility;
 
-use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::connect_info::ConnectInfo;
-use axum::extract::{FromRequestParts, MatchedPath, Request};
-use axum::http::request::Parts;
+use axum::extract::{MatchedPath, Request};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use tokio_util::sync::CancellationToken;
 
-use narun_client::wire::access::PAGE_SUFFIX;
-use narun_core::refusal::{Refusal, RefusalCode};
-use narun_crdt::access::{Action, Grant, Right, Token};
-use narun_engine::access::{Affected, Intent, Object, authorize, service_of_instance};
-use narun_node::audit::Entry;
 use narun_spec::unescaped;
-use narun_sys::clock;
 
+use crate::access::caller::{Detail, Subject};
+use crate::access::gate::{Gate, HOOK};
+use crate::access::rule::Rule;
 use crate::server::error::ApiError;
-use crate::server::idempotency::Repeats;
 use crate::server::peer::{Caller, Origin};
-use crate::server::routes::{Rule, Rules};
-use crate::{ApiState, Ending};
-pub(crate) use authentication::known;
-use authentication::{Failures, refused};
-use revocations::Revocations;
-
-/// The webhook route, through which other programs start workflows.
-pub(crate) const HOOK: &str = narun_client::endpoints::BEGIN_WORKFLOW.name;
-
-/// The caller's identity and rights. The default is the node itself, with all rights.
-#[derive(Clone, Debug, Default)]
-pub struct Access {
-    /// Display name: a local user, or the holder of a token with its ID.
-    pub(crate) who: String,
-    /// The caller's address; `None` on the local socket.
-    from: Option<IpAddr>,
-    /// `None` for local users, who have all rights, and on the routes that need no token.
-    pub(crate) token: Option<Arc<Held>>,
-}
-
-/// The token of a request.
-#[derive(Debug)]
-pub(crate) struct Held {
-    pub(crate) id: String,
-    pub(crate) token: Token,
-    /// Its scope includes the parts that the apps in it had when the request arrived.
-    pub(crate) grant: Arc<Grant>,
-    /// Cancelled when the token expires or is revoked.
-    pub(crate) ended: CancellationToken,
-}
-
-impl Access {
-    /// The token's holder; empty for local users.
-    pub(crate) fn holder(&self) -> String {
-        self.token.as_ref().map(|held| held.token.holder.clone()).unwrap_or_default()
-    }
-
-    /// The user behind the request. A browser session counts as the token that it was created from.
-    pub(crate) fn person(&self) -> String {
-        match &self.token {
-            Some(held) => held.token.holder.trim_end_matches(PAGE_SUFFIX).to_owned(),
-            None => self.who.clone(),
-        }
-    }
-
-    pub(crate) fn grant(&self) -> Option<&Grant> {
-        self.token.as_ref().map(|held| &*held.grant)
-    }
-
-    /// The caller's grant, if it has a scope.
-    pub(crate) fn scope(&self) -> Option<&Grant> {
-        self.grant().filter(|grant| grant.is_scoped())
-    }
-
-    /// Whether a name is in the caller's scope.
-    pub(crate) fn covers(&self, name: &str) -> bool {
-        self.grant().is_none_or(|grant| grant.covers(name))
-    }
-
-    pub(crate) fn is_admin(&self) -> bool {
-        self.grant().is_none_or(|grant| grant.right == Right::Admin)
-    }
-
-    /// The user that the caller may run programs as, if the token allows exactly one.
-    pub(crate) fn only_user(&self) -> Option<String> {
-        let users = &self.grant()?.run_as;
-        users.first().filter(|_| users.len() == 1).cloned()
-    }
-
-    /// The refusal for a caller whose token has expired or was revoked during the request.
-    pub(crate) fn ended(&self) -> Option<Refusal> {
-        let held = self.token.as_ref().filter(|held| held.ended.is_cancelled())?;
-        Some(Refusal::new(RefusalCode::NoToken, format!("the token `{}` has expired or was revoked", held.id)))
-    }
-
-    /// Checks that the caller may take one of a route's actions on the object in its path.
-    fn check(&self, rule: &Rule, name: &str) -> Result<(), Refusal> {
-        let Some(grant) = self.grant() else { return Ok(()) };
-        let actions = rule.actions.unwrap_or_default();
-        let action: Option<&Action> = actions.iter().find(|action| grant.permits(**action)).or(actions.first());
-        let object = rule.object.map(|kind| match kind {
-            "instance" => Object::new("service", service_of_instance(name)),
-            kind => Object::new(kind, name),
-        });
-        authorize(grant, action.copied().map(Affected::Action).into_iter().chain(object.map(Affected::Name)))
-    }
-}
-
-impl ApiState {
-    /// Has the engine authorize an operation that the API carries out.
-    pub(crate) async fn authorize(&self, intent: Intent) -> Result<(), Refusal> {
-        if self.access.token.is_some() {
-            self.node.authorize(intent).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes an audit entry for the caller.
-    pub(crate) async fn note(&self, action: &str, subject: String, detail: String) {
-        let access = &self.access;
-        let (who, holder, from) = (access.who.clone(), access.person(), access.from.map(|from| from.to_string()));
-        let (from, action, at_ms) = (from.unwrap_or_default(), action.to_owned(), clock::now().0);
-        self.audit.record(Entry { who, holder, from, action, subject, detail, at_ms, ..Entry::default() }).await;
-    }
-
-    /// The state for the requests of a caller.
-    fn acting_for(&self, access: Access) -> Self {
-        let node = match &access.token {
-            Some(held) => self.node.on_behalf_of(held.id.clone(), Arc::new(held.token.grant())),
-            None => self.node.clone(),
-        };
-        Self { node: node.for_user(access.person()), access, ..self.clone() }
-    }
-}
-
-/// Extracts the state that acts for the caller. The router has no state of its own, so no handler can get another.
-pub(crate) struct State<S>(pub(crate) S);
-
-impl FromRequestParts<()> for State<ApiState> {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &()) -> Result<Self, Infallible> {
-        Ok(Self(parts.extensions.remove().expect("the guard runs before every handler")))
-    }
-}
-
-/// Response extension that names the changed object if the path does not. `None` means that nothing changed.
-#[derive(Clone, Debug)]
-pub(crate) struct Subject(pub(crate) Option<String>);
-
-/// Response extension with more about the action, for its audit entry.
-#[derive(Clone, Debug)]
-pub(crate) struct Detail(pub(crate) String);
-
-/// State of the authorization middleware.
-pub(crate) struct Gate {
-    rules: Rules,
-    /// With all rights.
-    state: ApiState,
-    failures: Failures,
-    repeats: Repeats,
-    revocations: Revocations,
-}
-
-impl Gate {
-    pub(crate) fn new(rules: Rules, state: ApiState, ending: &Ending) -> Self {
-        let revocations = Revocations::start(state.node.clone(), ending.0.clone());
-        Self { rules, state, failures: Failures::default(), repeats: Repeats::default(), revocations }
-    }
-}
+use crate::state::Ending;
+use authentication::refused;
 
 /// Middleware that rejects unauthorized requests and audits the others.
 pub(crate) async fn guard(

@@ -15,7 +15,7 @@ use narun_sys::clock;
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 
 /// The valid tokens that have been used on this listener.
-pub(super) struct Revocations(Arc<Watched>);
+pub(crate) struct Revocations(Arc<Watched>);
 
 struct Watched {
     /// Cancelled when the API stops, which also ends everything.

@@ -4,10 +4,9 @@
 //! which no other site or port can read. Neither half is useful alone. Nodes therefore keep no session state, every
 //! node accepts the session, and revoking the token ends it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{CACHE_CONTROL, COOKIE, ORIGIN, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE};
+use axum::http::header::{CACHE_CONTROL, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -17,29 +16,21 @@ use tokio::time::Instant;
 
 use narun_client::wire::Hidden;
 use narun_client::wire::access::{EndOfSession, MadeLink, MadeSession, NewLink, NewSession, Session};
-use narun_core::ids::ClusterId;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::{Action, Bearer, Grant, Right, Token};
 use narun_sys::clock;
 
-use super::{State, Subject, known};
-use crate::ApiState;
+use super::authentication::known;
+use crate::access::caller::Subject;
+use crate::access::credentials::{cookie_name, is_from_another_site, joined};
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 
 /// Lifetime of a link: long enough for a browser to start.
 const GOOD_FOR: Duration = Duration::from_secs(60);
 
 /// Maximum number of unused links of one caller.
 const LINKS_MAX: usize = 100;
-
-/// The header that carries the web UI's half of a session, and the query parameter for an `EventSource`.
-pub(crate) const KEY_HEADER: &str = "narun-key";
-
-/// Prefix of the subprotocol that carries that half for a WebSocket, on which browsers can set no other header.
-const KEY_PROTOCOL: &str = "narun-key.";
-
-/// The WebSocket subprotocol that nodes accept.
-pub(crate) const PROTOCOL: &str = "narun";
 
 /// The unused links issued by this node.
 #[derive(Default)]
@@ -89,7 +80,7 @@ pub(crate) async fn create_link(
     let code = HEXLOWER.encode(&random::<16>()?);
     let until = Instant::now() + GOOD_FOR;
     let (hash, by) = (blake3::hash(code.as_bytes()), state.access.who.clone());
-    state.links.add(Link { hash, by, token, is_temporary: asked.temporary, until })?;
+    state.feature::<Links>().add(Link { hash, by, token, is_temporary: asked.temporary, until })?;
     let subject = Subject(Some(format!("{id} for {}", known.holder)));
     Ok((Extension(subject), Json(MadeLink { code, url: state.page.clone(), good_for_seconds: GOOD_FOR.as_secs() })))
 }
@@ -104,7 +95,7 @@ pub(crate) async fn sign_in(
         return Err(Refusal::not_allowed("cross-site requests are not allowed").into());
     }
     let (token, temporary) = match (&asked.code, &asked.token) {
-        (Some(code), None) => match state.links.take(code) {
+        (Some(code), None) => match state.feature::<Links>().take(code) {
             Some(link) => (link.token, link.is_temporary),
             None => {
                 let refusal =
@@ -172,39 +163,6 @@ fn session_of(who: &str, known: Option<(&str, &Token)>) -> Session {
     }
 }
 
-/// Browsers send a host's cookies to all its ports, so the name includes the cluster.
-fn cookie_name(cluster: ClusterId) -> String {
-    format!("narun-{}", cluster.short())
-}
-
-/// Reassembles a session's token from its two halves. `in_query` is the key, if the query has it.
-pub(crate) fn bearer_of(headers: &HeaderMap, in_query: Option<&str>, cluster: ClusterId) -> Option<Bearer> {
-    if is_from_another_site(headers) {
-        return None;
-    }
-    let bytes = |text: &str| <[u8; 32]>::try_from(HEXLOWER.decode(text.trim().as_bytes()).ok()?).ok();
-    let name = cookie_name(cluster);
-    // The cookies of other programs on this host can contain any bytes.
-    let cookies: Vec<_> =
-        headers.get_all(COOKIE).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
-    let mut pairs = cookies.iter().flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    let cookie = pairs.find_map(|(key, value)| if key == name { bytes(value) } else { None })?;
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let protocols =
-        || text(SEC_WEBSOCKET_PROTOCOL.as_str())?.split(',').find_map(|one| one.trim().strip_prefix(KEY_PROTOCOL));
-    let key = bytes(text(KEY_HEADER).or_else(protocols).or(in_query)?)?;
-    Some(Bearer { cluster, secret: joined(&cookie, &key) })
-}
-
-/// Whether the browser reports that another site initiated the request (Fetch Metadata Request Headers, 2.1).
-fn is_from_another_site(headers: &HeaderMap) -> bool {
-    headers.get("sec-fetch-site").is_some_and(|site| ["cross-site", "same-site"].iter().any(|other| site == other))
-}
-
-fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
-    std::array::from_fn(|at| one[at] ^ other[at])
-}
-
 fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
     let mut bytes = [0; LEN];
     getrandom::fill(&mut bytes)
@@ -212,12 +170,11 @@ fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
     Ok(bytes)
 }
 
-/// The URL of the web UI for local users, if it is served.
-pub type PageUrl = Option<Arc<str>>;
-
 #[cfg(test)]
 mod tests {
+    use crate::access::credentials::{KEY_HEADER, KEY_PROTOCOL, bearer_of};
     use axum::http::HeaderValue;
+    use narun_core::ids::ClusterId;
 
     use super::*;
 

@@ -9,8 +9,9 @@ use narun_core::ids::BlobHash;
 use narun_core::refusal::Refusal;
 
 use super::credentials::basic_password;
-use super::{Access, Gate, Held};
-use crate::server::routes::Rule;
+use crate::access::caller::{Access, Held};
+use crate::access::gate::Gate;
+use crate::access::rule::Rule;
 
 impl Gate {
     pub(super) async fn authenticate_step(&self, headers: &HeaderMap, rule: &Rule) -> Result<Access, Refusal> {

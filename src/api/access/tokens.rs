@@ -14,9 +14,9 @@ use narun_crdt::access::{Bearer, Grant, Right};
 use narun_engine::input::{self};
 use narun_sys::clock;
 
-use super::{Detail, State, Subject};
-use crate::ApiState;
+use crate::access::caller::{Detail, Subject};
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/tokens`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Token>> {

@@ -6,7 +6,7 @@ use narun_core::ids::ServiceName;
 use narun_engine::view::{ServiceView, View};
 use narun_spec::workflow::outline::Outline;
 
-use crate::access::Access;
+use crate::access::caller::Access;
 
 /// Stands for the names that a token may not see. Omitting them could leave an empty `--for`, which allows all. It is
 /// not a valid name, so an import cannot store it.

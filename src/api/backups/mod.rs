@@ -1,6 +1,7 @@
 //! Backup targets: their settings and their content. Wiring.
 
-pub mod cluster;
+pub(crate) mod configuration;
+mod lookup;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +18,24 @@ use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
-use narun_crdt::target::{Location, RunState, TargetKeys, merged, secret_of};
-use narun_describe::backups::{KEY_LEN_MAX, backup_of, cluster_backup, credentials, record_of, stored};
+use narun_crdt::target::{Backup, Location, RunState, TargetKeys, merged, secret_of};
+use narun_describe::backups::{
+    KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, series_of, stored,
+};
 use narun_engine::backups::TargetView;
 use narun_engine::view::View;
 use narun_node::targets::bucket;
-use narun_snapshots::bucket::{Checked, Label, Pruned};
+use narun_snapshots::bucket::{Checked, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
 use narun_sys::blocking;
 
-use crate::access::{State, Subject};
+use self::lookup::open_backup;
+use crate::access::caller::Subject;
+use crate::backups::lookup::find;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::{Form, Piece};
-use crate::services::service_name;
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// How often a check reports its progress.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
@@ -118,12 +123,6 @@ pub(crate) async fn contents(
     Ok(Json(blocking(move || bucket.snapshots()).await?.iter().map(stored).collect()))
 }
 
-/// Opens a target, and finds the labels with an ID: one for each volume.
-async fn find(state: &ApiState, name: &str, id: &str) -> Result<(Bucket, Vec<Label>), Refusal> {
-    let (bucket, id) = (bucket(&state.node, &state.vault, name).await?, id.to_owned());
-    Ok(blocking(move || bucket.find(&id).map(|labels| (bucket, labels))).await?)
-}
-
 /// `POST /v1/backup-targets/{name}/snapshots/{id}/adopt`: makes a snapshot of another cluster available for restores
 pub(crate) async fn adopt(
     State(state): State<ApiState>,
@@ -151,18 +150,18 @@ pub(crate) async fn forget(
         let hint = format!("first run `narun volume snapshots delete {id}`");
         return Err(Refusal::conflict(format!("the cluster uses snapshot `{id}`")).hint(hint).into());
     }
-    let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, cluster::series_of(&view));
-    let mut others = cluster::cataloged(&view, &target);
+    let (bucket, own) = (bucket(&state.node, &state.vault, &name).await?, series_of(&view.me.cluster));
+    let mut others = cataloged(&view, &target);
     let is_cataloged = others.extract_if(.., |it| it.id.to_string().eq_ignore_ascii_case(id.trim())).count() > 0;
     let (bucket, found) = blocking(move || {
         match bucket.forget(&id) {
             Err(Error::NoSnapshot { .. }) if is_cataloged => {}
             forgotten => forgotten?,
         }
-        cluster::backups_in(&bucket.series(&own)).map(|found| (bucket, found))
+        bucket.series(&own).snapshots().map(|labels| (bucket, backups_in(&labels)))
     })
     .await?;
-    state.node.report_backups(target.clone(), None, Some(merged(&found, others))).await?;
+    state.node.report_backups(target.clone(), merged(&found, others)).await?;
     pruned(&state, target, bucket).await
 }
 
@@ -179,8 +178,8 @@ async fn pruned(state: &ApiState, target: ServiceName, bucket: Bucket) -> Result
     let kept = move || {
         let view = node.view();
         let mut kept = view.snapshots.kept_in(&target);
-        let backups = cluster::cataloged(&view, &target);
-        kept.insert(cluster::series_of(&view), backups.iter().map(|backup| backup.id.to_string()).collect());
+        let backups = cataloged(&view, &target);
+        kept.insert(series_of(&view.me.cluster), backups.iter().map(|backup| backup.id.to_string()).collect());
         kept
     };
     let Pruned { bytes, deferred } = blocking(move || bucket.prune(kept)).await?;
@@ -192,14 +191,8 @@ pub(crate) async fn download(
     State(state): State<ApiState>,
     Path((name, id, file)): Path<(String, String, String)>,
 ) -> Result<Response, ApiError> {
-    let (bucket, labels) = find(&state, &name, &id).await?;
-    let label = labels.into_iter().find(|label| backup_of(label).is_some());
-    let label = label.ok_or_else(|| Refusal::invalid(format!("`{id}` is not a backup of a cluster")))?;
-    let (snapshot, file) = blocking(move || {
-        let snapshot = bucket.series(&label.series).open(&label.id)?;
-        snapshot.stat(file.as_ref()).map(|_| (snapshot, file))
-    })
-    .await?;
+    let snapshot = open_backup(&state, &name, &id).await?;
+    let (snapshot, file) = blocking(move || snapshot.stat(file.as_ref()).map(|_| (snapshot, file))).await?;
     let content = written_by(move |sink| Ok(snapshot.read_file(file.as_ref(), sink)?));
     Ok(([(CONTENT_TYPE, "application/octet-stream")], axum::body::Body::from_stream(content)).into_response())
 }
@@ -277,4 +270,9 @@ fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
             error: if let RunState::Failed(error) = &run.state { Some(error.clone()) } else { None },
         }),
     }
+}
+
+/// The backups of a target that the catalog knows, oldest first.
+fn cataloged(view: &View, target: &ServiceName) -> Vec<Backup> {
+    view.backup_targets.get(target).map(|known| known.history.backups.clone()).unwrap_or_default()
 }

@@ -10,9 +10,9 @@ use narun_core::oci::PREFIX;
 use narun_engine::blobs::containers::ListedImage;
 use narun_engine::view::View;
 
-use crate::ApiState;
-use crate::access::{Access, State};
+use crate::access::caller::Access;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/images`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Image>>, ApiError> {

@@ -24,9 +24,8 @@ use narun_core::refusal::Refusal;
 use narun_engine::view::View;
 use narun_spec::platform::{HEAD_LEN, detect};
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// Maximum number of upload chunks waiting for the disk. A chunk is one socket read, at most a few hundred KiB.
 const PIECES_MAX: usize = 8;

@@ -14,18 +14,17 @@ use narun_client::wire::stores::{
     BlobCopy, BlobFetch, BlobReference, Cleaned, CleanedStore, Collection, ImageDeletion, Store, StoredBlob,
 };
 use narun_core::ids::BlobHash;
-use narun_core::oci;
 use narun_core::refusal::Refusal;
 use narun_core::shell_error::ShellError;
-use narun_core::temporary;
+use narun_core::{oci, temporary};
 use narun_engine::blobs::references::{Reference, Referred, Release};
 use narun_engine::view::{NodeStatus, NodeView};
 use narun_node::stores::StoreReport;
 
 use super::image_names::blobs_named;
-use crate::ApiState;
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 
 /// How long and how often to retry a node that still keeps a deleted blob. The request may arrive before the catalog
 /// update.

@@ -25,9 +25,8 @@ use narun_client::wire::stores::{Missing, Upload};
 use narun_core::ids::BlobHash;
 use narun_core::refusal::Refusal;
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// How long an upload waits for its content to start.
 const CONTENT_WITHIN: Duration = Duration::from_secs(60);
@@ -41,12 +40,11 @@ const WAITING_MAX: usize = 256;
 /// How many pieces of one upload are verified and written while the next one is read.
 const PIECES_AT_ONCE: usize = 4;
 
-/// What arrives on this node before a revision refers to it.
+/// The incremental uploads that this node has begun.
 #[derive(Default)]
-pub struct Uploads {
+pub(crate) struct Uploads {
     /// Uploads between their two requests, by blob hash and a random number.
     waiting: Mutex<BTreeMap<(BlobHash, u64), Arc<Part>>>,
-    pub(super) images: super::containers::Arrivals,
 }
 
 /// `POST /v1/uploads`: starts or resumes an incremental upload, as the CLI does; the body is the blob's manifest
@@ -59,8 +57,9 @@ pub(crate) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
     let Some(part) = state.blobs.open_part(manifest).await? else { return Ok(Json(Upload::default())) };
     let upload = progress(&state, part.clone()).await?;
     if !upload.missing.is_empty() {
-        let (uploads, key) = (state.uploads.clone(), (hash, getrandom::u64().unwrap_or_default()));
-        let mut waiting = state.uploads.waiting.lock().await;
+        let (uploads, key) = (state.feature::<Uploads>(), (hash, getrandom::u64().unwrap_or_default()));
+        let shared = uploads.clone();
+        let mut waiting = shared.waiting.lock().await;
         if waiting.len() >= WAITING_MAX {
             return Err(Refusal::limit(format!("too many pending uploads: the limit is {WAITING_MAX}")).into());
         }
@@ -80,7 +79,8 @@ pub(crate) async fn content(
     body: Body,
 ) -> Result<Json<Upload>, ApiError> {
     let hash: BlobHash = hash.parse().map_err(Refusal::invalid)?;
-    let part = state.uploads.waiting.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
+    let part =
+        state.feature::<Uploads>().waiting.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
     let mut reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let received = match part {
         Some((_, part)) => receive(&part, &mut reader).await.map(|()| part),

@@ -4,17 +4,14 @@ use axum::Json;
 
 use narun_client::wire::operations::{self as wire, DepartedNode, Host, HostMinute, HostsWanted};
 use narun_core::ids::NodeName;
-use narun_core::refusal::Refusal;
 use narun_core::shell_error::ShellError;
 use narun_core::time::Wall;
 use narun_engine::cluster::departed::Departed;
-use narun_engine::view::View;
 use narun_node::usage::host::{HostSample, HostUsage};
 
-use super::nodes::member;
-use crate::ApiState;
-use crate::access::State;
+use crate::names::{departed, member};
 use crate::server::error::{ApiError, Params};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/hosts`: queries the nodes now
 pub(crate) async fn list(
@@ -39,24 +36,6 @@ pub(crate) async fn list_departed(State(state): State<ApiState>) -> Json<Vec<Dep
         removed_by: removed_by.as_ref().map(ToString::to_string),
     };
     Json(departed(&state.node.view()).into_iter().map(told).collect())
-}
-
-/// The refusal of a request for a node that has departed recently.
-pub(crate) fn has_left(view: &View, name: &str) -> Option<Refusal> {
-    let gone = departed(view).into_iter().find(|gone| gone.name.as_str() == name)?;
-    let how =
-        gone.removed_by.as_ref().map_or_else(|| "left the cluster".to_owned(), |by| format!("was removed on `{by}`"));
-    Some(Refusal::not_found(format!("no node `{name}`: it {how} at {}", gone.at)))
-}
-
-/// The last departure of each name that no member has now, if it was recent.
-fn departed(view: &View) -> Vec<&Departed> {
-    let now = narun_sys::clock::now();
-    let is_listed = |gone: &&Departed| gone.is_listed(now) && view.nodes.iter().all(|node| node.name != gone.name);
-    let mut all: Vec<&Departed> = view.departed.iter().filter(is_listed).collect();
-    all.sort_by_key(|gone| (&gone.name, std::cmp::Reverse(gone.at)));
-    all.dedup_by(|later, earlier| later.name == earlier.name);
-    all
 }
 
 fn usage_of(usage: HostUsage) -> wire::HostUsage {

@@ -6,13 +6,12 @@ use narun_client::wire::impact::{Consequence, Impact, ImpactWanted};
 use narun_client::wire::states::Operation as Wanted;
 use narun_core::ids::{FileName, SecretName};
 use narun_core::refusal::Refusal;
+use narun_crdt::doc_kind::DocKind;
 use narun_engine::impact::{self, Operation};
 
-use super::nodes::member;
-use crate::ApiState;
-use crate::access::State;
+use crate::names::{member, service_name};
 use crate::server::error::{ApiError, Params};
-use crate::services::service_name;
+use crate::state::{ApiState, State};
 use crate::volumes::which;
 
 /// `GET /v1/impact`
@@ -25,11 +24,11 @@ pub(crate) async fn show(
         Wanted::Drain => Operation::Drain(member(&state, &name)?),
         Wanted::Leave if !now => Operation::Leave(member(&state, &name)?),
         Wanted::Leave | Wanted::Remove => Operation::Remove(member(&state, &name)?),
-        Wanted::DeleteService => Operation::DeleteService(service_name(&name)?),
-        Wanted::DeleteApp => Operation::DeleteApp(service_name(&name)?),
-        Wanted::DeleteWorkflow => Operation::DeleteWorkflow(service_name(&name)?),
-        Wanted::DeleteSecret => Operation::DeleteSecret(SecretName::new(&name).map_err(Refusal::invalid)?),
-        Wanted::DeleteFile => Operation::DeleteFile(FileName::new(&name).map_err(Refusal::invalid)?),
+        Wanted::DeleteService => Operation::Delete(DocKind::Service(service_name(&name)?)),
+        Wanted::DeleteApp => Operation::Delete(DocKind::App(service_name(&name)?)),
+        Wanted::DeleteWorkflow => Operation::Delete(DocKind::Workflow(service_name(&name)?)),
+        Wanted::DeleteSecret => Operation::Delete(DocKind::Secret(SecretName::new(&name).map_err(Refusal::invalid)?)),
+        Wanted::DeleteFile => Operation::Delete(DocKind::File(FileName::new(&name).map_err(Refusal::invalid)?)),
         Wanted::DeleteVolumes => Operation::DeleteVolumes { which: which(&name, index, (volume, node), unused)?, now },
         Wanted::Other(word) => return Err(Refusal::invalid(format!("unknown operation `{word}`")).into()),
     };

@@ -7,11 +7,10 @@ use axum::Json;
 use narun_client::wire::cron::{Ledger, Voter};
 use narun_client::wire::states;
 use narun_core::ids::NodeKey;
-use narun_engine::view::{NodeStatus, View};
+use narun_engine::view::{NodeStatus, View, name_of};
 use narun_ledger::question::{Answer, LedgerStatus, Question};
 
-use crate::ApiState;
-use crate::access::State;
+use crate::state::{ApiState, State};
 
 /// How long a node without a leader waits for other nodes to report the ledger's status. It is slightly longer than the
 /// time spent on nodes that know no more than this one, and short because `narun status` waits for it, most often when
@@ -71,12 +70,6 @@ fn voter(view: &View, key: &NodeKey) -> Voter {
         None => "removed",
     };
     Voter { node: name_of(view, key), status: status.into() }
-}
-
-/// A node's name or, for a former member, a prefix of its key.
-pub(crate) fn name_of(view: &View, key: &NodeKey) -> String {
-    let found = view.nodes.iter().find(|node| node.key == *key);
-    found.map(|node| &node.name).or(view.former.get(key)).map_or_else(|| key.short(), ToString::to_string)
 }
 
 #[cfg(test)]

@@ -11,15 +11,13 @@ use narun_client::wire::{
 use narun_core::capacity::Capacity;
 use narun_core::ids::NodeName;
 use narun_core::refusal::Refusal;
-use narun_describe::words::nearest;
 use narun_engine::input::Departing;
 use narun_engine::view::{DrainView, NodeView, View};
 
-use crate::ApiState;
-use crate::access::State;
+use crate::names::{WAIT_MAX, find_node, member, own_name};
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
-use crate::services::WAIT_MAX;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<Node>>) {
@@ -31,7 +29,7 @@ pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Pa
 /// `GET /v1/nodes/{name}`
 pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Node>, ApiError> {
     let view = state.node.view();
-    Ok(Json(node_of(find(&view, &name)?)))
+    Ok(Json(node_of(find_node(&view, &name)?)))
 }
 
 /// `POST /v1/nodes/{name}/labels`
@@ -76,7 +74,7 @@ pub(crate) async fn wait(
     Path(name): Path<String>,
     Params(asked): Params<wire::WaitForDrain>,
 ) -> Result<Json<Node>, ApiError> {
-    let is_over = |view: &View| match find(view, &name) {
+    let is_over = |view: &View| match find_node(view, &name) {
         Ok(node) => node.drain.as_ref().is_none_or(|drain| drain.left.is_empty()),
         Err(_) => true,
     };
@@ -86,27 +84,7 @@ pub(crate) async fn wait(
         return Err(Refusal::unavailable("this node is stopping").into());
     }
     let view = state.node.view();
-    Ok(Json(node_of(find(&view, &name)?)))
-}
-
-/// Resolves the name of a member in this node's view. A typo fails here, with a suggestion.
-pub(super) fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> {
-    let name = NodeName::new(name).map_err(Refusal::invalid)?;
-    find(&state.node.view(), name.as_str()).map(|node| node.name.clone())
-}
-
-pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
-    let found = view.nodes.iter().find(|node| node.name.as_str() == name);
-    found.map(|node| &**node).ok_or_else(|| {
-        if let Some(refusal) = super::hosts::has_left(view, name) {
-            return refusal;
-        }
-        let refusal = Refusal::not_found(format!("no node `{name}`"));
-        match nearest(name, view.nodes.iter().map(|node| node.name.as_str())) {
-            Some(near) => refusal.hint(format!("did you mean `{near}`?")),
-            None => refusal.hint("`narun node list` shows all nodes"),
-        }
-    })
+    Ok(Json(node_of(find_node(&view, &name)?)))
 }
 
 /// `DELETE /v1/nodes/{name}`: responds once the node has handed over its data and its ledger vote
@@ -126,7 +104,7 @@ pub(crate) async fn leave(
     Params(asked): Params<Departure>,
 ) -> Result<Json<HasLeft>, ApiError> {
     // A node that has left can report nothing, so the request is recorded first.
-    state.note("leave", super::status::own_name(&state), String::new()).await;
+    state.note("leave", own_name(&state), String::new()).await;
     state.audit.report().await;
     state.node.leave(departing(asked)).await?;
     Ok(Json(HasLeft { left: true }))

@@ -12,10 +12,10 @@ use narun_engine::settings::{Assigned, Fallback, Row, Scope, Setting};
 use narun_engine::view::View;
 use narun_sys::blocking;
 
-use super::nodes::member;
-use crate::ApiState;
-use crate::access::{Detail, State};
+use crate::access::caller::Detail;
+use crate::names::member;
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 
 type Changed = Result<(Extension<Detail>, Json<SettingChanged>), ApiError>;
 

@@ -14,13 +14,12 @@ use narun_gossip::transport::{PROTOCOL_MAJOR, ReachabilityHint};
 
 use super::ledger::ledger;
 use super::nodes::node_of;
-use crate::ApiState;
-use crate::access::State;
 use crate::backends::NetworkBackend;
 use crate::explain::cron::is_suspended;
-use crate::explain::wait::counts;
+use crate::explain::words::mode_word;
+use crate::names::own_name;
 use crate::server::error::{ApiError, Body};
-use crate::services::mode_word;
+use crate::state::{ApiState, State};
 
 /// How long a status waits for a new search for problems, which asks the ledger. After that it lists those of the last
 /// one.
@@ -71,10 +70,6 @@ pub(crate) async fn stop(State(state): State<ApiState>) -> StatusCode {
     state.audit.report().await;
     state.stop.stop();
     StatusCode::ACCEPTED
-}
-
-pub(super) fn own_name(state: &ApiState) -> String {
-    state.node.view().me.name.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
 /// `POST /v1/backup`: backs up this node into a directory on its host
@@ -156,6 +151,6 @@ fn count(view: &View, service: &ServiceView) -> ServiceCount {
         desired: service.wanted.iter().map(|wanted| wanted.desired).sum(),
         running: number(wanted().filter(|instance| instance.state == InstanceState::Running).count()),
         // Includes instances of earlier revisions, which keep serving until they are replaced.
-        ready: number(wanted().filter(|instance| counts(instance)).count()),
+        ready: number(wanted().filter(|instance| instance.counts_as_ready()).count()),
     }
 }

@@ -11,9 +11,9 @@ use narun_core::refusal::Refusal;
 use narun_crdt::admission::Role;
 use narun_sys::clock;
 
-use crate::ApiState;
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/tickets`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Ticket>> {

@@ -4,6 +4,8 @@
 //! to this node's own runs. Invariant: a response that may be stale states its age, and a response that does not come
 //! from the ledger names its source.
 
+pub(crate) mod jobs;
+
 #[cfg(test)]
 mod tests;
 
@@ -21,24 +23,21 @@ use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryW
 use narun_client::wire::{Part, Revised};
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_engine::view::{NodeView, ServiceView, View};
+use narun_engine::view::{NodeView, ServiceView, View, name_of};
 use narun_ledger::command::{Command, CommandError, CronKey, Reply};
 use narun_ledger::question::{Account, Answer, Question};
 use narun_spec::{CronScope, RunMode};
 use narun_sys::clock;
 use narun_sys::clock::now;
 
-use crate::ApiState;
-use crate::access::State;
-use crate::cluster::ledger::name_of;
+use crate::cron::jobs::{JOBS_AT_ONCE, jobs_of, scope};
 use crate::explain::cron::{barred, history_of, nats_values, rows, summary};
 use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, refused, unanswered};
+use crate::names::{find_node, service_name};
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::part;
-use crate::services::{find, revised, service_name};
-
-/// Maximum number of cron jobs queried concurrently. Each query is one message to a voter.
-pub(crate) const JOBS_AT_ONCE: usize = 16;
+use crate::services::{find, revised};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/cron/{name}/history`
 pub(crate) async fn history(
@@ -224,31 +223,6 @@ async fn suspend(
     Ok(revised(&state, &service, state.node.suspend(service.clone(), suspended).await?))
 }
 
-/// The spec's `cronScope`. Fails if it is not a cron spec.
-fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
-    match &service.current.spec.mode {
-        RunMode::Cron(cron) => Ok(cron.scope),
-        RunMode::Service | RunMode::Job(_) => {
-            let text = format!("`{}` is a service: only schedules have slots and runs", service.name);
-            Err(Refusal::invalid(text).hint(format!("see `narun service info {}`", service.name)))
-        }
-    }
-}
-
-/// The cron jobs of a spec; at least one.
-pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<CronKey>, Refusal> {
-    let key = |node: Option<NodeKey>| CronKey { is_workflow: false, name: service.name.clone(), node };
-    match (scope(service)?, node) {
-        (CronScope::Cluster, None) => Ok(vec![key(None)]),
-        (CronScope::Cluster, Some(_)) => {
-            let text = format!("`{}` has `cronScope: cluster`: one node runs it for the whole cluster", service.name);
-            Err(Refusal::invalid(text).hint("omit `--node`"))
-        }
-        (CronScope::Node, Some(node)) => Ok(vec![key(Some(node.key))]),
-        (CronScope::Node, None) => Ok(view.nodes.iter().map(|node| key(Some(node.key))).collect()),
-    }
-}
-
 /// Like [`jobs_of`], but also those of the other scope if a retained revision has it.
 fn jobs_in_history(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<CronKey>, Refusal> {
     let current = scope(service)?;
@@ -264,7 +238,7 @@ fn jobs_in_history(view: &View, service: &ServiceView, node: Option<&NodeView>) 
 
 fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
     let name = NodeName::new(name).map_err(Refusal::invalid)?;
-    crate::cluster::nodes::find(view, name.as_str())
+    find_node(view, name.as_str())
 }
 
 /// The ledger's record of a cron job, if it has one. Any other response is returned as the error.

@@ -7,7 +7,7 @@ use narun_engine::apps::view::{AppOutcome, AppRevisionView, AppView};
 use narun_engine::view::View;
 
 use super::wait::{Progress, Verdict, progress};
-use crate::services::mode_word;
+use crate::explain::words::mode_word;
 
 /// An app with its current parts, and one of its revisions.
 pub(crate) fn app_of(view: &View, app: &AppView, revision: &AppRevisionView) -> App {

@@ -4,3 +4,4 @@ pub(crate) mod apps;
 pub mod cron;
 pub mod wait;
 pub mod why;
+pub(crate) mod words;

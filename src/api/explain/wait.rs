@@ -108,7 +108,7 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>
     }
     let instances = || view.instances_of(name).iter();
     if current.stopped {
-        let left = instances().filter(|instance| has_process(instance.state));
+        let left = instances().filter(|instance| instance.state.has_process());
         reasons.extend(left.map(|instance| format!("instance {} is {}", place(instance), instance.state.word())));
         return finish(0, 0, reasons, Vec::new());
     }
@@ -122,7 +122,7 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>
     let mut running = 0;
     let mut ready: BTreeMap<&NodeName, u32> = BTreeMap::new();
     for instance in instances().filter(|instance| instance.wanted) {
-        if is_once && instance.current && has_process(instance.state) {
+        if is_once && instance.current && instance.state.has_process() {
             running += 1;
             reasons.push(format!("instance {} is {}", place(instance), instance.state.word()));
         } else if is_ready(instance) {
@@ -134,7 +134,7 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>
         }
     }
     // Surplus instances must have exited too.
-    let surplus = instances().filter(|instance| !instance.wanted && has_process(instance.state));
+    let surplus = instances().filter(|instance| !instance.wanted && instance.state.has_process());
     reasons.extend(surplus.map(|instance| format!("instance {} has not exited", place(instance))));
     reasons.extend(short(view, service, &ready));
     let desired = service.wanted.iter().map(|wanted| wanted.desired).sum();
@@ -163,14 +163,9 @@ fn finish(desired: u32, ready: u32, missing: Vec<String>, failed: Vec<String>) -
     Progress { verdict, desired, ready, running: None, reasons }
 }
 
-/// Whether an instance counts as ready: it is running and ready, or has finished successfully and is not restarted.
-pub(crate) fn counts(instance: &InstanceView) -> bool {
-    instance.ready && matches!(instance.state, InstanceState::Running | InstanceState::Finished)
-}
-
 /// Whether an instance is ready at the current revision.
 fn is_ready(instance: &InstanceView) -> bool {
-    instance.current && counts(instance)
+    instance.current && instance.counts_as_ready()
 }
 
 /// The failure message for a revision that narun rolled back automatically.
@@ -201,11 +196,6 @@ fn has_failed(instance: &InstanceView, revision: u32) -> bool {
         InstanceState::Finished => !instance.ready,
         _ => false,
     }
-}
-
-/// Whether a process of the instance may exist.
-pub(crate) fn has_process(state: InstanceState) -> bool {
-    matches!(state, InstanceState::Starting | InstanceState::Running | InstanceState::Stopping)
 }
 
 /// Describes desired instances that no node reports, not even as pending.

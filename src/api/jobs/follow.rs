@@ -17,7 +17,7 @@ use narun_client::wire::sessions::JobEvents;
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::RefusalCode;
 use narun_core::shell_error::ShellError;
-use narun_engine::view::NodeStatus;
+use narun_engine::view::{NodeStatus, name_of};
 use narun_exec::logs::events::{From, LogEvent, What};
 use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, Watched};
@@ -26,9 +26,8 @@ use narun_ledger::raft::AWAITED_WITHIN;
 use narun_node::logs::copies::CopiedEvents;
 use narun_node::sessions::{Answer, Question as Ask, Session, SessionBackend, Typed};
 
-use super::{find, waits_for};
-use crate::ApiState;
-use crate::cluster::ledger::name_of;
+use crate::jobs::lookup::{find, waits_for};
+use crate::state::ApiState;
 
 /// Maximum number of events buffered for a slow reader.
 const EVENTS_MAX: usize = 16;

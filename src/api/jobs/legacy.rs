@@ -27,11 +27,11 @@ use narun_ledger::question::Question;
 
 use super::follow::{Followed, Heard};
 use super::sessions::upgraded;
-use super::{find, spec_of};
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
+use crate::jobs::lookup::{find, spec_of};
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::gone;
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// The job name that identifies jobs submitted through this API.
 const NAME: &str = "command";
@@ -99,7 +99,7 @@ pub(crate) async fn list(
     let mut query = super::query_of(&Jobs { metadata, limit: Some(PAGE_MAX), ..Jobs::default() })?;
     let mut commands = Vec::new();
     loop {
-        let page = super::page(&state, query.clone()).await?;
+        let page = crate::jobs::lookup::page(&state, query.clone()).await?;
         commands.extend(page.jobs.into_iter().filter_map(|job| Some((command_of(&job)?, job))));
         query.before = page.next;
         if page.next.is_none() || commands.len() >= LISTED_MAX {

@@ -5,6 +5,7 @@
 
 pub(crate) mod follow;
 pub(crate) mod legacy;
+pub(crate) mod lookup;
 pub(crate) mod screen;
 pub(crate) mod sessions;
 pub(crate) mod submits;
@@ -27,29 +28,29 @@ use narun_crdt::shared_file::Pinned;
 use narun_describe::images::image_ref;
 use narun_engine::access::Intent;
 use narun_engine::input::Submission;
-use narun_engine::view::{NodeStatus, View};
+use narun_engine::view::{View, name_of};
 use narun_ledger::command::Command;
 use narun_ledger::job::{
-    Job, JobBody, JobPage, JobQuery, JobState, NewJob, PAGE_MAX, QueueCounts, QueueUpdate, Watched, check_resubmission,
-    request_id,
+    Job, JobBody, JobQuery, JobState, NewJob, PAGE_MAX, QueueUpdate, Watched, check_resubmission, request_id,
 };
-use narun_ledger::question::{Answer, Question};
+use narun_ledger::question::Question;
 use narun_ledger::run::RunEnd;
 use narun_ledger::workflow_run::{StepOf, approval};
 use narun_spec::workflow::recipe::{Checkout, Recipe};
 use narun_spec::workflow::{STEP_COMMAND, STEP_PROGRAM};
 use narun_spec::{RunMode, ServiceSpec};
 
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
 use crate::blobs::containers::with_container;
-use crate::cluster::ledger::name_of;
 use crate::files::new_file;
+use crate::jobs::lookup::{all_queues, find, page, queue_counts, revision_of, spec_of, waits_for};
+use crate::jobs::submits::Submits;
 use crate::ledger_client::{is_upgraded, propose, random, refused};
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::idempotency::key_of;
 use crate::services::images::{expect_image, images_of};
-use crate::services::service_name;
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// Default number of jobs listed.
 const LIMIT_DEFAULT: u32 = 50;
@@ -99,7 +100,7 @@ pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted,
     let submitter = is_upgraded(state).await.then(|| state.access.person());
     let (own, body, job) = (job.id, job.body.clone(), NewJob { submitter, ..job });
     let spec = spec_of(&body)?;
-    let id = match state.submits.submit(&*state.ledger, job).await {
+    let id = match state.feature::<Submits>().submit(&*state.ledger, job).await {
         Ok(id) => id,
         Err(answer) => return Err(refused(state, &answer, "the job was not submitted").await.into()),
     };
@@ -153,19 +154,6 @@ pub(crate) async fn spec(
     }))
 }
 
-fn unreadable() -> Refusal {
-    Refusal::unavailable("this version of narun cannot read the job's specification")
-}
-
-pub(crate) fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
-    minicbor::decode(&body.0).map_err(|_| unreadable())
-}
-
-/// Decodes a job's specification.
-pub(crate) fn spec_of(body: &JobBody) -> Result<ServiceSpec, Refusal> {
-    ServiceSpec::from_stored(&revision_of(body)?.spec).map_err(|_| unreadable())
-}
-
 fn check_texts(asked: &wire::NewJob) -> Result<(), Refusal> {
     let pairs = asked.metadata.iter().flat_map(|(key, value)| [("metadata", key), ("metadata", value)]);
     let texts = pairs.chain([("owner", &asked.owner)]).chain(asked.request_id.iter().map(|id| ("request_id", id)));
@@ -197,7 +185,7 @@ pub(crate) async fn list(
         let question = Question::Await { watched: Watched::All, since: since.max(page.changed) };
         // The jobs are read again regardless of the response.
         drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
-        page = self::page(&state, query).await?;
+        page = lookup::page(&state, query).await?;
     }
     let changed = [(HeaderName::from_static(CHANGED_HEADER), page.changed.to_string())];
     let view = state.node.view();
@@ -246,28 +234,6 @@ fn query_of(asked: &wire::Jobs) -> Result<JobQuery, Refusal> {
     })
 }
 
-/// Queries the ledger's leader for the jobs that are in the caller's scope.
-async fn page(state: &ApiState, query: JobQuery) -> Result<JobPage, Refusal> {
-    let ask = async |query: JobQuery| match state.ledger.ask(Question::Jobs(query)).await {
-        Answer::Jobs(page) => Ok(page),
-        answer => Err(refused(state, &answer, "cannot look up jobs").await),
-    };
-    let Some(scope) = state.access.scope() else { return ask(query).await };
-    let is_visible = |job: &Job| spec_of(&job.new.body).is_ok_and(|spec| scope.covers(spec.name.as_str()));
-    let (mut page, limit) = (ask(query.clone()).await?, query.limit as usize);
-    page.jobs.retain(is_visible);
-    while page.jobs.len() < limit && page.next.is_some() {
-        let more = ask(JobQuery { before: page.next, limit: PAGE_MAX, ..query.clone() }).await?;
-        page.jobs.extend(more.jobs.into_iter().filter(is_visible));
-        page.next = more.next;
-    }
-    if page.jobs.len() > limit {
-        page.jobs.truncate(limit);
-        page.next = page.jobs.last().map(|job| job.number);
-    }
-    Ok(page)
-}
-
 /// Checks that the caller may run a job again, or send it input.
 pub(crate) async fn may_use(state: &ApiState, job: &Job) -> Result<(), Refusal> {
     state.authorize(Intent::UseJob(Box::new(spec_of(&job.new.body)?))).await
@@ -277,40 +243,12 @@ pub(crate) async fn may_use(state: &ApiState, job: &Job) -> Result<(), Refusal> 
 async fn may_repeat(state: &ApiState, job: &Job) -> Result<(), Refusal> {
     may_use(state, job).await?;
     let Some(StepOf { workflow_run: id, step }) = job.new.step else { return Ok(()) };
-    match crate::workflows::runs::find(state, &id.to_string()).await {
+    match crate::workflows::lookup::find(state, &id.to_string()).await {
         Ok(run) if !approval::is_behind_approval(&run, step) => Ok(()),
         Err(refusal) if refusal.code != RefusalCode::NotFound => Err(refusal),
         _ => {
             let text = format!("job `{}` is a workflow step that may need an approval", job.run.id);
             Err(Refusal::conflict(text).hint(format!("use `narun workflow retry {id}`")))
-        }
-    }
-}
-
-/// Finds the job with this ID prefix or the newest job that its submitter gave this ID.
-pub(crate) async fn find(state: &ApiState, id: &str) -> Result<Job, Refusal> {
-    let digits = id.trim().to_ascii_lowercase();
-    let is_prefix = (1..=32).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let mut found = match is_prefix {
-        true => page(state, JobQuery { id: Some(digits.clone()), limit: 2, ..JobQuery::default() }).await?.jobs,
-        false => Vec::new(),
-    };
-    // The search by metadata reads all jobs, which a whole ID does not justify.
-    if !(is_prefix && digits.len() == 32) && ServiceName::new(&digits).is_ok() {
-        let metadata = [(wire::ID_KEY.to_owned(), digits.clone())].into_iter().collect();
-        found.extend(page(state, JobQuery { metadata, limit: 1, ..JobQuery::default() }).await?.jobs);
-        found.dedup_by_key(|job| job.run.id);
-    } else if !is_prefix {
-        return Err(Refusal::invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
-            .hint("`narun job list` lists the jobs"));
-    }
-    match (found.pop(), found.pop()) {
-        (Some(job), None) => Ok(job),
-        (Some(_), Some(_)) => {
-            Err(Refusal::conflict(format!("several job IDs start with `{digits}`")).hint("give more digits"))
-        }
-        (None, _) => {
-            Err(Refusal::not_found(format!("no job `{digits}`")).hint("`narun job list` lists the retained jobs"))
         }
     }
 }
@@ -329,37 +267,6 @@ fn words_of(body: &JobBody) -> Result<Vec<String>, Refusal> {
     let (revision, spec) = (revision_of(body)?, spec_of(body)?);
     let program = revision.images.first().filter(|image| image.is_binary()).map(|image| &image.file_name);
     Ok(spec.command.iter().chain(program).chain(spec.all_args()).cloned().collect())
-}
-
-/// Describes what a queued job is waiting for.
-pub(crate) async fn waits_for(state: &ApiState, job: &Job) -> Option<String> {
-    if job.state() != JobState::Queued {
-        return None;
-    }
-    let queue = job.new.queue.as_str();
-    if job.is_held {
-        let why = "the ledger was restored from a backup, and the job may have run since";
-        return Some(format!("`narun queue resume {queue}`: {why}"));
-    }
-    let is_paused = all_queues(state).await.is_ok_and(|all| all.iter().any(|one| one.queue == queue && one.paused));
-    if is_paused {
-        return Some(format!("the queue `{queue}`, which is paused"));
-    }
-    if let Some(pin) = job.pin {
-        let view = state.node.view();
-        let node = view.nodes.iter().find(|node| node.key == pin.node);
-        let trouble = match node {
-            Some(node) if node.status != NodeStatus::Alive => format!(" and is {}", node.status.word()),
-            Some(_) => String::new(),
-            None => " but is no longer a member".to_owned(),
-        };
-        return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
-    }
-    match state.node.why_waits(job.new.body.clone()).await {
-        Ok(Some(why)) => Some(format!("a node that can run it: {why}")),
-        _ if job.run.attempt > 0 => Some("the next attempt".to_owned()),
-        _ => Some("free capacity on a node".to_owned()),
-    }
 }
 
 /// `GET /v1/jobs/{id}/wait`
@@ -438,26 +345,6 @@ pub(crate) async fn delete(
 pub(crate) async fn queues(State(state): State<ApiState>) -> Result<Json<Vec<Queue>>, ApiError> {
     let all = all_queues(&state).await?;
     Ok(Json(all.into_iter().filter(|queue| state.access.covers(&queue.queue)).collect()))
-}
-
-async fn queue_counts(state: &ApiState) -> Result<Vec<QueueCounts>, Refusal> {
-    match state.ledger.ask(Question::Queues).await {
-        Answer::Queues(queues) => Ok(queues),
-        answer => Err(refused(state, &answer, "cannot look up queues").await),
-    }
-}
-
-async fn all_queues(state: &ApiState) -> Result<Vec<Queue>, Refusal> {
-    let queue = |counts: QueueCounts| Queue {
-        queue: counts.name.to_string(),
-        paused: counts.settings.is_paused,
-        queued: counts.queued,
-        running: counts.running,
-        ended: counts.ended,
-        keep: counts.settings.kept_max,
-        keep_seconds: counts.settings.kept_seconds,
-    };
-    Ok(queue_counts(state).await?.into_iter().map(queue).collect())
 }
 
 /// `POST /v1/queues/{name}`

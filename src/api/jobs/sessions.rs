@@ -21,7 +21,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::terminal::{SIDE_MAX, Size};
 use narun_describe::words::nearest;
 use narun_engine::access::Intent;
-use narun_engine::view::InstanceState;
+use narun_engine::view::{InstanceState, name_of};
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
 use narun_exec::logs::happened::Happened;
@@ -31,13 +31,13 @@ use narun_node::sessions::{Answer, Keys, Question, Session, Typed};
 
 use super::follow::{Followed, Heard};
 use super::screen::Drawn;
-use super::{find, job_of, may_use, subject_of};
-use crate::access::State;
-use crate::access::sign_in::PROTOCOL;
+use super::{job_of, may_use, subject_of};
+use crate::access::credentials::PROTOCOL;
+use crate::jobs::lookup::{find, spec_of};
 use crate::server::error::{ApiError, Params};
 use crate::server::stream::{ALIVE_EVERY, Form, Piece, no_websocket};
 use crate::services::logs::time_of;
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// Maximum number of input messages buffered for a program.
 const KEYS_MAX: usize = 16;
@@ -244,7 +244,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let terminal = new.terminal.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     let (node, instance, job) = place_of(state, &new).await?;
     let intent = match &job {
-        Some(body) => Intent::UseJob(Box::new(super::spec_of(body)?)),
+        Some(body) => Intent::UseJob(Box::new(spec_of(body)?)),
         None => Intent::Enter(instance.service.clone()),
     };
     state.authorize(intent).await?;
@@ -257,7 +257,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let question = Question::Exec { instance, job, command, env, terminal, grant };
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {
-        let name = crate::cluster::ledger::name_of(&state.node.view(), &node);
+        let name = name_of(&state.node.view(), &node);
         Refusal::unavailable(format!("cannot reach node `{name}`: {why}"))
     })?;
     let mut drawn = Drawn::new(new.screen);

@@ -22,7 +22,7 @@ type Waiting = (NewJob, oneshot::Sender<Result<RunId, Answer>>);
 
 /// The jobs waiting to be submitted.
 #[derive(Debug, Default)]
-pub struct Submits {
+pub(crate) struct Submits {
     waiting: Mutex<Vec<Waiting>>,
     /// The holder of this lock submits the waiting jobs.
     turn: tokio::sync::Mutex<()>,

@@ -4,7 +4,7 @@ use prometheus_client::registry::Registry;
 
 use narun_node::usage::host::HostUsage;
 
-use super::metrics::{counter, float, gauge};
+use crate::monitoring::registry::{counter, float, gauge};
 
 pub(super) fn register(registry: &mut Registry, usage: &HostUsage) {
     let one = |value: u64| [(vec![], float(value))];

@@ -5,7 +5,6 @@
 //! schedules, queues, nodes and routes, so their cardinality is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
@@ -15,7 +14,6 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
@@ -31,9 +29,8 @@ use narun_ledger::question::{Answer, Happened, Question};
 use narun_ledger::run::{GapReason, Run, Trigger};
 use narun_sys::clock;
 
-use crate::ApiState;
-use crate::access::State;
-use crate::explain::wait::counts;
+use crate::monitoring::registry::{Labels, counter, float, gauge, label_value};
+use crate::state::{ApiState, State};
 
 /// Timeout of a ledger query. It is short because the scraper waits for it.
 const LEDGER_WITHIN: Duration = Duration::from_secs(1);
@@ -41,11 +38,10 @@ const LEDGER_WITHIN: Duration = Duration::from_secs(1);
 /// Histogram buckets for the start delay of runs, in seconds.
 const DELAYS: [f64; 9] = [0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0];
 
-pub(super) type Labels = Vec<(&'static str, String)>;
 type Totals = Family<Labels, Counter<u64>>;
 
 /// The counters that persist between scrapes.
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// When counting started. Earlier events were counted by the previous process.
     began: Wall,
     /// The log index up to which the ledger has been read. Locked while reading, so that nothing is counted twice.
@@ -110,7 +106,7 @@ pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) ->
 /// All metrics in OpenMetrics.
 pub(super) async fn current(state: &ApiState) -> String {
     let view = state.node.view();
-    state.metrics.count(state, &view).await;
+    state.feature::<Metrics>().count(state, &view).await;
     let queues = match state.ledger.ask_within(Question::Queues, LEDGER_WITHIN).await {
         Answer::Queues(queues) => queues,
         _ => Vec::new(),
@@ -145,53 +141,6 @@ fn as_plain(text: &str) -> String {
     plain
 }
 
-fn text(
-    state: &ApiState,
-    view: &View,
-    problems: &[Problem],
-    queues: &[QueueCounts],
-    used: &[(InstanceId, Usage)],
-    routes: Vec<RouteStatistics>,
-) -> String {
-    let mut registry = Registry::with_prefix("narun");
-    of_cluster(&mut registry, state, view, problems);
-    of_queues(&mut registry, queues);
-    of_certificates(&mut registry, view);
-    of_instances(&mut registry, view, used);
-    super::routes::register(&mut registry, routes);
-    state.metrics.register(&mut registry);
-    let mut text = String::new();
-    // Writing into memory cannot fail.
-    let _ = encode(&mut text, &registry);
-    text
-}
-
-#[expect(clippy::cast_precision_loss, reason = "no count is that large")]
-pub(super) fn float(number: impl TryInto<u64>) -> f64 {
-    number.try_into().unwrap_or_default() as f64
-}
-
-/// Escapes a name that users have chosen freely. The encoder writes label values as they are.
-pub(super) fn label_value(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
-pub(super) fn gauge(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
-    let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
-    for (labels, value) in rows {
-        family.get_or_create(&labels).set(value);
-    }
-    registry.register(name, help, family);
-}
-
-pub(super) fn counter(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
-    let family = Family::<Labels, Counter<f64, AtomicU64>>::default();
-    for (labels, value) in rows {
-        family.get_or_create(&labels).inc_by(value);
-    }
-    registry.register(name, help, family);
-}
-
 fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: &[Problem]) {
     let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
     let name = ("node", view.me.name.as_ref().map(ToString::to_string).unwrap_or_default());
@@ -215,7 +164,7 @@ fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: 
     );
 
     let mut ready: BTreeMap<&ServiceName, u64> = BTreeMap::new();
-    for instance in view.instances.iter().filter(|one| one.wanted && counts(one)) {
+    for instance in view.instances.iter().filter(|one| one.wanted && one.counts_as_ready()) {
         *ready.entry(&instance.service).or_default() += 1;
     }
     let of = |name: &ServiceName| vec![("service", name.to_string())];
@@ -475,6 +424,27 @@ impl Metrics {
 
 /// Why a slot has no run.
 const REASONS: [&str; 4] = ["skipped", "missed", "suspended", "caught-up"];
+
+fn text(
+    state: &ApiState,
+    view: &View,
+    problems: &[Problem],
+    queues: &[QueueCounts],
+    used: &[(InstanceId, Usage)],
+    routes: Vec<RouteStatistics>,
+) -> String {
+    let mut registry = Registry::with_prefix("narun");
+    of_cluster(&mut registry, state, view, problems);
+    of_queues(&mut registry, queues);
+    of_certificates(&mut registry, view);
+    of_instances(&mut registry, view, used);
+    crate::monitoring::routes::register(&mut registry, routes);
+    state.feature::<Metrics>().register(&mut registry);
+    let mut text = String::new();
+    // Writing into memory cannot fail.
+    let _ = encode(&mut text, &registry);
+    text
+}
 
 #[cfg(test)]
 mod tests {

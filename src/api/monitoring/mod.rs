@@ -5,6 +5,7 @@ mod host;
 pub(crate) mod metrics;
 pub(crate) mod notifications;
 pub(crate) mod programs;
+pub(crate) mod registry;
 mod routes;
 pub(crate) mod targets;
 pub mod telemetry;

@@ -15,9 +15,9 @@ use narun_engine::notifications::Request;
 use narun_engine::notifications::view::TargetView;
 use narun_notify::{Address, Given, signing_secret};
 
-use crate::ApiState;
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// The default interval of a heartbeat, in seconds: the shortest that common monitors expect.
 const HEARTBEAT_SECONDS: u64 = 60;

@@ -26,9 +26,8 @@ use narun_node::logs::parse_instance;
 use narun_spec::ServiceSpec;
 use narun_sys::cause::why;
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// Timeout for a program's metrics. Prometheus waits for ten seconds.
 const TOLD_WITHIN: Duration = Duration::from_secs(9);

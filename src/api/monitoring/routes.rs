@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 
 use narun_core::traffic::{LATENCY_BOUNDS_MS, RouteStatistics};
 
-use super::metrics::{Labels, counter, float, label_value};
+use crate::monitoring::registry::{Labels, counter, float, label_value};
 use crate::traffic::cause_word;
 
 pub(super) fn register(registry: &mut Registry, routes: Vec<RouteStatistics>) {

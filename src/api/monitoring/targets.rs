@@ -10,9 +10,8 @@ use narun_client::wire::metrics::Targets;
 use narun_engine::view::{InstanceView, View};
 use narun_spec::Metrics;
 
-use crate::ApiState;
-use crate::access::State;
-use crate::services::tag_of;
+use crate::explain::words::tag_of;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/metrics/targets`
 pub(crate) async fn list(State(state): State<ApiState>, headers: HeaderMap) -> Json<Vec<Targets>> {

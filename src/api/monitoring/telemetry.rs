@@ -16,7 +16,8 @@ use narun_node::host_watch::Problems;
 use narun_telemetry::{Exporter, Sources};
 
 use super::{events, metrics};
-use crate::ApiState;
+use crate::jobs::lookup::spec_of;
+use crate::state::ApiState;
 
 /// Exports what the settings select, until the node stops. `state` must have all rights.
 pub async fn keep(state: ApiState, layout: Layout, problems: Problems) {
@@ -39,7 +40,7 @@ impl Sources for ApiState {
     }
 
     fn name_of(&self, job: &Job) -> Option<ServiceName> {
-        crate::jobs::spec_of(&job.new.body).ok().map(|spec| spec.name)
+        spec_of(&job.new.body).ok().map(|spec| spec.name)
     }
 
     fn revision_events(&self, after: Option<&str>, since: Wall) -> BoxStream<'static, Event> {

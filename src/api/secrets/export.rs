@@ -16,9 +16,8 @@ use narun_engine::view::View;
 use narun_secrets::export::{Lock, lock};
 use narun_sys::blocking;
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// How long to wait for other nodes to share the secrets that this node cannot read.
 const GIVEN_WITHIN: Duration = Duration::from_secs(15);

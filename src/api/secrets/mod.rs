@@ -18,10 +18,10 @@ use narun_engine::input::{self};
 use narun_engine::view::{SecretView, ServiceView, View};
 use narun_spec::{OnChange, RunMode};
 
-use crate::ApiState;
-use crate::access::{Access, State, Subject};
+use crate::access::caller::{Access, Subject};
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::{Next, part};
+use crate::state::{ApiState, State};
 
 /// Maximum attempts to store a value when another client writes the same secret concurrently.
 const TRIES_MAX: usize = 5;

@@ -203,7 +203,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_refused_is_tried_again() {
-        use narun_core::refusal::{Refusal, RefusalCode};
+        use narun_core::refusal::Refusal;
         let api = Api::start(view(), |_| Err(Refusal::unavailable("not now"))).await;
         let request = "POST /v1/services/web/restart HTTP/1.0\r\nhost: n\r\nidempotency-key: a\r\n\r\n";
         for _ in 0..2 {

@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> for KeyRecorder<'_> {
 
 #[cfg(test)]
 mod tests {
-    use narun_core::refusal::{Refusal, RefusalCode};
+    use narun_core::refusal::Refusal;
 
     use super::PATHS;
     use crate::server::routes::routes;

@@ -10,4 +10,5 @@ mod linger;
 pub(crate) mod pagination;
 pub mod peer;
 pub(crate) mod routes;
+pub(crate) mod socket;
 pub(crate) mod stream;

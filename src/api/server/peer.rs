@@ -1,6 +1,8 @@
 //! Identifies the process behind a local connection, once, when it is accepted. Wiring around `exec::peer`.
 
 use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
@@ -11,8 +13,8 @@ use tokio::sync::watch;
 use narun_core::refusal::Refusal;
 use narun_exec::peer::{self, PeerError};
 
-use super::https::Connection;
 use super::linger::Lingering;
+use crate::server::https::connection_limit::Place;
 
 /// The local socket, with the keepers' process IDs for recognizing instances.
 pub struct SocketListener {
@@ -109,4 +111,21 @@ fn user_of(uid: u32) -> String {
 fn not_allowed(reason: &str) -> Refusal {
     Refusal::not_allowed(format!("this process may not use the node's socket: {reason}"))
         .hint("a workflow can use a `deploy` step; other programs need `NARUN_API` and `NARUN_TOKEN`")
+}
+
+/// An HTTP client's connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    /// The client's address, as forwarded by a trusted proxy if there is one.
+    pub(crate) address: IpAddr,
+    /// BLAKE3 of the certificate presented to the client; `None` with plain HTTP.
+    pub(crate) certificate: Option<[u8; 32]>,
+    pub(crate) place: Arc<Place>,
+}
+
+impl Connection {
+    /// Marks the connection as authenticated, which protects it from eviction.
+    pub(crate) fn prove(&self) {
+        self.place.prove();
+    }
 }

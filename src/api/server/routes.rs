@@ -1,16 +1,15 @@
 //! The required actions and the handler of each of the client's [`endpoints`](narun_client::endpoints). Wiring.
 
-use std::collections::BTreeMap;
-
 use axum::Router;
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{self, MethodRouter};
 
 use narun_client::endpoints::*;
-use narun_crdt::access::Action::{self, *};
+use narun_crdt::access::Action::*;
 
 use super::description;
+use crate::access::rule::{ANY_TOKEN, Actions, Rule, Rules};
 use crate::access::{audit, exchange, identity, sign_in, tokens};
 use crate::blobs::{images, stores, uploads};
 use crate::cluster::{hosts, impact, ledger, nodes, settings, status, tickets, upgrade};
@@ -33,40 +32,9 @@ pub(crate) struct Route {
     handler: MethodRouter,
 }
 
-/// The access rule of a route.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Rule {
-    pub(crate) name: &'static str,
-    /// The token must allow one of these actions, unless there are none. The first is the route's own; the others
-    /// include the route because their commands need it. `None` if the route requires no token.
-    pub(crate) actions: Option<Actions>,
-    /// The kind of the object that the path names, which must be in the token's scope.
-    pub(crate) object: Option<&'static str>,
-    /// Whether successful requests are recorded in the audit log.
-    pub(crate) is_noted: bool,
-}
-
-impl Rule {
-    /// The rule for a path or method that does not exist.
-    pub(crate) const UNKNOWN: Self = Self { name: "", actions: Some(ANY_TOKEN), object: None, is_noted: false };
-
-    /// The role that the route requires.
-    #[cfg(test)]
-    pub(crate) fn right(&self) -> Option<narun_crdt::access::Right> {
-        Some(self.actions?.first().map_or(narun_crdt::access::Right::Read, |action| action.right()))
-    }
-}
-
-type Actions = &'static [Action];
-
-const ANY_TOKEN: Actions = &[];
-
 const UPLOADING: Actions = &[ServiceDeploy, JobRun, FileWrite, ClusterUpgrade];
 
 const PULLING: Actions = &[ServiceDeploy, JobRun, WorkflowDeploy];
-
-/// The rules by method and path.
-pub(crate) type Rules = BTreeMap<(&'static str, &'static str), Rule>;
 
 /// A route that requires no token.
 fn open<Q, B, R, T: 'static>(endpoint: Endpoint<Q, B, R>, handler: impl Handler<T, ()>) -> Route {
@@ -143,6 +111,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(DOWNLOAD_BACKUP, &[BackupManage], backups::download).noted(),
         route(LIST_STORED_SNAPSHOTS, &[BackupManage], backups::contents),
         route(FORGET_SNAPSHOT, &[BackupManage], backups::forget),
+        route(RESTORE_CONFIGURATION, &[BackupManage], backups::configuration::restore),
         route(ADOPT_SNAPSHOT, &[BackupManage], backups::adopt),
         route(LIST_NODES, &[ClusterRead], nodes::list),
         route(SHOW_NODE, &[ClusterRead, NodeControl, NodeManage], nodes::info),

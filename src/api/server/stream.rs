@@ -26,8 +26,8 @@ use narun_core::refusal::Refusal;
 
 use super::error::ApiError;
 use super::peer::{Caller, Origin};
-use crate::access::Access;
-use crate::access::sign_in::PROTOCOL;
+use crate::access::caller::Access;
+use crate::access::credentials::PROTOCOL;
 
 /// Keep-alive interval of an idle stream. Proxies close idle connections after a minute.
 pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(15);

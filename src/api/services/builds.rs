@@ -22,11 +22,13 @@ use narun_ledger::job::{Job, JobState, NewJob};
 use narun_spec::ServiceSpec;
 
 use super::images::{expect_image, images_of};
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
 use crate::blobs::containers::with_container;
-use crate::jobs::{self, find, job_of, revision_of, sessions, spec_of};
+use crate::jobs;
+use crate::jobs::lookup::{find, revision_of, spec_of, waits_for};
+use crate::jobs::{job_of, sessions};
 use crate::server::error::{ApiError, Body, Params};
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// `POST /v1/builds`
 pub(crate) async fn start(
@@ -116,6 +118,6 @@ async fn build_of(state: &ApiState, id: &str) -> Result<Build, Refusal> {
         let release = Some(Release { parts: parts.to_vec(), commit: release?.commit, built: Some(built) });
         Some(Image { platform: platform.clone(), hash: index.hash, size: index.size, file_name, release, container })
     };
-    let shown = wire::Job { waits_for: jobs::waits_for(state, &job).await, ..job_of(&state.node.view(), &job) };
+    let shown = wire::Job { waits_for: waits_for(state, &job).await, ..job_of(&state.node.view(), &job) };
     Ok(Build { platform: platform.to_string(), image: result().as_ref().map(image_ref), job: Some(shown) })
 }

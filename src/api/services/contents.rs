@@ -16,9 +16,8 @@ use narun_spec::Source;
 use narun_sys::blocking;
 
 use super::find;
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::{ApiError, Params};
+use crate::state::{ApiState, State};
 
 /// `GET /v1/services/{name}/files`
 pub(crate) async fn list(

@@ -7,9 +7,8 @@ use narun_client::wire::Endpoint;
 use narun_engine::endpoints;
 
 use super::find;
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/services/{name}/endpoints`
 pub(crate) async fn list(

@@ -7,9 +7,9 @@ use narun_core::ids::ServiceName;
 use narun_crdt::access::Action;
 use narun_engine::view::{RevisionStatus, RevisionView, View};
 
-use crate::ApiState;
-use crate::access::Access;
+use crate::access::caller::Access;
 use crate::explain::wait::Verdict;
+use crate::state::ApiState;
 
 /// How long a failed wait waits for the lines. The node of the process reads and reports them just after the failure.
 const REPORTED_WITHIN: Duration = Duration::from_millis(500);

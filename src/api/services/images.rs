@@ -12,8 +12,8 @@ use narun_core::refusal::Refusal;
 use narun_core::release::{Blob, Built, PARTS_MAX, Release};
 use narun_engine::view::View;
 
-use crate::ApiState;
 use crate::blobs::containers::forms::container_of;
+use crate::state::ApiState;
 
 /// How long to wait for a member to report the result of a build, or a layer. The ledger and the catalog can be faster.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);

@@ -10,9 +10,8 @@ use narun_engine::view::InstanceView;
 use narun_node::logs::parse_instance;
 use narun_node::sessions::{Answer, Question, Session};
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// `POST /v1/instances/{instance}/restart`: restarts immediately, skipping any backoff
 pub(crate) async fn restart(

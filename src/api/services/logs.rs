@@ -17,11 +17,11 @@ use narun_engine::access::{Affected, Object, authorize};
 use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, requested_service};
 
 use super::runs::{self, Seen};
-use crate::access::State;
+use crate::jobs::lookup::find;
 use crate::server::error::{ApiError, Params};
 use crate::server::lenient::unknown_keys;
 use crate::server::stream::{Form, Piece};
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
 
 /// Maximum length of a search string. No line is longer.
 const GREP_LEN_MAX: usize = 64 * 1024;
@@ -105,12 +105,12 @@ async fn visible(state: &ApiState, query: &LogQuery) -> Result<impl Fn(&LogItem)
     if let Some(scope) = access.scope() {
         for name in named(query) {
             match job_digits(name) {
-                Some(digits) => jobs.push(job_service(crate::jobs::find(state, digits).await?.run.id)),
+                Some(digits) => jobs.push(job_service(find(state, digits).await?.run.id)),
                 None => authorize(scope, [Affected::Name(Object::new("service", name))])?,
             }
         }
         if let Some(digits) = &query.run {
-            jobs.extend(crate::jobs::find(state, digits).await.map(|job| job_service(job.run.id)));
+            jobs.extend(find(state, digits).await.map(|job| job_service(job.run.id)));
         }
     }
     // The log of a job is named after its ID.

@@ -38,16 +38,16 @@ use narun_spec::{RunMode, ServiceSpec};
 use narun_sys::clock;
 
 use self::images::{expect_image, images_of};
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
 use crate::blobs::containers;
 use crate::explain::wait;
+use crate::explain::words::{mode_word, tag_of};
+use crate::files;
+use crate::names::{WAIT_MAX, service_name};
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::pagination::part;
-use crate::{ApiState, files};
+use crate::state::{ApiState, State};
 use failures::{Lines, failure_of};
-
-/// Maximum duration of a long poll. A client that wants to wait longer repeats the request.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum time that a deploy waits for other nodes to store it. A node that has not responded by then is unreachable.
 const ACKS_TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -78,7 +78,7 @@ impl Listed {
 pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> axum::response::Response {
     let view = state.node.view();
     if asked == Part::default() && state.access.scope().is_none() {
-        return ([(CONTENT_TYPE, "application/json")], state.listed.json(view).await).into_response();
+        return ([(CONTENT_TYPE, "application/json")], state.feature::<Listed>().json(view).await).into_response();
     }
     let (part, next) = part(&asked, &view.services, |service| service.name.as_str());
     let part: Vec<Service> = part.into_iter().map(|service| service_of(&view, service)).collect();
@@ -297,10 +297,6 @@ pub(crate) fn revised(state: &ApiState, service: &ServiceName, revised: requests
     Json(Revised { service, revision, id, changed, obstacles: Vec::new(), spec: None, notes: Vec::new() })
 }
 
-pub(crate) fn service_name(text: &str) -> Result<ServiceName, Refusal> {
-    ServiceName::new(text).map_err(Refusal::invalid)
-}
-
 pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a ServiceView, Refusal> {
     view.service(name).ok_or_else(|| {
         let refusal = Refusal::not_found(format!("no service `{name}`"));
@@ -397,25 +393,6 @@ fn revision_of(revision: &RevisionView, lines: Lines) -> Revision {
             RevisionHealth::Failed => states::RevisionHealth::Failed,
         }),
     }
-}
-
-pub(crate) fn mode_word(mode: &RunMode) -> &'static str {
-    match mode {
-        RunMode::Service => "service",
-        RunMode::Cron(_) => "cron",
-        RunMode::Job(_) => "job",
-    }
-}
-
-/// The tag that an instance was started with, or `None` if its revision is no longer kept.
-pub(crate) fn tag_of(service: &ServiceView, instance: &InstanceView) -> Option<String> {
-    if instance.current {
-        return Some(service.current.spec.tag.clone());
-    }
-    let by_number = service.history.iter().filter(|revision| revision.number == instance.revision);
-    // Revisions from two sides of a partition can have the same number.
-    let others = by_number.filter(|revision| revision.status != RevisionStatus::Current);
-    others.map(|revision| revision.spec.tag.clone()).next()
 }
 
 fn instance_of(service: &ServiceView, instance: &InstanceView) -> Instance {

@@ -7,11 +7,11 @@ use axum::{Extension, Json};
 use narun_client::wire::rebalance::{Move, Rebalance, Rebalanced};
 use narun_engine::services::rebalance as engine;
 
-use super::service_name;
-use crate::ApiState;
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
 use crate::explain::wait;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body};
+use crate::state::{ApiState, State};
 
 /// `POST /v1/rebalance`
 pub(crate) async fn rebalance(

@@ -21,9 +21,9 @@ use narun_ledger::run::Run;
 use narun_node::logs::{LogItem, LogQuery, is_of_run};
 use narun_spec::RunMode;
 
-use crate::ApiState;
-use crate::cron::{JOBS_AT_ONCE, jobs_of};
-use crate::explain::wait::has_process;
+use crate::cron::jobs::{JOBS_AT_ONCE, jobs_of};
+use crate::jobs::lookup::find;
+use crate::state::ApiState;
 
 /// How often the ledger is polled about an active run. Users do not notice the delay, and a query costs a voter
 /// microseconds.
@@ -75,7 +75,7 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
         return of_job_alone(state, digits).await;
     }
     // Only the ledger knows of a job that has written no output yet.
-    if crate::jobs::find(state, digits).await.is_ok() {
+    if find(state, digits).await.is_ok() {
         return of_job_alone(state, digits).await;
     }
     let begun = Instant::now();
@@ -114,7 +114,7 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
 /// Waits until a job has finished.
 async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
     loop {
-        let job = match crate::jobs::find(state, digits).await {
+        let job = match find(state, digits).await {
             Ok(job) if job.run.end.is_some() => return None,
             Ok(job) => job,
             Err(refusal) if refusal.code == RefusalCode::NotFound => return Some(refusal.message),
@@ -135,7 +135,7 @@ async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
 fn of_instances(view: &View, digits: &str) -> RunState {
     let named = view.instances.iter().filter(|instance| instance.run.is_some_and(|run| is_of_run(run, digits)));
     // Instances of a node that is down may still run.
-    let may_write = |state| has_process(state) || state == InstanceState::Unreachable;
+    let may_write = |state: InstanceState| state.has_process() || state == InstanceState::Unreachable;
     let states: Vec<InstanceState> = named.map(|instance| instance.state).collect();
     match states.as_slice() {
         [] => RunState::Unknown,

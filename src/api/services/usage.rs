@@ -11,9 +11,8 @@ use narun_node::usage as node_usage;
 use narun_node::usage::past::Sample;
 
 use super::find;
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/services/{name}/usage`
 pub(crate) async fn query(

@@ -27,9 +27,9 @@ use narun_node::requests::StateKey;
 use narun_secrets::vault::Vault;
 use narun_sys::blocking;
 
-use crate::ApiState;
-use crate::access::{Detail, State};
+use crate::access::caller::Detail;
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 use file::{Outline, check_word};
 
 /// `GET /v1/states`

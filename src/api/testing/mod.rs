@@ -31,7 +31,7 @@ use narun_core::ids::{BlobHash, ClusterId, InstanceId, NodeKey, NodeName, RunId,
 use narun_core::image::Image;
 use narun_core::plan::Ended;
 use narun_core::platform::Platform;
-use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::refusal::Refusal;
 use narun_core::shell_error::ShellError;
 use narun_core::temporary;
 use narun_core::testing::some_capacity;
@@ -56,11 +56,12 @@ use narun_node::usage::{InstanceUsage, ServiceUsage};
 use narun_spec::ServiceSpec;
 use narun_sys::socket;
 
-use crate::access::identity::OwnIdentity;
-use crate::backends::{BlobBackend, LedgerBackend, LogBackend, NetworkBackend, StopSender, UsageBackend};
-use crate::monitoring::events::Journal;
+use crate::backends::{
+    BlobBackend, Journal, LedgerBackend, LogBackend, NetworkBackend, OwnIdentity, StopSender, UsageBackend,
+};
 use crate::server::peer::SocketListener;
-use crate::{ApiState, serve};
+use crate::server::socket::serve;
+use crate::state::ApiState;
 
 /// A network with nonzero counters, in which `n2` speaks a newer protocol version.
 struct Counted;
@@ -192,16 +193,10 @@ impl Api {
             network: Arc::new(Counted),
             vault: narun_secrets::vault::Vault::generate().into(),
             sessions: Arc::new(NoSessions),
-            submits: Arc::default(),
-            uploads: Arc::default(),
-            listed: Arc::default(),
-            metrics: Arc::default(),
             audit: narun_node::audit::AuditLog::new(&dir.path().join("journal"), node),
-            issuers: Arc::default(),
             identity: own_identity().into(),
             journal: Journal::at(&dir.path().join("journal"), Growth::start()),
-            links: Arc::default(),
-            deliveries: Arc::default(),
+            features: Default::default(),
             page: None,
             stop,
         };

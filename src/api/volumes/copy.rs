@@ -22,9 +22,8 @@ use narun_node::volume_copy::{Pieces, VolumePath, Writing, produce};
 use narun_snapshots::{Error, Kind, Listed, Snapshot};
 use narun_sys::blocking;
 
-use crate::ApiState;
-use crate::access::State;
 use crate::server::error::{ApiError, Params};
+use crate::state::{ApiState, State};
 use crate::transfers::instance_id;
 
 /// Maximum number of pieces of an upload that wait for the disk or another node. A piece is one socket read.

@@ -18,10 +18,9 @@ use narun_engine::input::WhichVolumes;
 use narun_engine::view::{View, VolumeState, VolumeView};
 use narun_node::usage::VolumeUsage;
 
-use crate::ApiState;
-use crate::access::State;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
-use crate::services::service_name;
+use crate::state::{ApiState, State};
 
 /// Number of services queried concurrently.
 const ASKED_AT_ONCE: usize = 16;

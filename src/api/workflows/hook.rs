@@ -17,13 +17,13 @@ use narun_ledger::workflow_run::commit::RunCommit;
 use narun_spec::workflow::triggers::NoRun;
 use narun_spec::workflow::triggers::delivery::{self, Delivery};
 
-use super::find_workflow;
 use super::runs::{started, starter};
-use crate::ApiState;
-use crate::access::deliveries::{self, header};
+use crate::access::caller::{Detail, Subject};
+use crate::access::deliveries::{self, Deliveries, header};
 use crate::access::signature::{Signature, delivery_key};
-use crate::access::{Detail, State, Subject};
 use crate::server::error::ApiError;
+use crate::state::{ApiState, State};
+use crate::workflows::lookup::find_workflow;
 
 /// How long a delivery waits for the ledger's upgrade. Gitea gives up after five seconds, and does not try again.
 const UPGRADED_WITHIN: Duration = Duration::from_secs(4);
@@ -35,7 +35,8 @@ pub(crate) async fn hook(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
-    let Some((body, _space)) = state.deliveries.receive(body).await? else {
+    let shared = state.feature::<Deliveries>();
+    let Some((body, _space)) = shared.receive(body).await? else {
         return Ok((StatusCode::PAYLOAD_TOO_LARGE, ApiError(deliveries::too_large())).into_response());
     };
     let known = find_workflow(&state.node.view(), &name)?;
@@ -61,7 +62,7 @@ pub(crate) async fn hook(
         let commit = delivery.commit.map(|commit| Box::new(RunCommit::new(commit, webhook.status.is_some())));
         Ok::<_, Refusal>((delivery.forge.is_some(), commit, inputs, key))
     };
-    let (is_from_forge, commit, inputs, key) = state.deliveries.decode(len, read).await??;
+    let (is_from_forge, commit, inputs, key) = shared.decode(len, read).await??;
     let paused = || format!("workflow `{name}` is paused");
     let inputs = match inputs {
         _ if known.file.is_paused && is_from_forge => return Ok(ignored(&name, paused())),

@@ -3,6 +3,7 @@
 //! `runs` has the routes of workflow runs, `hook` receives webhooks, and `statuses` reports runs to forges.
 
 pub(crate) mod hook;
+pub(crate) mod lookup;
 pub mod runs;
 pub mod statuses;
 
@@ -16,17 +17,18 @@ use narun_client::wire::workflows::{
 use narun_core::refusal::Refusal;
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_describe::images::image_ref;
-use narun_describe::words::nearest;
 use narun_engine::access::Intent;
-use narun_engine::view::{View, WorkflowView};
+use narun_engine::view::WorkflowView;
 use narun_ledger::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
 use narun_node::requests::Revised;
 use narun_spec::workflow;
 
-use crate::ApiState;
-use crate::access::{Access, State, Subject, tokens};
+use crate::access::caller::{Access, Subject};
+use crate::access::tokens;
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
-use crate::services::service_name;
+use crate::state::{ApiState, State};
+use crate::workflows::lookup::{find_workflow, page};
 
 /// The maximum length of an imported token ID, which is far more than a real one has.
 const TOKEN_ID_LEN_MAX: usize = 64;
@@ -100,9 +102,8 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Workflow>> {
         return Json(Vec::new());
     }
     // The workflows are listed even if the ledger is unavailable.
-    let last = runs::page(&state, WorkflowRunQuery { is_newest: true, ..WorkflowRunQuery::default() })
-        .await
-        .unwrap_or_default();
+    let last =
+        page(&state, WorkflowRunQuery { is_newest: true, ..WorkflowRunQuery::default() }).await.unwrap_or_default();
     Json(view.workflows.iter().map(|known| Workflow { spec: None, ..shown(known, &last, &state.access) }).collect())
 }
 
@@ -110,7 +111,7 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Workflow>> {
 pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Workflow>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
     let query = WorkflowRunQuery { workflow: Some(known.name.clone()), limit: 1, ..WorkflowRunQuery::default() };
-    Ok(Json(shown(&known, &runs::page(&state, query).await.unwrap_or_default(), &state.access)))
+    Ok(Json(shown(&known, &page(&state, query).await.unwrap_or_default(), &state.access)))
 }
 
 /// `GET /v1/workflows/{name}/history`: the slots of the workflow's schedule, with their runs
@@ -121,16 +122,6 @@ pub(crate) async fn history(
 ) -> Result<Json<CronHistory>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
     crate::cron::history_of_workflow(&state, &known.name, wanted.limit).await
-}
-
-fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
-    view.workflows.iter().find(|known| known.name.as_str() == name).cloned().ok_or_else(|| {
-        let refusal = Refusal::not_found(format!("no workflow `{name}`"));
-        match nearest(name, view.workflows.iter().map(|known| known.name.as_str())) {
-            Some(near) => refusal.hint(format!("did you mean `{near}`?")),
-            None => refusal.hint("`narun workflow list` lists the workflows; `narun workflow deploy FILE` creates one"),
-        }
-    })
 }
 
 fn shown(known: &WorkflowView, runs: &WorkflowRunPage, access: &Access) -> Workflow {

@@ -12,31 +12,31 @@ use narun_client::wire::workflows::{
     self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowCommit, WorkflowPhase, WorkflowPlan,
     WorkflowRuns, WorkflowStep, WorkflowWait,
 };
-use narun_core::ids::ServiceName;
-use narun_core::ids::WorkflowRunId;
+use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::refusal::Refusal;
 use narun_engine::input::{Cause, StartWorkflow, Starter};
-use narun_engine::view::View;
+use narun_engine::view::{View, name_of};
 use narun_ledger::command::Command;
 use narun_ledger::job::{PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::workflow_run::approval::{self, ApprovalRequest};
 use narun_ledger::workflow_run::commit::RunCommit;
-use narun_ledger::workflow_run::{ApprovalDecision, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep};
+use narun_ledger::workflow_run::{ApprovalDecision, WorkflowRun, WorkflowRunQuery, WorkflowRunStep};
 use narun_spec::workflow;
 use narun_spec::workflow::recipe::Archive;
 use narun_spec::workflow::triggers::delivery::Commit;
 use narun_sys::clock;
 
-use super::find_workflow;
-use crate::access::{Access, Detail, State, Subject, audit};
+use crate::access::audit;
+use crate::access::caller::{Access, Detail, Subject};
 use crate::blobs::give;
-use crate::cluster::ledger::name_of;
+use crate::jobs::lookup::waits_for;
 use crate::ledger_client::{propose, propose_until_known, refused};
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::idempotency::key_of;
-use crate::services::service_name;
-use crate::{ApiState, Ending};
+use crate::state::{ApiState, Ending, State};
+use crate::workflows::lookup::{find, find_workflow, page};
 
 /// Default number of runs listed.
 const LIMIT_DEFAULT: u32 = 50;
@@ -83,54 +83,9 @@ pub(super) async fn started(
     Ok((Extension(Subject(Some(format!("{name} {id}")))), Json(begun)))
 }
 
-/// Queries the ledger's leader for the runs that are in the caller's scope.
-pub async fn page(state: &ApiState, query: WorkflowRunQuery) -> Result<WorkflowRunPage, Refusal> {
-    let ask = async |query: WorkflowRunQuery| match state.ledger.ask(Question::WorkflowRuns(query)).await {
-        Answer::WorkflowRuns(page) => Ok(page),
-        answer => Err(refused(state, &answer, "cannot look up runs").await),
-    };
-    let Some(scope) = state.access.scope() else { return ask(query).await };
-    let is_visible = |run: &WorkflowRun| scope.covers(run.new.workflow.as_str());
-    let (mut page, limit) = (ask(query.clone()).await?, query.limit as usize);
-    page.workflow_runs.retain(is_visible);
-    while page.workflow_runs.len() < limit && page.next.is_some() {
-        // A query by ID returns whole runs, which may be large.
-        let limit = if query.id.is_some() { query.limit } else { PAGE_MAX };
-        let more = ask(WorkflowRunQuery { before: page.next, limit, ..query.clone() }).await?;
-        page.workflow_runs.extend(more.workflow_runs.into_iter().filter(is_visible));
-        page.next = more.next;
-    }
-    if page.workflow_runs.len() > limit && !query.is_newest {
-        page.workflow_runs.truncate(limit);
-        page.next = page.workflow_runs.last().map(|run| run.number);
-    }
-    Ok(page)
-}
-
 /// A run's workflow and whole ID, for the audit log.
 fn subject_of(run: &WorkflowRun) -> Extension<Subject> {
     Extension(Subject(Some(format!("{} {}", run.new.workflow, run.new.id))))
-}
-
-/// Finds the run with this ID prefix, including its steps.
-pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, Refusal> {
-    let digits = digits.trim().to_ascii_lowercase();
-    if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(Refusal::invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
-            .hint("`narun workflow runs` lists the runs"));
-    }
-    let mut found = page(state, WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() })
-        .await?
-        .workflow_runs;
-    match (found.pop(), found.pop()) {
-        (Some(workflow_run), None) => Ok(workflow_run),
-        (Some(_), Some(_)) => {
-            Err(Refusal::conflict(format!("several run IDs start with `{digits}`")).hint("give more digits"))
-        }
-        (None, _) => {
-            Err(Refusal::not_found(format!("no run `{digits}`")).hint("`narun workflow runs` lists the retained runs"))
-        }
-    }
 }
 
 /// `GET /v1/workflow-runs`
@@ -184,8 +139,8 @@ async fn with_reasons(state: &ApiState, mut run: wire::WorkflowRun) -> wire::Wor
     for step in run.steps.iter_mut().filter(|step| step.state == StepState::Queued).take(LOOKED_UP_MAX) {
         let Some(id) = &step.job_id else { continue };
         // The step may have started since.
-        if let Ok(job) = crate::jobs::find(state, id).await {
-            step.waits_for = crate::jobs::waits_for(state, &job).await;
+        if let Ok(job) = crate::jobs::lookup::find(state, id).await {
+            step.waits_for = waits_for(state, &job).await;
         }
     }
     run

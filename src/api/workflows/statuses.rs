@@ -18,9 +18,9 @@ use narun_ledger::workflow_run::{WorkflowRun, WorkflowRunQuery};
 use narun_spec::workflow::triggers::status::{CommitState, StatusTarget};
 use narun_sys::clock;
 
-use crate::ApiState;
 use crate::access::deliveries::secret_of;
 use crate::ledger_client::propose;
+use crate::state::ApiState;
 
 /// The pause between two queries, so that the changes of a busy cluster are batched.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
+use narun_export::format::{Catalog, ExportedService};
 use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 
-use super::export_format::{Catalog, ExportedService};
 use crate::console::failure::Failure;
 
 /// The restore of one instance's volumes from one snapshot.

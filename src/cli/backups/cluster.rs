@@ -13,12 +13,13 @@ use serde::Serialize;
 use tempfile::NamedTempFile;
 
 use narun_client::Client;
-use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
+use narun_client::wire::targets::{ClusterBackup, RestoreStage, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
 use narun_describe::backups::{EXPORT, IDENTITY};
+use narun_export::format::Catalog;
 
 use super::choice::{Volumes, choose, is_per_node, plan_volumes};
-use super::export_format::Catalog;
+use super::configuration::Configuration;
 use super::import::{Change, Import, failed, text};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -29,7 +30,7 @@ use crate::console::words;
 use crate::transfers::finished;
 
 /// The polling interval while a backup runs.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// How often a running backup is reported.
 const REPEAT_EVERY: Duration = Duration::from_secs(15);
@@ -60,10 +61,16 @@ pub(super) async fn back_up(
             reported += 1;
             note(format!("{doing} (after {})", words::age(started.elapsed())));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     };
     let backup = backups.into_iter().find(|backup| backup.id == id);
-    backup.iter().for_each(warn_of_omissions);
+    if let Some(backup) = &backup {
+        warn_of_omissions(backup);
+        match Configuration::list(client, name, &id, &[]).await {
+            Ok(configuration) => configuration.warnings().for_each(note),
+            Err(failure) => note(format!("warning: cannot list what the backup omits: {}", failure.message())),
+        }
+    }
     match (backup, run.error) {
         (Some(backup), None) => output.answer(&backup, || {
             let instances = words::count(backup.snapshots.len(), "instance");
@@ -120,6 +127,10 @@ impl Rebuild {
         let identity = download(&client, name, label, IDENTITY).await?;
         let import = Import::of_backup(export.path(), identity.path(), self.nodes.clone());
         let (mut package, mut changes) = import.plan(&client).await?;
+        let mut configuration = Configuration::list(&client, name, &label.id, &self.nodes).await?;
+        if self.stopped {
+            configuration.omit(RestoreStage::AfterStart, "restored only without --stopped");
+        }
 
         // A service that runs has data of its own, or an earlier attempt has completed it.
         let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
@@ -146,12 +157,13 @@ impl Rebuild {
         }));
         if !self.dry_run {
             if !self.yes {
-                note(text(&changes).trim_end());
+                note(text(&changes.iter().cloned().chain(configuration.changes()).collect::<Vec<_>>()).trim_end());
             }
             if !confirmed("Restore this backup? The old cluster must not run any more.", self.yes)? {
                 note("nothing was changed");
                 return Ok(());
             }
+            configuration.restore(RestoreStage::BeforeImport).await?;
             import.apply(connection, &client, &mut package, &mut changes[..imported]).await?;
             for (one, change) in volumes.iter().zip(&mut changes[imported..]) {
                 change.error = match self.restore(&client, name, one).await {
@@ -160,11 +172,20 @@ impl Rebuild {
                 };
                 problems.extend(change.error.clone().map(|error| (one.service.name.clone(), error)));
             }
-            if !self.stopped {
+            configuration.restore(RestoreStage::BeforeStart).await?;
+            if configuration.lacks_a_setting() {
+                note("warning: nothing was started, because a setting could not be restored");
+            } else if !self.stopped {
                 start(&client, &catalog, |service| !running.contains(service) && !problems.contains_key(service))
                     .await?;
             }
+            // A scheduled backup of half a cluster would become the newest, which the next attempt would restore.
+            if changes.iter().cloned().chain(configuration.changes()).any(|change| change.error.is_some()) {
+                configuration.omit(RestoreStage::AfterStart, "restored once everything else is");
+            }
+            configuration.restore(RestoreStage::AfterStart).await?;
         }
+        changes.extend(configuration.changes());
         output.answer(&Restored { id: &backup.id, changes: &changes }, || text(&changes))?;
         failed(&changes, if self.dry_run { "would not be restored" } else { "could not be restored" })
     }

@@ -1,13 +1,10 @@
 //! `narun export`. Wiring.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use data_encoding::BASE64;
-use futures::StreamExt;
-use futures::stream::BoxStream;
 use serde_json::json;
 use zeroize::Zeroizing;
 
@@ -16,12 +13,10 @@ use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;
 use narun_client::wire::operations::Setting;
 use narun_client::wire::routes::Route;
-use narun_sys::clock::now;
+use narun_export::archive::{Sink, write};
+use narun_export::format::Catalog;
+use narun_export::{Error, contents};
 
-use super::export_format::{
-    BLOBS, CATALOG, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
-    FORMAT, SECRETS, STATES,
-};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -76,28 +71,21 @@ impl Export {
             return Err(Failure::usage("refusing to write an archive to a terminal")
                 .hint("specify a file, or redirect the output"));
         }
-        let catalog = Catalog {
-            format: FORMAT,
-            narun: env!("CARGO_PKG_VERSION").to_owned(),
-            at: now().to_string(),
-            services: client.services().await?.iter().map(ExportedService::from).collect(),
-            files: client.files().await?.iter().map(ExportedFile::from).collect(),
-            secrets: self.secrets(&client).await?,
-            workflows: workflows(&client).await?,
-            apps: apps(&client).await?,
-            states: if self.no_secrets { Vec::new() } else { states::current(&client).await? },
-            acme: crate::certificates::changed_settings(&client).await?,
+        let catalog = contents::catalog(&client, &self.without_secret, !self.no_secrets).await?;
+        let sealed = match self.no_secrets || (catalog.secrets.is_empty() && catalog.states.is_empty()) {
+            true => Vec::new(),
+            false => contents::sealed(&client, &catalog, &self.lock()?).await?,
         };
-        let sealed = self.sealed(&client, &catalog).await?;
         let failed = |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", self.to.display()));
         let size = if to_output {
-            let size = write(&client, &catalog, &sealed, |bytes| output.bytes(bytes)).await;
+            let size = write(&client, &catalog, &sealed, &mut Shown::new(|bytes| output.bytes(bytes))).await;
             size.and_then(|size| output.flush().map(|()| size)).map_err(whole)?
         } else {
             // Readable only by the owner, because specifications may contain passwords.
             let mut file = Target::open(&self.to, 0o600).map_err(failed)?;
-            let size = write(&client, &catalog, &sealed, |bytes| file.write_all(bytes).map_err(failed));
-            let size = size.await?;
+            let size =
+                write(&client, &catalog, &sealed, &mut Shown::new(|bytes| file.write_all(bytes).map_err(failed)))
+                    .await?;
             file.finish().map_err(failed)?;
             size
         };
@@ -123,33 +111,6 @@ impl Export {
         let workflows = catalog.workflows.len();
         let value = json!({ "to": self.to, "services": services, "files": files, "secrets": secrets, "workflows": workflows, "size": size });
         output.answer(&value, || format!("{said}\n"))
-    }
-
-    /// The secrets to export.
-    async fn secrets(&self, client: &Client) -> Result<Vec<ExportedSecret>, Failure> {
-        let mut secrets: Vec<_> = client.secrets().await?.iter().map(ExportedSecret::from).collect();
-        if let Some(name) = self.without_secret.iter().find(|name| !secrets.iter().any(|one| one.name == **name)) {
-            return Err(Failure::failed(format!("no secret `{name}`")).hint("see `narun secret list`"));
-        }
-        secrets.retain(|secret| !self.without_secret.contains(&secret.name));
-        Ok(secrets)
-    }
-
-    /// The encrypted entries of the archive.
-    async fn sealed(&self, client: &Client, catalog: &Catalog) -> Result<Vec<(&'static str, Vec<u8>)>, Failure> {
-        let mut entries = Vec::new();
-        if self.no_secrets || (catalog.secrets.is_empty() && catalog.states.is_empty()) {
-            return Ok(entries);
-        }
-        let lock = self.lock()?;
-        if !catalog.secrets.is_empty() {
-            let values = client.export_secrets(&lock).await?;
-            entries.push((SECRETS, BASE64.decode(values.sealed.as_bytes()).map_err(Failure::failed)?));
-        }
-        if !catalog.states.is_empty() {
-            entries.push((STATES, states::sealed(client, &catalog.states, &lock).await?));
-        }
-        Ok(entries)
     }
 
     /// Chooses how to encrypt the secrets.
@@ -181,31 +142,6 @@ async fn omitted(client: &Client, catalog: &Catalog) -> BTreeSet<String> {
     let settings = settings.chain(values).chain(notified).chain(buckets);
     let settings = settings.chain(states::omitted(client, &catalog.states).await);
     settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
-}
-
-/// The apps that have any part.
-pub(crate) async fn apps(client: &Client) -> Result<Vec<ExportedApp>, Failure> {
-    match client.apps().await {
-        Ok(apps) => Ok(apps.into_iter().map(ExportedApp::from).filter(|app| !app.parts.is_empty()).collect()),
-        // The node runs a version without apps.
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn workflows(client: &Client) -> Result<Vec<ExportedWorkflow>, Failure> {
-    let mut workflows = Vec::new();
-    for one in client.workflows().await? {
-        let spec = client.workflow(&one.workflow).await?.spec.unwrap_or_default();
-        workflows.push(ExportedWorkflow {
-            name: one.workflow,
-            spec,
-            paused: one.paused,
-            deployer: one.deployer,
-            images: one.images,
-        });
-    }
-    Ok(workflows)
 }
 
 /// Reads a file that contains a passphrase or age keys.
@@ -258,89 +194,38 @@ fn whole(failure: Failure) -> Failure {
     }
 }
 
-/// Streams the archive to `sink` and returns its size.
-async fn write(
-    client: &Client,
-    catalog: &Catalog,
-    sealed: &[(&str, Vec<u8>)],
-    mut sink: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<u64, Failure> {
-    let mut size = 0;
-    let mut put = |bytes: &[u8]| {
-        size += bytes.len() as u64;
-        sink(bytes)
-    };
-    let text = serde_json::to_vec_pretty(catalog).map_err(Failure::failed)?;
-    let digest = blake3::hash(&text).to_string();
-    let plain = [(CATALOG, text.as_slice()), (DIGEST, digest.as_bytes())];
-    for (name, content) in plain.into_iter().chain(sealed.iter().map(|(name, content)| (*name, content.as_slice()))) {
-        put(&header(name, content.len() as u64)?)?;
-        put(content)?;
-        put(padding(content.len() as u64))?;
-    }
-    // Write each blob once. Binaries are fetched by hash, shared files by name.
-    let images = catalog.services.iter().flat_map(|service| &service.images);
-    let images = images.chain(catalog.workflows.iter().flat_map(|workflow| &workflow.images));
-    let mut blobs: BTreeMap<&str, (u64, Option<&str>)> =
-        images.flat_map(|image| image.blobs()).map(|(hash, size)| (hash.as_str(), (size, None))).collect();
-    blobs.extend(catalog.files.iter().map(|file| (file.hash.as_str(), (file.size, Some(file.name.as_str())))));
-    for (hash, (len, file)) in blobs {
-        let content = match file {
-            Some(name) => client.file_content(name).await,
-            None => client.blob_content(hash).await,
-        };
-        let of = || match file {
-            Some(name) => format!("the shared file `{name}`"),
-            None => format!("the binary of {}", users(catalog, hash)),
-        };
-        let mut content: BoxStream<'_, _> =
-            content.map_err(|error| Failure::failed(format!("cannot read {}: {error}", of())))?;
-        put(&header(&format!("{BLOBS}{hash}"), len)?)?;
-        let progress = Progress::new(file.unwrap_or("binary"), len);
-        let mut hasher = blake3::Hasher::new();
-        while let Some(piece) = content.next().await {
-            let piece = piece.map_err(|error| Failure::failed(format!("cannot read {}: {error}", of())))?;
-            hasher.update(&piece);
-            progress.sent(piece.len());
-            put(&piece)?;
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Client(error) => error.into(),
+            Error::Failed { message, hint: Some(hint) } => Self::failed(message).hint(hint),
+            Error::Failed { message, hint: None } => Self::failed(message),
         }
-        progress.done();
-        if hasher.count() != len || hasher.finalize().to_string() != hash {
-            return Err(Failure::failed(format!("the blob {hash} changed while it was being read")).hint("try again"));
-        }
-        put(padding(len))?;
     }
-    // Two zero blocks end a tar archive.
-    put(&[0; 2 * BLOCK])?;
-    Ok(size)
 }
 
-/// The names of the services and workflows that use a blob.
-fn users(catalog: &Catalog, hash: &str) -> String {
-    let uses =
-        |service: &&ExportedService| service.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
-    let steps_use =
-        |it: &&ExportedWorkflow| it.images.iter().flat_map(|image| image.blobs()).any(|(own, _)| own == hash);
-    let workflows = catalog.workflows.iter().filter(steps_use).map(|workflow| &workflow.name);
-    let names = catalog.services.iter().filter(uses).map(|service| &service.name).chain(workflows);
-    let names = names.map(|name| format!("`{name}`"));
-    names.collect::<Vec<_>>().join(", ")
+/// Writes an archive with `put`, and shows the progress of each blob.
+struct Shown<F> {
+    put: F,
+    progress: Option<Progress>,
 }
 
-/// The tar block size.
-const BLOCK: usize = 512;
-
-fn header(name: &str, len: u64) -> Result<[u8; BLOCK], Failure> {
-    let mut header = tar::Header::new_gnu();
-    header.set_path(name).map_err(Failure::failed)?;
-    header.set_size(len);
-    header.set_mode(0o600);
-    header.set_mtime(now().0 / 1_000);
-    header.set_cksum();
-    Ok(*header.as_bytes())
+impl<F: FnMut(&[u8]) -> Result<(), Failure>> Shown<F> {
+    fn new(put: F) -> Self {
+        Self { put, progress: None }
+    }
 }
 
-fn padding(len: u64) -> &'static [u8] {
-    let over = usize::try_from(len % BLOCK as u64).unwrap_or(0);
-    &[0; BLOCK][..(BLOCK - over) % BLOCK]
+impl<F: FnMut(&[u8]) -> Result<(), Failure>> Sink for Shown<F> {
+    type Error = Failure;
+
+    fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.progress.iter().for_each(|progress| progress.sent(bytes.len()));
+        (self.put)(bytes)
+    }
+
+    fn set_blob(&mut self, blob: Option<(&str, u64)>) {
+        self.progress.iter().for_each(Progress::done);
+        self.progress = blob.map(|(name, len)| Progress::new(name, len));
+    }
 }

@@ -1,4 +1,4 @@
-//! `narun import`. Wiring; `export_format` defines the file format.
+//! `narun import`. Wiring; `narun_export::format` defines the file format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -17,15 +17,16 @@ use narun_client::wire::workflows::NewWorkflow;
 use narun_client::wire::{Deploy, NewFile, NewSecret, Service, SharedFile};
 use narun_core::ids::{BlobHash, NodeName};
 use narun_crdt::access::{Grant, Right};
+use narun_export::contents::{acme_settings, apps};
+use narun_export::format::{
+    BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedPart, ExportedSecret,
+    ExportedService, ExportedWorkflow, FORMAT, SECRETS, STATES, StateFiles,
+};
 use narun_secrets::export::{Key, unlock, wants_passphrase};
 use narun_spec::ServiceSpec;
 use narun_spec::workflow::Workflow;
 
-use super::export::{apps, key_file, passphrase_for};
-use super::export_format::{
-    BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedPart, ExportedSecret,
-    ExportedService, ExportedWorkflow, FORMAT, SECRETS, STATES,
-};
+use super::export::{key_file, passphrase_for};
 use crate::connection::{Connection, TIMEOUT_DEFAULT};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
@@ -35,7 +36,6 @@ use crate::console::words;
 use crate::deploy::send::{Sending, Source};
 use crate::deploy::upload::copy;
 use crate::states::exported as states;
-use crate::states::exported::StateFiles;
 
 /// Import apps, services, workflows, files and secrets from an export
 ///
@@ -91,7 +91,7 @@ pub(super) struct Package {
 /// The planned or applied change to one object.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Change {
-    pub(crate) kind: &'static str,
+    pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) change: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,8 +101,8 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    pub(super) fn of(kind: &'static str, name: String, note: String) -> Self {
-        Self { kind, name, change: "new", note: Some(note), error: None }
+    pub(super) fn of(kind: &str, name: String, note: String) -> Self {
+        Self { kind: kind.to_owned(), name, change: "new", note: Some(note), error: None }
     }
 }
 
@@ -170,14 +170,14 @@ impl Import {
         let session = client.session().await.ok();
         let is_admin = session.as_ref().is_none_or(|session| session.role == Right::Admin.word());
         let grant = Grant { scope: session.into_iter().flat_map(|it| it.scope).collect(), ..Grant::of(Right::Read) };
-        let of = |kind, name: &String, is_there: bool, is_same: bool| {
+        let of = |kind: &str, name: &String, is_there: bool, is_same: bool| {
             let change = match (is_there, is_same) {
                 (false, _) => "new",
                 (true, false) => "changed",
                 (true, true) => "unchanged",
             };
             let error = (!grant.covers(name)).then(|| "it is outside this token's scope".to_owned());
-            Change { kind, name: name.clone(), change, note: None, error }
+            Change { kind: kind.to_owned(), name: name.clone(), change, note: None, error }
         };
         let file = |file: &ExportedFile| {
             let there = files.iter().find(|there| there.name == file.name);
@@ -238,7 +238,7 @@ impl Import {
         // After the secret that they may name, and before the routes that would order from the wrong CA.
         let mut settings = None;
         if catalog.acme.is_some() {
-            let there = crate::certificates::changed_settings(client).await?;
+            let there = acme_settings(client).await?;
             settings = Some(of("settings", &"acme".to_owned(), there.is_some(), there == catalog.acme));
         }
         let others = files.chain(catalog.secrets.iter().map(secret)).chain(settings);
@@ -301,7 +301,7 @@ impl Import {
             }
         };
         for change in changes.iter_mut().filter(|change| change.change != "unchanged" && change.error.is_none()) {
-            let done = match change.kind {
+            let done = match change.kind.as_str() {
                 "file" => {
                     let file = catalog.files.iter().find(|file| file.name == change.name).expect("it was listed");
                     match &file.service {
@@ -635,7 +635,7 @@ pub(super) fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
 pub(super) fn text(changes: &[Change]) -> String {
     let row = |change: &Change| {
         let what = if change.error.is_some() { "failed" } else { change.change };
-        [what.to_owned(), change.kind.to_owned(), change.name.clone(), change.note.clone().unwrap_or_default()]
+        [what.to_owned(), change.kind.clone(), change.name.clone(), change.note.clone().unwrap_or_default()]
     };
     table(["CHANGE", "KIND", "NAME", "NOTE"], changes.iter().map(row))
 }

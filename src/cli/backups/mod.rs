@@ -3,8 +3,8 @@
 mod bucket;
 mod choice;
 mod cluster;
+mod configuration;
 pub(crate) mod export;
-pub(crate) mod export_format;
 pub(crate) mod import;
 pub(crate) mod target;
 

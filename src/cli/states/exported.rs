@@ -1,48 +1,14 @@
-//! States in `narun export` and `narun import`, and therefore in the backups of a cluster. Wiring.
+//! States in `narun export` and `narun import`. Wiring.
 //!
 //! An export has the current version of each state, and encrypts it like the secrets.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
-
 use narun_client::Client;
-use narun_client::wire::Hidden;
-use narun_client::wire::export::SecretsExport;
-use narun_client::wire::terraform::{StateWanted, StateWrite, TerraformState};
-use narun_secrets::export::{Lock, lock};
+use narun_client::wire::terraform::{StateWrite, TerraformState};
+use narun_export::contents::states;
+use narun_export::format::{ExportedState, StateFiles};
 
-use crate::backups::export_format::CATALOG_LEN_MAX;
 use crate::backups::import::Change;
 use crate::console::failure::Failure;
-use crate::console::words;
-
-const HINT: &str = "`--no-secrets` omits the states and the values of the secrets";
-
-/// The file of each state, by its name.
-pub(crate) type StateFiles = BTreeMap<String, Hidden>;
-
-#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedState {
-    name: String,
-    version: u64,
-    lineage: String,
-    serial: u64,
-}
-
-/// The current versions of the cluster's states. A node of an earlier version has none.
-pub(crate) async fn current(client: &Client) -> Result<Vec<ExportedState>, Failure> {
-    let current = |TerraformState { name, versions, .. }| {
-        let first = versions.into_iter().next()?;
-        Some(ExportedState { name, version: first.version, lineage: first.lineage, serial: first.serial })
-    };
-    match client.states().await {
-        Ok(states) => Ok(states.into_iter().filter_map(current).collect()),
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
-}
 
 /// Describes what an export leaves out of the cluster's states.
 pub(crate) async fn omitted(client: &Client, exported: &[ExportedState]) -> Vec<String> {
@@ -56,30 +22,9 @@ pub(crate) async fn omitted(client: &Client, exported: &[ExportedState]) -> Vec<
     client.states().await.into_iter().flatten().filter_map(omitted).collect()
 }
 
-/// The encrypted [`StateFiles`].
-pub(crate) async fn sealed(client: &Client, states: &[ExportedState], how: &SecretsExport) -> Result<Vec<u8>, Failure> {
-    let mut files = StateFiles::new();
-    for ExportedState { name, version, .. } in states {
-        let file = client.pull_state(name, &StateWanted { version: Some(*version), unsaved: false }).await;
-        let file =
-            file.map_err(|error| Failure::failed(format!("cannot read the state `{name}`: {error}")).hint(HINT))?;
-        files.insert(name.clone(), Hidden::new(String::from_utf8(file.into()).map_err(Failure::failed)?));
-    }
-    let how = match &how.passphrase {
-        Some(passphrase) => Lock::Passphrase(passphrase.expose().to_owned().into()),
-        None => Lock::Recipients(how.recipients.clone()),
-    };
-    let plain = Zeroizing::new(serde_json::to_vec(&files).map_err(Failure::failed)?);
-    let sealed = lock(&plain, &how).map_err(Failure::failed)?;
-    match sealed.len() as u64 > CATALOG_LEN_MAX {
-        true => Err(Failure::failed(format!("the states exceed {}", words::size(CATALOG_LEN_MAX))).hint(HINT)),
-        false => Ok(sealed),
-    }
-}
-
 /// The changes of an import. It never replaces a state with an earlier version, or with another state.
 pub(crate) async fn changes(client: &Client, exported: &[ExportedState]) -> Result<Vec<Change>, Failure> {
-    let existing = if exported.is_empty() { Vec::new() } else { current(client).await? };
+    let existing = if exported.is_empty() { Vec::new() } else { states(client).await? };
     let change = |state: &ExportedState| {
         let (change, note, error) = match existing.iter().find(|there| there.name == state.name) {
             None => ("new", None, None),
@@ -91,7 +36,7 @@ pub(crate) async fn changes(client: &Client, exported: &[ExportedState]) -> Resu
                 ("unchanged", (there.serial > state.serial).then(|| "the cluster has a later version".to_owned()), None)
             }
         };
-        Change { kind: "state", name: state.name.clone(), change, note, error }
+        Change { kind: "state".into(), name: state.name.clone(), change, note, error }
     };
     Ok(exported.iter().map(change).collect())
 }

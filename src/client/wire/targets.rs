@@ -162,3 +162,42 @@ pub struct TargetPruned {
     /// The number of volumes that were skipped, because a snapshot of them is being written.
     pub deferred: usize,
 }
+
+/// `POST /v1/backup-targets/{name}/snapshots/{id}/configuration`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(deny_unknown_fields)]
+pub struct ConfigurationRestore {
+    /// The items to restore. Without a stage, all are listed and none is restored.
+    #[serde(default)]
+    pub stage: Option<RestoreStage>,
+    /// The new name of each node that has one.
+    #[serde(default)]
+    pub nodes: std::collections::BTreeMap<String, String>,
+}
+
+/// When an item is restored, relative to the import and the start of the backup's services.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreStage {
+    BeforeImport,
+    BeforeStart,
+    AfterStart,
+}
+
+/// A setting, target or other part of a cluster that an export lacks.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ConfigurationItem {
+    pub stage: RestoreStage,
+    /// Such as `setting` or `notification target`.
+    pub kind: String,
+    pub name: String,
+    /// Whether the cluster keeps what it has.
+    pub unchanged: bool,
+    /// Why the item is not restored, or what to do instead.
+    pub omitted: Option<String>,
+    /// Why its restore has failed.
+    pub error: Option<String>,
+}

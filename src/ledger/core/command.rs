@@ -5,6 +5,7 @@ use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_crdt::upgrade::Turn;
 
+use crate::event_queue::{QueueChange, QueuePage};
 use crate::job::{JobGrant, JobReport, NewJob, QueueSettings, QueueUpdate};
 use crate::rules::Rules;
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
@@ -352,13 +353,16 @@ pub enum Command {
         #[n(0)]
         seconds: u64,
     },
+    /// Changes the queue of events that trigger workflows. The reply is [`Reply::EventQueue`].
+    #[n(103)]
+    QueueEvents(#[n(0)] Box<QueueChange>),
 }
 
 impl Command {
     /// The rules that must apply before the command may be appended, so that every voter can read all of it.
     pub fn needs(&self) -> Rules {
         match self {
-            Self::Reschedule { .. } | Self::SetGrace { .. } => Rules::V0_14,
+            Self::Reschedule { .. } | Self::SetGrace { .. } | Self::QueueEvents(_) => Rules::V0_14,
             Self::Decide(decide) if decide.edition.is_some() => Rules::V0_14,
             _ if self.needs_upgrade() => Rules::V0_13,
             _ => Rules::V0_12,
@@ -511,6 +515,8 @@ pub enum Reply {
     /// The last turn after a [`Command::TakeTurn`].
     #[n(90)]
     Turn(#[n(0)] Turn),
+    #[n(100)]
+    EventQueue(#[n(0)] Box<QueuePage>),
 }
 
 /// Why the state machine rejects a command.

@@ -9,8 +9,8 @@
 //! and covers all slots up to the one that it claims. The state machine rejects it if the cursor has moved. If two
 //! nodes claim one slot, the first claim in the log therefore wins and the other is rejected, however late it arrives.
 //!
-//! - `command`, `rules`, `timetable`, `run`, `job`, `workflow_run`, `states`, `question`, `survey`, `time`: the shared
-//!   types.
+//! - `command`, `rules`, `timetable`, `run`, `job`, `workflow_run`, `event_queue`, `states`, `question`, `survey`,
+//!   `time`: the shared types.
 //! - `machine`: the replicated state machine.
 //! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
 //! - `leader`: the leader's work outside the log: sessions, leases and time.
@@ -22,6 +22,7 @@
 pub mod bugs;
 
 pub mod command;
+pub mod event_queue;
 pub mod generation;
 pub mod job;
 pub mod leader;

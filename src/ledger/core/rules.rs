@@ -13,7 +13,7 @@ impl Rules {
     pub const V0_12: Self = Self(0);
     /// Adds the cron jobs of workflows, surveys, states and the current rules for plans and approvals.
     pub const V0_13: Self = Self(1);
-    /// Adds timetables, the adoption of attempts, and the setting for the grace period.
+    /// Adds timetables, the adoption of attempts, the queue of events, and the setting for the grace period.
     pub const V0_14: Self = Self(2);
     pub const LATEST: Self = Self::V0_14;
 }

@@ -63,6 +63,7 @@ components! {
     states: crate::states::StateRequests,
     handover: crate::cluster::handover::Handover,
     sealer: crate::secrets::Sealer,
+    triggers: crate::workflows::triggers::Triggers,
     starts: crate::workflows::start::Starts,
     resealing: crate::workflows::plans::Resealing,
     checkup: crate::checkup::Checkup,

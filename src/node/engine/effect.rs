@@ -131,6 +131,8 @@ pub enum Effect {
     Certify { id: u64, task: Box<Task> },
     /// Work on a snapshot of volumes.
     Snapshots(crate::snapshots::task::Task),
+    /// Does a step of a backup of the cluster. One [`Input::Backup`](crate::input::Input::Backup) follows.
+    Backup(Box<crate::backups::task::Task>),
     /// Send a notification. Every attempt has exactly one outcome.
     Notify { id: u64, delivery: Box<narun_crdt::notification::Delivery> },
     /// Test or replace this node's binary, restart its process, or power off its host.

@@ -23,7 +23,6 @@ use narun_gossip_core::event::{Admit, NetworkEvent};
 use narun_ledger_core::job::JobBody;
 use narun_ledger_core::question::{Answer, LedgerStatus};
 use narun_ledger_core::run::Overlap;
-use narun_ledger_core::runner::triggers::Causes;
 use narun_ledger_core::time::Slot;
 use narun_ledger_core::workflow_run::WorkflowRun;
 use narun_ledger_core::workflow_run::commit::RunCommit;
@@ -35,6 +34,7 @@ use crate::apps::{AppRollback, Up};
 use crate::blobs::references::Release;
 use crate::certificates::SettingsChange;
 use crate::impact::Operation;
+use crate::workflows::triggers::causes::Causes;
 
 /// An event for the engine.
 #[derive(Clone, Debug)]
@@ -61,6 +61,8 @@ pub enum Input {
     Notified { id: u64, outcome: Result<(), narun_crdt::notification::DeliveryError> },
     /// From the shell that writes snapshots.
     Snapshots(crate::snapshots::task::Event),
+    /// A step of a backup of the cluster has ended.
+    Backup(crate::backups::task::Outcome),
     /// The outcome of an [`Effect::Upgrade`](super::effect::Effect::Upgrade).
     Upgrade(crate::upgrades::task::Outcome),
     /// From the ledger.

@@ -35,6 +35,7 @@ pub(crate) enum Call {
     Depart(NodeKey, u64),
     /// For the client's request with this ID, which is about a Terraform state.
     State(u64),
+    Triggers(crate::workflows::triggers::Query),
     Notifications(crate::notifications::Query),
     /// A command on the generation of an instance's volumes.
     Generation(crate::transfers::GenerationCall),
@@ -95,6 +96,7 @@ impl Engine {
             (Call::Notifications(query), answer) => {
                 self.components.notifications.notifications_answered(&self.cluster, query, answer, out);
             }
+            (Call::Triggers(query), answer) => self.components.triggers.answered(&self.cluster, query, answer, out),
             (Call::Generation(call), answer) => {
                 self.components.transfers.generation_answered(&self.cluster, call, answer, out);
             }

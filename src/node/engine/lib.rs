@@ -24,6 +24,7 @@ pub mod cluster;
 pub mod compat;
 pub mod effect;
 pub mod endpoints;
+pub mod events;
 pub mod impact;
 pub mod input;
 pub mod notifications;
@@ -256,6 +257,7 @@ impl Engine {
             Input::Notified { id, outcome } => self.components.notifications.apply_notified(&self.cluster, id, outcome),
             Input::Staged(staged) => self.components.transfers.apply_staged(&self.cluster, staged),
             Input::Snapshots(event) => self.components.snapshots.apply_snapshot_event(&self.cluster, event, out),
+            Input::Backup(outcome) => self.components.cluster_backups.apply_outcome(&self.cluster, outcome, out),
             Input::Upgrade(outcome) => self.components.upgrades.apply_upgrade_outcome(outcome, out),
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Proxy(run, status) => self.components.proxies.apply_proxy_status(&self.cluster, run, status, out),

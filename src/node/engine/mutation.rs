@@ -22,9 +22,11 @@ use narun_spec::ServiceSpec;
 use crate::Engine;
 use crate::cluster::handover::OwnDepartures;
 use crate::effect::Response;
+use crate::input::StartWorkflow;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::requests::Draft;
+use crate::workflows::start::Client;
 
 pub(crate) enum Mutation {
     /// Edits a document, and gossips the change once it is durable.
@@ -50,6 +52,9 @@ pub(crate) enum Mutation {
     StopClaiming,
     /// Reports whether the workflow run of a slot's attempt has started.
     SlotStarted(RunId, Result<(), Refusal>),
+    /// Starts the run of a trigger. With a period of leadership, the outcome comes back as `TriggeredRunStarted`.
+    StartTriggered(Option<u64>, Box<StartWorkflow>),
+    TriggeredRunStarted(u64, Result<(), Refusal>),
     /// Enters a blob that a shell has written.
     AddBlob(Blob),
     /// Removes an uploaded blob, unless a version of this Terraform state refers to it.
@@ -117,6 +122,12 @@ impl Engine {
             Mutation::ReleaseLease(lease) => self.release(&lease, out),
             Mutation::StopClaiming => self.cluster.runs.stop_claiming(),
             Mutation::SlotStarted(attempt, outcome) => self.cluster.runs.workflow_started(now, attempt, outcome),
+            Mutation::StartTriggered(period, start) => {
+                self.components.starts.start_workflow(&self.cluster, Client::Trigger(period), *start, out);
+            }
+            Mutation::TriggeredRunStarted(period, outcome) => {
+                self.components.triggers.started(&self.cluster, period, outcome, out);
+            }
             Mutation::AddBlob(blob) => self.apply_blob(BlobEvent::Uploaded(blob.hash, blob.size)),
             Mutation::DiscardUpload(state, blob) => {
                 if self.cluster.copies.holds(&blob) && !self.cluster.states.refers_to(&state, &blob) {

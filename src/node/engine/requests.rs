@@ -9,6 +9,7 @@ use narun_core::time::Mono;
 use narun_crdt::admission::ADDRESSES_MAX;
 use narun_crdt::app::PartOf;
 use narun_crdt::catalog::{DocKey, Entry};
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::document::RevisionId;
 use narun_crdt::places::Places;
 use narun_crdt::revision::{DESIRED_LEN_MAX, Observed, Revision};
@@ -53,6 +54,7 @@ use crate::traffic::settings::{forget_maintenance, set_api_route, set_maintenanc
 use crate::transfers::requests::transfer_request;
 use crate::upgrades::requests::upgrade_request;
 use crate::volumes::deletion::{delete_volumes, undelete_volumes};
+use crate::workflows::start::Client;
 use crate::{ClusterState, Engine};
 
 /// The maximum number of services in a cluster.
@@ -111,7 +113,7 @@ impl Engine {
             Request::PrepareJob(submission) => prepare_submission(&self.cluster, *submission, out),
             Request::PrepareBuilds(submission) => prepare_builds(&self.cluster, *submission, out),
             Request::StartWorkflow(start) => {
-                return self.components.starts.start_workflow(&self.cluster, id, *start, out);
+                return self.components.starts.start_workflow(&self.cluster, Client::Request(id), *start, out);
             }
             Request::RetryWorkflow { before, by } => {
                 return self.components.starts.retry_workflow(&self.cluster, id, before, by, out);
@@ -638,7 +640,9 @@ impl ClusterState {
             Request::ByToken { id, request } if request.changes_secret() && self.is_limited(id) => Some(unstarted),
             Request::ByToken { request, .. } => self.survey_scope(request),
             Request::Problems => Some(SurveyScope::default()),
-            Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::DeleteSecret(_)) => Some(unstarted),
+            Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::Delete(DocKind::Secret(_))) => {
+                Some(unstarted)
+            }
             Request::Impact(Operation::Drain(node) | Operation::Leave(node) | Operation::Remove(node)) => {
                 Some(SurveyScope { node: Some(self.nodes.by_name(node)?.key), with_unstarted: true })
             }

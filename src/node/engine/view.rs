@@ -109,6 +109,12 @@ impl View {
     }
 }
 
+/// A node's name or, for a former member, a prefix of its key.
+pub fn name_of(view: &View, key: &NodeKey) -> String {
+    let found = view.nodes.iter().find(|node| node.key == *key);
+    found.map(|node| &node.name).or(view.former.get(key)).map_or_else(|| key.short(), ToString::to_string)
+}
+
 /// This node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Me {
@@ -342,6 +348,11 @@ pub enum InstanceState {
 }
 
 impl InstanceState {
+    /// Whether a process of the instance may exist.
+    pub fn has_process(self) -> bool {
+        matches!(self, Self::Starting | Self::Running | Self::Stopping)
+    }
+
     /// The word in tables and JSON.
     pub fn word(self) -> &'static str {
         match self {
@@ -405,6 +416,13 @@ pub struct InstanceView {
     pub unhealthy: Option<String>,
     /// Whether the instance has replaced a working one and has not become ready yet.
     pub replaced: bool,
+}
+
+impl InstanceView {
+    /// Whether the instance is running and ready, or has finished successfully and is not restarted.
+    pub fn counts_as_ready(&self) -> bool {
+        self.ready && matches!(self.state, InstanceState::Running | InstanceState::Finished)
+    }
 }
 
 /// A shared file.

@@ -3,6 +3,7 @@
 
 mod absences;
 mod addresses;
+mod backups;
 mod belonging;
 mod clocks;
 mod crashes;

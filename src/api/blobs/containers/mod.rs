@@ -26,13 +26,13 @@ use narun_describe::images::image_ref;
 use narun_oci::archive::{self, Loaded};
 use narun_oci::registry::Progress;
 
+use self::arrivals::Arrivals;
 use super::uploads::PIECE_WITHIN;
-use crate::access::{Detail, State, Subject};
+use crate::access::caller::{Detail, Subject};
+use crate::names::service_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::{Form, Piece};
-use crate::services::service_name;
-use crate::{ApiState, Ending};
-pub(crate) use arrivals::Arrivals;
+use crate::state::{ApiState, Ending, State};
 use pull::{LIMITS, Layers, Wanted};
 pub(crate) use pull::{of_workflow, with_container};
 
@@ -133,7 +133,7 @@ async fn store_archive(
 ) -> Result<Vec<StoredImage>, Refusal> {
     let name: Option<Reference> = asked.name.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     check_naming(state, !asked.temporary, "`narun image load --temporary` loads it for one deploy")?;
-    let (platforms, arrivals) = (state.node.platforms().await?, &state.uploads.images);
+    let (platforms, arrivals) = (state.node.platforms().await?, &state.feature::<Arrivals>());
     let _turn = arrivals.turn().await;
     let mut loaded = archive::load(content, platforms, Arc::new(Layers::none(state)), LIMITS).await?;
     if name.is_some() {

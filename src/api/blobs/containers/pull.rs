@@ -22,8 +22,9 @@ use narun_oci::{Content, Limits, Store};
 use narun_spec::workflow::Workflow;
 use narun_spec::{RunMode, ServiceSpec};
 
-use crate::ApiState;
+use super::arrivals::Arrivals;
 use crate::services::images::expect_image;
+use crate::state::ApiState;
 
 /// A layer is one blob. The total is above the largest common images, those with CUDA.
 pub(super) const LIMITS: Limits = Limits { layer_len_max: BLOB_LEN_MAX, total_len_max: 32 << 30 };
@@ -107,8 +108,10 @@ impl Wanted {
             return Ok(found);
         }
         let reference = &self.reference;
-        let loaded =
-            reference.digest().map(|digest| state.uploads.images.find(reference, digest, None)).unwrap_or_default();
+        let loaded = reference
+            .digest()
+            .map(|digest| state.feature::<Arrivals>().find(reference, digest, None))
+            .unwrap_or_default();
         if is_stored(state, &loaded).await? { Ok(loaded) } else { self.pull(state, progress).await }
     }
 
@@ -138,7 +141,8 @@ impl Wanted {
         access: &Access,
         progress: &Arc<Progress>,
     ) -> Result<Vec<Image>, Refusal> {
-        let (Self { reference, platforms, .. }, arrivals) = (self, &state.uploads.images);
+        let Self { reference, platforms, .. } = self;
+        let arrivals = state.feature::<Arrivals>();
         let repository = Repository::open(reference, access).await?;
         let digest = repository.resolve().await?;
         let _alone = arrivals.alone_with(digest).await;

@@ -20,10 +20,10 @@ use narun_crdt::upgrade::Action;
 use narun_engine::settings::Setting;
 use narun_engine::upgrades::{self, NodeProgress, UpgradeState, UpgradeStatus};
 
-use super::nodes::member;
-use crate::ApiState;
-use crate::access::{State, Subject};
+use crate::access::caller::Subject;
+use crate::names::member;
 use crate::server::error::{ApiError, Body, Params};
+use crate::state::{ApiState, State};
 use inspect::Evidence;
 
 /// The maximum number of binaries in an upgrade: more than there are platforms. Each is read completely.

@@ -9,12 +9,10 @@ use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_describe::slots;
-use narun_engine::view::{RevisionView, ServiceView, View};
+use narun_engine::view::{RevisionView, ServiceView, View, name_of};
 use narun_ledger::command::CronKey;
 use narun_ledger::question::Account;
 use narun_spec::RunMode;
-
-use crate::cluster::ledger::name_of;
 
 /// Number of upcoming due times listed per cron spec.
 const NEXT: usize = 3;

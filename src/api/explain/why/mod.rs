@@ -12,11 +12,11 @@ use narun_core::refusal::Refusal;
 use narun_describe::why::{Finding, Known, failure, findings, meant, of_parts, routed_host, unknown};
 use narun_sys::clock::now;
 
-use crate::ApiState;
-use crate::access::State;
 use crate::cluster::status;
+use crate::names::has_left;
 use crate::server::error::{ApiError, Params};
 use crate::services::service_of;
+use crate::state::{ApiState, State};
 
 /// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance, a node or a host
 pub(crate) async fn explain(
@@ -60,7 +60,7 @@ pub(crate) async fn explain(
     let of_api = host.and_then(|host| routes::of_api(&view, host));
     match [Vec::from_iter(of_api), own, of_hosts, of_routes.concat()].concat() {
         findings if findings.is_empty() => {
-            if let Some(refusal) = crate::cluster::hosts::has_left(&view, &thing) {
+            if let Some(refusal) = has_left(&view, &thing) {
                 return Err(refusal.into());
             }
             let refusal = Refusal::not_found(unknown(&thing));

@@ -5,12 +5,12 @@ use std::time::Duration;
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::time::Wall;
 use narun_core::traffic::{Failure, FailureCause};
+use narun_describe::why::Finding;
 use narun_describe::words;
 use narun_engine::traffic::view::RouteState;
 use narun_engine::view::View;
 
-use super::Finding;
-use crate::ApiState;
+use crate::state::ApiState;
 use crate::traffic::{Totals, cause_word, totals};
 
 /// How long a failure is mentioned: long enough for a user who has been alerted to ask.

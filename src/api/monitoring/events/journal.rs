@@ -3,75 +3,49 @@
 //! It uses the log format of instances, with one JSON line per record, so it is numbered, checksummed, bounded and
 //! followed in the same way.
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
 use narun_client::wire::events::Event;
 use narun_core::ids::RunId;
+use narun_engine::events::changes::Changes;
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
-use narun_exec::logs::growth::Growth;
 use narun_exec::logs::writer::LogWriter;
-use narun_node::handle::NodeHandle;
 use narun_sys::clock;
 
-use super::changes::Changes;
+use super::wire::to_wire;
 use crate::monitoring::metrics::Metrics;
+use crate::state::ApiState;
 
 /// Pause between two comparisons of the view. Faster changes are coalesced.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const COMPARE_EVERY: Duration = Duration::from_millis(100);
 
 /// The type of a journal marker, which means that the node was down and missed events. No event has this type.
 pub(super) const AWAY: &str = "away";
 
-/// The journal's directory, and the notifier that wakes its readers.
-#[derive(Clone)]
-pub struct Journal {
-    events: PathBuf,
-    pub(super) growth: Growth,
-}
-
-impl Journal {
-    /// A journal in `folder`, which need not exist yet.
-    pub fn at(folder: &std::path::Path, growth: Growth) -> Self {
-        Self { events: folder.join("events"), growth }
+/// Records the changes between views until the node stops.
+pub async fn run(state: ApiState) {
+    let (metrics, dir) = (state.feature::<Metrics>(), state.journal.events_dir());
+    let mut views = state.node.views();
+    let mut before = views.borrow_and_update().clone();
+    let mut changes = Changes::since(&before);
+    let mut events = None;
+    if dir.exists() {
+        let away = Event { kind: AWAY.to_owned(), timestamp: clock::now().to_string(), ..Event::default() };
+        write(&mut events, &dir, std::iter::once(away)).await;
     }
-
-    pub(super) fn events_dir(&self) -> PathBuf {
-        self.events.clone()
-    }
-
-    /// Records the changes between views until the node stops.
-    pub async fn keep(self, node: NodeHandle, metrics: Arc<Metrics>) {
-        let mut views = node.views();
-        let mut before = views.borrow_and_update().clone();
-        let mut changes = Changes::since(&before);
-        let mut events = None;
-        if self.events.exists() {
-            let away = Event { kind: AWAY.to_owned(), ..Event::default() };
-            write(&mut events, &self.events, std::iter::once(timed(away))).await;
+    loop {
+        let after = views.borrow_and_update().clone();
+        let new: Vec<Event> = changes.between(&before, &after, clock::now()).into_iter().map(to_wire).collect();
+        metrics.count_kills(&after, &new);
+        write(&mut events, &dir, new.into_iter()).await;
+        before = after;
+        if views.changed().await.is_err() {
+            return;
         }
-        loop {
-            let after = views.borrow_and_update().clone();
-            let new = changes.between(&before, &after);
-            metrics.count_kills(&after, &new);
-            write(&mut events, &self.events, new.into_iter().map(timed)).await;
-            before = after;
-            if views.changed().await.is_err() {
-                return;
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-}
-
-fn timed(event: Event) -> Event {
-    match event.timestamp.is_empty() {
-        true => Event { timestamp: clock::now().to_string(), ..event },
-        false => event,
+        tokio::time::sleep(COMPARE_EVERY).await;
     }
 }
 

@@ -1,11 +1,12 @@
 //! Cluster events, merged from two sources: this node's journal, which is derived from its views, and the ledger.
 //! Wiring.
 
-mod apps;
-mod changes;
-mod journal;
+pub mod journal;
 mod ledger;
-mod visible;
+mod wire;
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,18 +21,14 @@ use futures::{Stream, StreamExt};
 use narun_client::wire::events::{Event, EventLine, Events};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
-use narun_engine::view::View;
+use narun_engine::events::{LEDGER_KINDS, is_visible};
 use narun_exec::logs::events::{From, LogEvent, What, events};
 
-use crate::access::State;
 use crate::server::error::{ApiError, Params};
 use crate::server::stream::{Form, Piece};
-use crate::{ApiState, Ending};
-
-pub use journal::Journal;
+use crate::state::{ApiState, Ending, State};
 
 use ledger::Told;
-pub use visible::{is_visible, job_of};
 
 /// How often the ledger is polled while a client follows.
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -73,10 +70,6 @@ pub const TYPES: [&str; 34] = [
     "ticket-changed",
     "ticket-deleted",
 ];
-
-/// The types that come from the ledger.
-const OF_THE_LEDGER: [&str; 7] =
-    ["slot-claimed", "slot-skipped", "slot-missed", "run-ended", "job-ended", "workflow-waiting", "workflow-ended"];
 
 /// Parses the requested type prefixes. An empty list means all types.
 pub(crate) fn kinds_of(asked: Option<&str>) -> Result<Vec<String>, Refusal> {
@@ -228,7 +221,7 @@ impl Feed {
     }
 
     fn asks_ledger(&self) -> bool {
-        OF_THE_LEDGER.iter().any(|kind| self.wants(kind))
+        LEDGER_KINDS.iter().any(|kind| self.wants(kind))
     }
 
     /// Queues the past events of both sources in chronological order.
@@ -316,7 +309,9 @@ impl Feed {
             return;
         }
         // The ledger's events were filtered when they were read.
-        let is_hidden = |grant| index.is_none() && !is_visible(grant, &event, None);
+        let is_hidden = |grant| {
+            index.is_none() && !is_visible(grant, &event.kind, event.service.as_ref().unwrap_or(&event.subject), None)
+        };
         if !self.wants(&event.kind) || self.state.access.grant().is_some_and(is_hidden) {
             return;
         }
@@ -336,23 +331,4 @@ fn from_now_on(state: ApiState, since: u64) -> impl Stream<Item = Told> {
             }
         }
     })
-}
-
-/// The name of a node, or a prefix of its key.
-fn name_of(view: &View, key: &narun_core::ids::NodeKey) -> String {
-    crate::cluster::ledger::name_of(view, key)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cursor_survives_its_text() {
-        let cursor = Cursor { node: "0ab4ed5ed5".into(), journal: 7, ledger: 9, ms: 1_000 };
-        assert_eq!(cursor.to_string().parse(), Ok(cursor));
-        for wrong in ["", "a", "a-1-2", "a-1-2-x"] {
-            assert_eq!(wrong.parse::<Cursor>(), Err(()), "{wrong}");
-        }
-    }
 }

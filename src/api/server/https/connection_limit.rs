@@ -22,7 +22,7 @@ struct Inside {
 
 /// A connection's permit, released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(crate) struct Place {
     connection_limit: Arc<ConnectionLimit>,
     number: u64,
     turned_out: CancellationToken,
@@ -55,7 +55,7 @@ impl Place {
     }
 
     /// Marks the connection as authenticated.
-    pub(super) fn prove(&self) {
+    pub(crate) fn prove(&self) {
         let mut inside = self.connection_limit.inside();
         inside.authenticated += usize::from(inside.unauthenticated.remove(&self.number).is_some());
     }

@@ -4,14 +4,14 @@
 //! requests. This module only ensures that no client can lock others out.
 
 pub mod certificate;
-mod connection_limit;
+pub(crate) mod connection_limit;
 pub mod proxies;
 pub mod tls;
 
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,9 @@ use tower_service::Service;
 
 use super::linger::Lingering;
 use super::peer::{Caller, Origin};
-use crate::{ApiState, Ending, LAST_ANSWERS_WITHIN, router};
+use crate::server::peer::Connection;
+use crate::server::socket::router;
+use crate::state::{ApiState, Ending, LAST_ANSWERS_WITHIN};
 use connection_limit::{ConnectionLimit, Place};
 use proxies::Proxies;
 use tls::Tls;
@@ -61,23 +63,6 @@ pub struct HttpsListener {
     pub allows_plain: bool,
     /// Proxies whose forwarding headers are trusted.
     pub proxies: Proxies,
-}
-
-/// An HTTP client's connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Connection {
-    /// The client's address, as forwarded by a trusted proxy if there is one.
-    pub(crate) address: IpAddr,
-    /// BLAKE3 of the certificate presented to the client; `None` with plain HTTP.
-    pub(crate) certificate: Option<[u8; 32]>,
-    place: Arc<Place>,
-}
-
-impl Connection {
-    /// Marks the connection as authenticated, which protects it from eviction.
-    pub(crate) fn prove(&self) {
-        self.place.prove();
-    }
 }
 
 struct Shared {

@@ -134,6 +134,7 @@ impl Machine {
             | Command::NoteStatus(_)
             | Command::ChangeState { .. }
             | Command::ClaimBackup { .. }
+            | Command::QueueEvents(_)
             | Command::Generation(_)
             | Command::Depart(_)
             | Command::Stay(_) => true,

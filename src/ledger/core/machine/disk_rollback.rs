@@ -9,6 +9,8 @@ use narun_spec::workflow::graph::Outcome;
 use super::state::CronJob;
 use super::{Entry, Machine};
 use crate::command::{Command, CronKey, Stamped};
+use crate::event_queue::EventQueue;
+use crate::rules::Rules;
 use crate::run::{Gap, GapReason, OnNodeLoss, RunStatus};
 use crate::time::Slot;
 use crate::workflow_run::{StepEnd, WorkflowRunStep};
@@ -34,6 +36,9 @@ impl Machine {
         }
         if bug!(RestoredWorkRuns) {
             return;
+        }
+        if self.rules() >= Rules::V0_14 {
+            self.state.event_queue = EventQueue::after(index);
         }
         // Until the ledger is upgraded, these decide the slots of workflows.
         self.state.workflow_runs.slots.values_mut().for_each(|last| *last = upto.max(*last));

@@ -66,6 +66,7 @@ use self::events::RecentEvents;
 use self::index::{Facets, Index};
 use self::state::{CronJob, State};
 use crate::command::{Command, CommandError, CronKey, Reply, SessionId, Stamped};
+use crate::event_queue::EventQueue;
 use crate::rules::Rules;
 use crate::time::{LedgerTime, Slot};
 
@@ -155,6 +156,10 @@ impl Machine {
                 Ok(Reply::Done)
             }
             Command::UpgradeTo(rules) if (Rules::V0_14..=Rules::LATEST).contains(rules) => {
+                // Earlier leaders have started the runs of earlier events without a record.
+                if self.rules() < Rules::V0_14 {
+                    self.state.event_queue = EventQueue::after(entry.index);
+                }
                 (self.state.is_upgraded, self.state.upgraded_to) = (true, self.state.upgraded_to.max(*rules));
                 Ok(Reply::Done)
             }
@@ -164,6 +169,7 @@ impl Machine {
                 self.state.grace_seconds = Some(*seconds);
                 Ok(Reply::Done)
             }
+            Command::QueueEvents(change) => Ok(Reply::EventQueue(Box::new(self.state.event_queue.change(change)))),
             Command::UpdateQueue { queue, update } => self.update_queue(entry, queue, *update),
             Command::SubmitWorkflowRun { run, steps } => self.submit_workflow_run(entry, run, steps),
             Command::ResealPlan(plan) => self.reseal_plan(entry, plan),

@@ -7,6 +7,7 @@ use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{CronKey, Departure, SessionId};
+use crate::event_queue::EventQueue;
 use crate::job::{Job, QueueSettings};
 use crate::question::RunRequest;
 use crate::rules::Rules;
@@ -69,6 +70,8 @@ pub(super) struct State {
     /// Replaces [`ORPHAN_GRACE`](super::ORPHAN_GRACE).
     #[n(101)]
     pub(super) grace_seconds: Option<u64>,
+    #[cbor(n(102), skip_if = "crate::is_default")]
+    pub(super) event_queue: EventQueue,
 }
 
 /// The workflow runs, including finished runs that are still kept.

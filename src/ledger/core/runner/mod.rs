@@ -14,13 +14,13 @@
 //! `triggers` decides the slots of workflows until the ledger is upgraded; it is independent of the [`Runner`].
 
 mod jobs;
+pub mod legacy_slots;
 mod periods;
 mod questions;
 mod runs;
 mod session;
 mod slots;
 mod strays;
-pub mod triggers;
 mod under_way;
 mod upcoming;
 mod updates;

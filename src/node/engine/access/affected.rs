@@ -6,6 +6,7 @@ use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::revision::Revision;
 use narun_crdt::traffic::DEFAULT_PAGE;
 use narun_ledger_core::survey::{Survey, Work};
@@ -104,12 +105,12 @@ impl List<'_> {
                 deploy.files.iter().for_each(|file| self.new_file(file));
             }
             Request::RollBack { service, revision } => {
-                self.name("service", service);
+                self.document(DocKind::Service(service.clone()));
                 let target = cluster.services.get(service).and_then(|it| cluster.rollback_target(it, *revision).ok());
                 target.into_iter().for_each(|rev| self.earlier_revision(&rev.spec, &rev.revision.images));
             }
             Request::Restore { service, revision } => {
-                self.name("service", service);
+                self.document(DocKind::Service(service.clone()));
                 self.deleted_service(service, true);
                 if let Some((spec, revision)) = cluster.revision_to_restore(service, *revision) {
                     self.earlier_revision(&spec, &revision.images);
@@ -120,7 +121,7 @@ impl List<'_> {
             Request::Up(up) => self.up(up),
             Request::RollBackApp(rollback) => self.app_rollback(rollback),
             Request::DeleteApp { app, .. } => {
-                self.name("app", app);
+                self.document(DocKind::App(app.clone()));
                 self.removed_parts(&cluster.live_parts(app));
             }
             Request::Authorize(Intent::UseVolume(id)) => self.volume(id),
@@ -129,21 +130,21 @@ impl List<'_> {
                     cluster.snapshots.with_id(*id).for_each(|it| self.volume(&it.volume));
                 }
                 for service in cluster.services_of_transfer(request) {
-                    self.name("service", &service);
+                    self.document(DocKind::Service(service.clone()));
                     self.service(&service, None);
                     self.deleted_service(&service, true);
                     self.items.push(Affected::Data(format!("the volumes of `{service}`")));
                 }
             }
             Request::DeleteVolumes { which, .. } | Request::UndeleteVolumes(which) => {
-                self.name("service", &which.service);
+                self.document(DocKind::Service(which.service.clone()));
                 self.service(&which.service, None);
                 self.deleted_service(&which.service, true);
                 self.items.push(Affected::Data(format!("the volumes of `{}`", which.service)));
             }
             // A snapshot runs only the commands that the service's deployer declared.
             Request::Snapshots(crate::snapshots::Request::Take(take)) => {
-                self.name("service", &take.which.service);
+                self.document(DocKind::Service(take.which.service.clone()));
                 self.items.extend(cluster.actions_of_snapshot(take).into_iter().map(Affected::Action));
             }
             Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
@@ -163,12 +164,12 @@ impl List<'_> {
                 self.new_program(spec, None, &[]);
             }
             Request::Authorize(Intent::Enter(service)) => {
-                self.name("service", service);
+                self.document(DocKind::Service(service.clone()));
                 self.service(service, None);
             }
             Request::PutFile(new) => self.new_file(new),
             Request::DeleteFile { name, .. } => {
-                self.name("shared file", name);
+                self.document(DocKind::File(name.clone()));
                 if cluster.files.get(name).is_some() {
                     self.file(name);
                 }
@@ -176,7 +177,7 @@ impl List<'_> {
             Request::SealFor(new) | Request::ChangeSecret(new) => self.new_secret(new),
             Request::PutSecret(sealed) => self.new_secret(&sealed.new),
             Request::DeleteSecret { name, .. } => {
-                self.name("secret", name);
+                self.document(DocKind::Secret(name.clone()));
                 if cluster.secrets.all().contains_key(name) {
                     self.secret(name);
                 }
@@ -187,7 +188,7 @@ impl List<'_> {
             Request::States(request) => self.state_request(request),
             Request::RetryWorkflow { before, .. } => {
                 let (name, text) = (&before.new.workflow, &before.new.text);
-                self.name("workflow", name);
+                self.document(DocKind::Workflow(name.clone()));
                 // A retry runs the file of its first run, so it undoes a deletion or a later deploy.
                 if cluster.workflows.get(name).is_none_or(|known| known.file.text != *text) {
                     let what = "retrying a run of a workflow that has since been changed or deleted";
@@ -199,14 +200,14 @@ impl List<'_> {
                 self.items.push(Affected::Data("binaries".to_owned()));
             }
             Request::SetMaintenance { service, page } => {
-                self.name("service", service);
+                self.document(DocKind::Service(service.clone()));
                 // A page runs in the browsers of the service's users, like the service's own code.
                 if page.as_ref().is_some_and(|page| page != DEFAULT_PAGE) {
                     self.items.push(Affected::Action(Action::ServiceDeploy));
                     self.service(service, None);
                 }
             }
-            Request::SetApiRoute(_) => self.items.push(Affected::Reserved("the API's route".to_owned())),
+            Request::SetApiRoute(_) => self.document(DocKind::ApiRoute),
             // These give no program any input, or only inputs that its deployer declared.
             Request::Scale { service, .. }
             | Request::Stop { service }
@@ -215,16 +216,16 @@ impl List<'_> {
             | Request::Restart { service }
             | Request::Reload { service }
             | Request::Suspend { service, .. }
-            | Request::OwnRuns { cron: service } => self.name("service", service),
-            Request::Rebalance { services, .. } => services.iter().for_each(|name| self.name("service", name)),
-            Request::RestartInstance(instance) => self.name("service", &instance.service),
-            Request::RenewSecret { name } => self.name("secret", name),
+            | Request::OwnRuns { cron: service } => self.document(DocKind::Service(service.clone())),
+            Request::Rebalance { services, .. } => services.iter().for_each(|name| self.document(DocKind::Service(name.clone()))),
+            Request::RestartInstance(instance) => self.document(DocKind::Service(instance.service.clone())),
+            Request::RenewSecret { name } => self.document(DocKind::Secret(name.clone())),
             Request::RenewCertificate { host } => match cluster.services_of_certificate(host) {
                 [] => self.items.push(Affected::Reserved("renewing a certificate that no service uses".to_owned())),
-                services => services.iter().for_each(|service| self.name("service", service)),
+                services => services.iter().for_each(|service| self.document(DocKind::Service(service.clone()))),
             },
-            Request::StartWorkflow(start) => self.name("workflow", &start.name),
-            Request::PauseWorkflow { name, .. } => self.name("workflow", name),
+            Request::StartWorkflow(start) => self.document(DocKind::Workflow(start.name.clone())),
+            Request::PauseWorkflow { name, .. } => self.document(DocKind::Workflow(name.clone())),
             Request::Impact(operation) => self.impact(operation),
             Request::LabelNode { .. } | Request::DrainNode { .. } | Request::UncordonNode { .. } => {
                 self.items.push(Affected::Action(Action::NodeControl));
@@ -269,7 +270,7 @@ impl List<'_> {
             (_, name, Some((_, own))) if name == Some(own) => {}
             (_, _, Some(_)) => self.items.push(Affected::Reserved("using the state of another step".to_owned())),
             (crate::states::StateRequest::List(_), name, None) => {
-                name.into_iter().for_each(|it| self.name("state", it));
+                name.into_iter().for_each(|it| self.document(DocKind::State(it.clone())));
             }
             (_, name, None) => name.into_iter().for_each(|name| self.state(name.as_str())),
         }
@@ -293,15 +294,17 @@ impl List<'_> {
         match request {
             // This precedes every pull. A token that runs no programs must not make the node send requests either.
             ImageRequest::Platforms => self.items.push(Affected::Data("container images".to_owned())),
-            ImageRequest::Find { user, .. } => user.iter().for_each(|user| self.name("service", user)),
+            ImageRequest::Find { user, .. } => {
+                user.iter().for_each(|user| self.document(DocKind::Service(user.clone())))
+            }
             ImageRequest::Login { secret, user } => {
                 let Some(known) = self.cluster.secrets.all().get(secret) else { return };
                 match user.as_ref().and_then(|user| self.cluster.login_user(secret, user)) {
                     Some(user) => {
-                        self.name("service", user);
+                        self.document(DocKind::Service(user.clone()));
                         self.named_user(user, &Object::new("secret", secret));
                     }
-                    None if known.services.is_empty() => self.name("secret", secret),
+                    None if known.services.is_empty() => self.document(DocKind::Secret(secret.clone())),
                     None => self.items.push(Affected::Reserved(format!("using `{secret}` for another name"))),
                 }
             }
@@ -313,7 +316,7 @@ impl List<'_> {
     }
 
     fn deletion(&mut self, service: &ServiceName) {
-        self.name("service", service);
+        self.document(DocKind::Service(service.clone()));
         self.service(service, None);
         for rev in self.cluster.services.get(service).into_iter().flat_map(Service::kept) {
             self.users_of_programs(&rev.spec, &rev.revision.images);
@@ -322,7 +325,7 @@ impl List<'_> {
 
     /// A part that keeps its revision is not affected, so a token need not be able to deploy the app's database.
     fn up(&mut self, up: &Up) {
-        self.name("app", &up.app);
+        self.document(DocKind::App(up.app.clone()));
         // If the request is invalid, every part counts, so that the refusal reveals nothing outside the scope.
         let plan = self.cluster.plan_up(up).ok();
         for (at, part) in up.parts.iter().enumerate() {
@@ -338,7 +341,7 @@ impl List<'_> {
     }
 
     fn app_rollback(&mut self, rollback: &AppRollback) {
-        self.name("app", &rollback.app);
+        self.document(DocKind::App(rollback.app.clone()));
         let Ok(plan) = self.cluster.plan_app_rollback(rollback) else { return };
         for planned in &plan.parts {
             let Some(draft) = &planned.draft else { continue };
@@ -361,13 +364,41 @@ impl List<'_> {
             Operation::Drain(_) | Operation::Leave(_) | Operation::Remove(_) => {
                 self.items.push(Affected::Action(Action::NodeControl));
             }
-            Operation::DeleteService(name) => self.name("service", name),
-            Operation::DeleteApp(name) => self.name("app", name),
-            Operation::DeleteWorkflow(name) => self.name("workflow", name),
-            Operation::DeleteSecret(name) => self.name("secret", name),
-            Operation::DeleteFile(name) => self.name("shared file", name),
-            Operation::DeleteVolumes { which, .. } => self.name("service", &which.service),
+            Operation::Delete(kind) => self.document(kind.clone()),
+            Operation::DeleteVolumes { which, .. } => self.document(DocKind::Service(which.service.clone())),
         }
+    }
+
+    /// A stored object that the request names.
+    fn document(&mut self, kind: DocKind<'_>) {
+        let reserved = match kind {
+            DocKind::Service(name) | DocKind::Maintenance(name) => return self.name("service", name),
+            DocKind::Transfer(instance) => return self.name("service", instance.service),
+            DocKind::App(name) => return self.name("app", name),
+            DocKind::Workflow(name) => return self.name("workflow", name),
+            DocKind::Secret(name) => return self.name("secret", name),
+            DocKind::File(name) => return self.name("shared file", name),
+            DocKind::State(name) => return self.name("state", name),
+            DocKind::ApiRoute => "the API's route",
+            // No name of these is in a scope. Requests about some of them are checked by the services that use them.
+            DocKind::Node(_)
+            | DocKind::Image
+            | DocKind::Certificate(_)
+            | DocKind::Renewal(_)
+            | DocKind::AcmeSettings
+            | DocKind::Snapshot
+            | DocKind::SnapshotOrders(_)
+            | DocKind::Backups
+            | DocKind::Setting(_)
+            | DocKind::TokenRule(_)
+            | DocKind::Token(_)
+            | DocKind::Upgrade
+            | DocKind::NodeOrder
+            | DocKind::Admission(_)
+            | DocKind::Removal(_)
+            | DocKind::Unknown => "this request",
+        };
+        self.items.push(Affected::Reserved(reserved.to_owned()));
     }
 
     fn name(&mut self, kind: &'static str, name: impl ToString) {
@@ -392,7 +423,7 @@ impl List<'_> {
                     self.name("queue", &job.queue);
                 }
             }
-            RunMode::Service | RunMode::Cron(_) => self.name("service", &spec.name),
+            RunMode::Service | RunMode::Cron(_) => self.document(DocKind::Service(spec.name.clone())),
         }
         self.items.push(Affected::NewProgram { step: step.map(str::to_owned), privileges: spec.privileges() });
         for name in spec.secrets() {
@@ -465,7 +496,7 @@ impl List<'_> {
         }
         let before = cluster.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
         for entry in spec.traffic.connect.iter().filter(|entry| !before.contains(entry)) {
-            self.name("service", &entry.service);
+            self.document(DocKind::Service(entry.service.clone()));
             self.service(&entry.service, None);
         }
     }
@@ -494,7 +525,7 @@ impl List<'_> {
     /// The last program that mounted a volume. Volumes and snapshots outlive their service, whose name is reusable.
     fn volume(&mut self, id: &VolumeId) {
         let name = &id.instance.service;
-        self.name("service", name);
+        self.document(DocKind::Service(name.clone()));
         match self.cluster.last_to_mount(name, id.origin, &id.name) {
             Some(last) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &last),
             None => self.items.push(Affected::Reserved(format!("using `{id}`, whose program is no longer known,"))),
@@ -579,7 +610,7 @@ impl List<'_> {
     }
 
     fn replaced_workflow(&mut self, name: &ServiceName) {
-        self.name("workflow", name);
+        self.document(DocKind::Workflow(name.clone()));
         self.workflow(name, None);
     }
 
@@ -587,7 +618,7 @@ impl List<'_> {
         let Ok(parsed) = Workflow::parse(text) else {
             return self.items.push(Affected::Reserved("storing an invalid workflow".to_owned()));
         };
-        self.name("workflow", &parsed.name);
+        self.document(DocKind::Workflow(parsed.name.clone()));
         for step in &parsed.steps {
             match &step.work {
                 workflow::Work::Job { spec, recipe } => {
@@ -637,7 +668,7 @@ impl List<'_> {
 
     fn new_file(&mut self, new: &NewFile) {
         let known = self.cluster.files.get(&new.name);
-        self.name("shared file", &new.name);
+        self.document(DocKind::File(new.name.clone()));
         // A deploy brings its own files. Any other file needs the action.
         let is_own = |service: &ServiceName| {
             let has_its_name = new.name.as_str().starts_with(&format!("{service}."));
@@ -647,7 +678,7 @@ impl List<'_> {
             self.items.push(Affected::Action(Action::FileWrite));
         }
         self.file(&new.name);
-        new.services.iter().flatten().for_each(|user| self.name("service", user));
+        new.services.iter().flatten().for_each(|user| self.document(DocKind::Service(user.clone())));
     }
 
     /// A change of a shared file, which may not exist yet.
@@ -667,9 +698,9 @@ impl List<'_> {
 
     fn new_secret(&mut self, new: &NewSecret) {
         let cluster = self.cluster;
-        self.name("secret", &new.name);
+        self.document(DocKind::Secret(new.name.clone()));
         self.secret(&new.name);
-        new.services.iter().flatten().for_each(|user| self.name("service", user));
+        new.services.iter().flatten().for_each(|user| self.document(DocKind::Service(user.clone())));
         let Some((known, names)) = cluster.secrets.all().get(&new.name).zip(new.nodes.as_ref()) else { return };
         let is_listed = |name| cluster.nodes.by_name(name).is_some_and(|member| known.nodes.contains(&member.key));
         if !known.nodes.is_empty() && (names.is_empty() || !names.iter().all(is_listed)) {

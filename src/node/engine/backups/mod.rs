@@ -1,10 +1,16 @@
 //! Backup targets, the keys of snapshots, and backups of the whole cluster. Pure: shells use the keys and the buckets.
 //!
-//! `requests` changes targets and hands out sealed keys. `runs` decides when and where the cluster is backed up: it
-//! writes a run to the target's document, and the API of the node that the run names carries it out.
+//! `requests` changes targets and hands out sealed keys. `runs` decides when and where the cluster is backed up, and
+//! writes a run to the target's document. The node that the run names makes an `attempt`, for which a shell does each
+//! `task`. `contents` decides what a backup has of each kind of document, and `restore` plans the way back.
 
+mod attempt;
+mod contents;
+mod history;
 pub(crate) mod requests;
+pub mod restore;
 mod runs;
+pub mod task;
 
 #[cfg(test)]
 pub(crate) mod tests;

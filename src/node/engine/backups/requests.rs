@@ -9,14 +9,15 @@ use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
-use narun_crdt::target::{Backup, KEY_AREA, Location, RunState, Target, Timing, secret_of};
+use narun_crdt::target::{Backup, KEY_AREA, Location, Target, Timing, secret_of};
 use narun_ledger_core::survey::Survey;
 use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
-use super::runs::{back_up_now, record_backup};
+use super::runs::back_up_now;
 use crate::ClusterState;
+use crate::backups::history::record_backup;
 use crate::compat::Feature;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
@@ -56,11 +57,10 @@ pub enum Request {
     Keys,
     /// Start a backup of the cluster.
     BackUp(ServiceName),
-    /// Record the state of a run, or the backups that the bucket has now, or both.
+    /// Record the backups that the bucket has now.
     Report {
         name: ServiceName,
-        run: Option<(SnapshotId, RunState)>,
-        backups: Option<Vec<Backup>>,
+        backups: Vec<Backup>,
     },
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn backup_target_request(
             return Ok(cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
         }
         Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
-        Request::Report { name, run, backups } => record_backup(cluster, &name, run, backups, out)?,
+        Request::Report { name, backups } => record_backup(cluster, &name, None, Some(backups), out)?,
     }
     Ok(Response::Done)
 }

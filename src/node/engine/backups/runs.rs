@@ -3,6 +3,7 @@
 //! Of the members that are up, the one with the lowest key starts the scheduled runs. No lease is involved, so backups
 //! continue while the ledger is unavailable. During a partition both sides may make a backup, which does no harm.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -10,20 +11,22 @@ use rand::RngExt;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
-use narun_crdt::catalog::DocKey;
-use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::SnapshotId;
-use narun_crdt::target::{Backup, History, Run, RunState};
+use narun_crdt::target::{History, Run, RunState};
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
+use super::attempt::Attempt;
+use super::history::record_backup;
+use super::task::Outcome;
 use crate::ClusterState;
+use crate::backups::history::write_backups;
 use crate::components::Component;
 use crate::out::Out;
 use crate::view::{Problem, ProblemCode};
 
 /// How often a node looks whether the node of an open or due run has failed.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const CHECK_EVERY: Duration = Duration::from_secs(15);
 
 /// The time from the start of a failed attempt to the next one. A short outage is over by then.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(600);
@@ -50,15 +53,18 @@ impl TargetView {
     }
 }
 
-/// Starts the scheduled backups of the cluster.
+/// Starts the scheduled backups of the cluster, and makes those that name this node.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterBackups {
     /// When to look for due and abandoned runs. `None` if there is nothing to look for.
     due: Option<Wall>,
+    /// The backups that this node is making, by target.
+    attempts: BTreeMap<ServiceName, Attempt>,
 }
 
 impl Component for ClusterBackups {
     fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.settle_attempts(cluster, out);
         let now = cluster.now.wall;
         if self.due.is_none_or(|due| due > now) {
             return;
@@ -77,13 +83,14 @@ impl Component for ClusterBackups {
         }
         let next = cluster.targets.all.iter().filter_map(|(name, known)| {
             let at = if known.open_run().is_some() { now } else { known.next_attempt(name)?.0 };
-            Some(if at > now { at } else { now.plus(LOOK_EVERY) })
+            Some(if at > now { at } else { now.plus(CHECK_EVERY) })
         });
         self.due = next.min();
     }
 
     fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
-        Some(cluster.now.mono + self.due?.since(cluster.now.wall).max(Duration::from_millis(1)))
+        let due = self.due.map(|due| cluster.now.mono + due.since(cluster.now.wall).max(Duration::from_millis(1)));
+        self.attempts.values().filter_map(Attempt::next_deadline).chain(due).min()
     }
 }
 
@@ -92,6 +99,39 @@ impl ClusterBackups {
     pub(crate) fn mark_dirty(&mut self) {
         self.due = Some(Wall(0));
     }
+
+    fn settle_attempts(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.attempts.retain(|name, _| cluster.targets.all.contains_key(name));
+        // A node that has just started may yet learn that its run was given up.
+        for (name, known) in cluster.targets.all.iter().filter(|_| cluster.caught_up) {
+            let Some(run) = known.open_run().filter(|run| run.node == cluster.me) else { continue };
+            if self.attempts.get(name).is_some_and(|attempt| attempt.id() == run.id) {
+                continue;
+            }
+            if run.boot.is_some_and(|boot| boot != cluster.boot) {
+                fail(cluster, name, run.id, "the node was restarted during the backup".to_owned(), out);
+            } else {
+                self.attempts.insert(name.clone(), Attempt::begin(name, run, out));
+            }
+        }
+        self.attempts.values_mut().for_each(|attempt| attempt.settle(cluster, out));
+    }
+
+    pub(crate) fn apply_outcome(&mut self, cluster: &ClusterState, outcome: Outcome, out: &mut Out) {
+        let Outcome { target, id, result } = outcome;
+        let Some(attempt) = self.attempts.get_mut(&target).filter(|attempt| attempt.id() == id) else { return };
+        match result {
+            Ok(found) if !attempt.task_done(cluster, &found, out) => return,
+            Ok(_) => {}
+            Err(error) => fail(cluster, &target, id, error.to_string(), out),
+        }
+        self.attempts.remove(&target);
+    }
+}
+
+fn fail(cluster: &ClusterState, target: &ServiceName, id: SnapshotId, error: String, out: &mut Out) {
+    // Without its target, the run has no record.
+    _ = record_backup(cluster, target, Some((id, RunState::Failed(error))), None, out);
 }
 
 pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Result<SnapshotId, Refusal> {
@@ -110,36 +150,11 @@ pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut 
 
 fn start_backup(cluster: &ClusterState, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
     let id = SnapshotId(out.rng.random());
-    let boot = (node == cluster.me).then(|| cluster.view().me.boot);
+    let boot = (node == cluster.me).then_some(cluster.boot);
     let run = Run { id, node, started: cluster.now.wall, attempt, state: RunState::Volumes, boot };
     let backups = cluster.targets.all[name].history.backups.clone();
     write_backups(name, History { backups, last: Some(run) }, out);
     id
-}
-
-pub(super) fn record_backup(
-    cluster: &ClusterState,
-    name: &ServiceName,
-    run: Option<(SnapshotId, RunState)>,
-    backups: Option<Vec<Backup>>,
-    out: &mut Out,
-) -> Result<(), Refusal> {
-    let mut history = cluster.backup_target(name)?.history.clone();
-    history.backups = backups.unwrap_or(history.backups);
-    // A later run may have replaced the one that reports.
-    if let Some((last, (_, state))) = history.last.as_mut().zip(run).filter(|(last, (id, _))| last.id == *id) {
-        last.state = match state {
-            RunState::Failed(error) => RunState::Failed(one_line(&error)),
-            state => state,
-        };
-    }
-    write_backups(name, history, out);
-    Ok(())
-}
-
-fn write_backups(name: &ServiceName, history: History, out: &mut Out) {
-    let (key, body) = (DocKey::backups(name), minicbor::to_vec(history).expect("encoding into memory cannot fail"));
-    out.put_document(&key, body);
 }
 
 impl ClusterState {

@@ -2,9 +2,11 @@ use std::time::Duration;
 
 use narun_core::ids::SecretName;
 use narun_core::refusal::Refusal;
+use narun_core::shell_error::ShellError;
 use narun_crdt::target::{KEY_AREA, Location, Run, RunState, secret_of};
 
 use super::runs::RETRY_AFTER;
+use super::task::Outcome;
 use super::{Request, Response};
 use crate::input::{NewSecret, SealedSecret};
 use crate::solo_cluster::name;
@@ -41,8 +43,15 @@ fn last(node: &Node) -> Option<Run> {
 }
 
 fn finish(node: &mut Node, state: RunState) {
-    let run = Some((last(node).unwrap().id, state));
-    ask(node, Request::Report { name: name("s3"), run, backups: None }).unwrap();
+    let result = match state {
+        RunState::Failed(error) => Err(ShellError::Temporary(error)),
+        _ => Ok(Vec::new()),
+    };
+    // The check, the export and the pruning.
+    for _ in 0..3 {
+        let outcome = Outcome { target: name("s3"), id: last(node).unwrap().id, result: result.clone() };
+        node.input(input::Input::Backup(outcome));
+    }
 }
 
 #[test]

@@ -257,7 +257,7 @@ impl ClusterState {
         names.get(user).or_else(|| names.iter().rfind(is_app))
     }
 
-    fn named_image(&self, key: &DocKey) -> Option<NamedImage> {
+    pub(crate) fn named_image(&self, key: &DocKey) -> Option<NamedImage> {
         NamedImage::of(self.catalog.get(key)?.content())
     }
 

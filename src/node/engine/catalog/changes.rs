@@ -3,7 +3,7 @@
 use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
 use narun_crdt::access::{Token, TokenRule};
 use narun_crdt::catalog::DocKey;
-use narun_crdt::doc_kind::DocKind;
+use narun_crdt::doc_kind::{DocKind, SecretKind};
 
 use crate::blobs::demand::Use;
 use crate::effect::Table;
@@ -203,20 +203,20 @@ impl Engine {
             }
         }
         self.dirty.secret_readers.insert(name.clone());
-        match name.area() {
-            None => _ = self.dirty.secret_rows.insert(name.clone()),
-            Some(narun_crdt::notification::AREA) => {
+        match SecretKind::of(name) {
+            SecretKind::User => _ = self.dirty.secret_rows.insert(name.clone()),
+            SecretKind::NotificationTarget(_) => {
                 self.components.notifications.read_targets(&self.cluster);
                 self.settle_leases(&crate::notifications::sender_lease());
             }
-            Some(narun_crdt::target::AREA) => self.backup_targets_changed(),
-            Some(crate::settings::SECRET_AREA) => {
+            SecretKind::BackupTarget(_) => self.backup_targets_changed(),
+            SecretKind::Setting(_) => {
                 let (readability, cluster) = (self.cluster.readability(name), &mut self.cluster);
                 if cluster.settings.update_secret(name, cluster.secrets.all().get(name), readability, &cluster.me) {
                     self.settings_changed();
                 }
             }
-            Some(_) => {}
+            SecretKind::CertificateKey | SecretKind::SnapshotKey | SecretKind::StateKey | SecretKind::Unknown => {}
         }
         if self.cluster.certificates.readers_of(name).is_some() {
             self.components.certificates.mark_dirty();

@@ -6,8 +6,9 @@
 pub(crate) mod nodes;
 mod objects;
 
-use narun_core::ids::{FileName, NodeName, SecretName, ServiceName};
+use narun_core::ids::{NodeName, ServiceName};
 use narun_core::refusal::Refusal;
+use narun_crdt::doc_kind::DocKind;
 use narun_ledger_core::survey::{Survey, Work};
 
 use crate::ClusterState;
@@ -22,11 +23,7 @@ pub enum Operation {
     Leave(NodeName),
     /// Another node removes the node, or it leaves without waiting for its work.
     Remove(NodeName),
-    DeleteService(ServiceName),
-    DeleteApp(ServiceName),
-    DeleteWorkflow(ServiceName),
-    DeleteSecret(SecretName),
-    DeleteFile(FileName),
+    Delete(DocKind<'static>),
     DeleteVolumes {
         which: WhichVolumes,
         now: bool,
@@ -131,8 +128,8 @@ impl ClusterState {
             Operation::Drain(name) => self.impact_on_node(self.member(name)?, NodeOperation::Drain, survey),
             Operation::Leave(name) => self.impact_on_node(self.member(name)?, NodeOperation::Leave, survey),
             Operation::Remove(name) => self.impact_on_node(self.member(name)?, NodeOperation::Remove, survey),
-            Operation::DeleteService(name) => self.impact_of_service(name),
-            Operation::DeleteApp(name) => {
+            Operation::Delete(DocKind::Service(name)) => self.impact_of_service(name),
+            Operation::Delete(DocKind::App(name)) => {
                 let parts = self.live_parts(name);
                 let of_part = |part: &ServiceName| {
                     let is_other_part =
@@ -144,9 +141,32 @@ impl ClusterState {
                 };
                 parts.iter().flat_map(of_part).collect()
             }
-            Operation::DeleteWorkflow(name) => self.impact_of_workflow(name),
-            Operation::DeleteSecret(name) => self.impact_of_secret(name, survey),
-            Operation::DeleteFile(name) => self.impact_of_file(name),
+            Operation::Delete(DocKind::Workflow(name)) => self.impact_of_workflow(name),
+            Operation::Delete(DocKind::Secret(name)) => self.impact_of_secret(name, survey),
+            Operation::Delete(DocKind::File(name)) => self.impact_of_file(name),
+            // Nothing that runs depends on these, or the request that deletes one makes its own checks.
+            Operation::Delete(
+                DocKind::Maintenance(_)
+                | DocKind::ApiRoute
+                | DocKind::Node(_)
+                | DocKind::Image
+                | DocKind::Certificate(_)
+                | DocKind::Renewal(_)
+                | DocKind::AcmeSettings
+                | DocKind::Snapshot
+                | DocKind::SnapshotOrders(_)
+                | DocKind::Backups
+                | DocKind::Transfer(_)
+                | DocKind::Setting(_)
+                | DocKind::State(_)
+                | DocKind::TokenRule(_)
+                | DocKind::Token(_)
+                | DocKind::Upgrade
+                | DocKind::NodeOrder
+                | DocKind::Admission(_)
+                | DocKind::Removal(_)
+                | DocKind::Unknown,
+            ) => Vec::new(),
             Operation::DeleteVolumes { which, now } => self.impact_of_volumes(which, *now)?,
         };
         consequences.sort();

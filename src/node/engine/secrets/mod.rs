@@ -489,7 +489,7 @@ impl ClusterState {
             able.clone().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
         };
         // Every node applies the settings, even one that runs nothing.
-        if name.area() == Some(crate::settings::SECRET_AREA) {
+        if name.area() == Some(narun_crdt::doc_kind::SETTING_AREA) {
             let members = self.nodes.members().keys().filter(|node| self.supports(node, Feature::Settings));
             return members.filter_map(|node| self.reader(node)).collect();
         }

@@ -33,7 +33,6 @@ use crate::requests::Answer;
 use crate::secrets::{Readability, put_secret};
 use crate::{ClusterState, EngineConfig};
 
-pub(crate) use table::SECRET_AREA;
 pub use table::{Fallback, Kind, Row, Scope, Setting, Value, Values};
 
 /// A request to change a setting.

@@ -10,13 +10,11 @@ use narun_blobs_core::limits::Limit;
 use narun_core::ids::SecretName;
 use narun_core::refusal::Refusal;
 use narun_core::time;
+use narun_crdt::doc_kind::SETTING_AREA;
 use narun_spec::SLOTS_MAX;
 
 /// The maximum length of a value, in bytes. Every node stores it.
 const VALUE_LEN_MAX: usize = 4_096;
-
-/// The area of the secrets that hold the values of secret settings.
-pub(crate) const SECRET_AREA: &str = "setting";
 
 const HOUR: u64 = 3_600;
 const YEAR: u64 = 365 * 24 * HOUR;
@@ -173,7 +171,7 @@ impl Setting {
 
     /// The secret that holds the value, if the setting is secret.
     pub fn secret(self) -> Option<SecretName> {
-        matches!(self.row().kind, Kind::Secret(_)).then(|| SecretName::internal(SECRET_AREA, self.name()))
+        matches!(self.row().kind, Kind::Secret(_)).then(|| SecretName::internal(SETTING_AREA, self.name()))
     }
 
     /// Looks up a setting. Case does not matter, and `_` counts as `-`.

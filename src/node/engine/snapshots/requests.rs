@@ -82,7 +82,7 @@ impl Snapshots {
 
 pub(crate) fn snapshot_request(cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
     match request {
-        Request::Take(take) => order_snapshots(cluster, &take, out),
+        Request::Take(take) => order_snapshots(cluster, &take, out).map(Response::SnapshotsOrdered),
         Request::Delete { id, volume } => delete_snapshots(cluster, id, volume.as_ref(), out),
         Request::Adopt(snapshot) => {
             let is_new = cluster.snapshots.with_id(snapshot.id).all(|known| known.volume != snapshot.volume);
@@ -95,7 +95,7 @@ pub(crate) fn snapshot_request(cluster: &ClusterState, request: Request, out: &m
     }
 }
 
-fn order_snapshots(cluster: &ClusterState, take: &Take, out: &mut Out) -> Answer {
+pub(crate) fn order_snapshots(cluster: &ClusterState, take: &Take, out: &mut Out) -> Result<Vec<Ordered>, Refusal> {
     cluster.all_know("snapshots", Feature::Snapshots)?;
     cluster.check_targets(&Targets::named(take.to.clone()))?;
     let (mut orders, mut ordered) = (BTreeMap::<NodeKey, Vec<Order>>::new(), Vec::new());
@@ -118,7 +118,7 @@ fn order_snapshots(cluster: &ClusterState, take: &Take, out: &mut Out) -> Answer
         let body = minicbor::to_vec(orders).expect("encoding into memory cannot fail");
         out.put_document(&key, body);
     }
-    Ok(Response::SnapshotsOrdered(ordered))
+    Ok(ordered)
 }
 
 fn delete_snapshots(cluster: &ClusterState, id: SnapshotId, volume: Option<&VolumeName>, out: &mut Out) -> Answer {

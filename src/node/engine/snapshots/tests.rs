@@ -321,8 +321,8 @@ fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it()
     assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), 1);
     for (snapshots, kept) in [(vec![id], 1), (Vec::new(), 0)] {
         let (at, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new());
-        let backups = Some(vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }]);
-        ask(&mut node, crate::backups::Request::Report { name: name("s3"), run: None, backups }).unwrap();
+        let backups = vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }];
+        ask(&mut node, crate::backups::Request::Report { name: name("s3"), backups }).unwrap();
         node.wait(Duration::from_secs(1));
         assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), kept);
     }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use narun_core::refusal::RefusalCode;
 use narun_core::traffic::{Action, Place, Port};
+use narun_crdt::doc_kind::DocKind;
 use narun_crdt::traffic::ApiRoute;
 
 use super::view::RouteState;
@@ -178,7 +179,8 @@ fn connect_gives_a_program_an_address_that_leads_to_its_target() {
     assert!(plan.env.contains(&("HOST".into(), address.to_string())));
     assert_eq!(plan.confinement.landlock.unwrap().connect_ports, Some(vec![443, 7000]));
 
-    let Ok(Response::Impact(impact)) = node.request(Request::Impact(Operation::DeleteService(name("db")))) else {
+    let Ok(Response::Impact(impact)) = node.request(Request::Impact(Operation::Delete(DocKind::Service(name("db")))))
+    else {
         panic!("no impact")
     };
     assert!(impact.iter().any(|one| one.subject == "web" && one.fate == Fate::Stops), "{impact:?}");

@@ -3,3 +3,4 @@
 pub(crate) mod documents;
 pub(crate) mod plans;
 pub(crate) mod start;
+pub(crate) mod triggers;

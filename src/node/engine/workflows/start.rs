@@ -81,13 +81,14 @@ struct Start {
 
 /// Who learns the outcome of a start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Client {
+pub(crate) enum Client {
     /// A request for a run.
     Request(u64),
     /// A request for the preparation alone.
     Check(u64),
-    /// A trigger's request. No user sees the response, so a run that cannot start is recorded as a failed run.
-    Trigger(u64),
+    /// A trigger, in this period of leadership if it awaits the outcome. No user sees that, so a run that cannot start
+    /// is recorded as a failed run.
+    Trigger(Option<u64>),
     /// The runner's attempt of a slot. Failures are recorded as for a trigger.
     Slot(RunId),
 }
@@ -147,30 +148,29 @@ impl Component for Starts {
 }
 
 impl Starts {
-    pub(crate) fn start_workflow(&mut self, cluster: &ClusterState, request: u64, start: StartWorkflow, out: &mut Out) {
+    pub(crate) fn start_workflow(
+        &mut self,
+        cluster: &ClusterState,
+        client: Client,
+        start: StartWorkflow,
+        out: &mut Out,
+    ) {
         let StartWorkflow { name, inputs, key, by, cause } = start;
         let id = WorkflowRunId(out.rng.random());
         let mut new = match cluster.new_run(id, &name, by) {
             Ok(new) => new,
-            Err(refusal) => return out.answer(request, Err(refusal)),
+            Err(refusal) => return end_start(client, Err(refusal), out),
         };
         new.request = key.map_or(new.request, |key| assembly::request_id(name.as_str(), &key));
         new.is_unattended = cause != Cause::User;
-        let client = match cause {
-            Cause::User => Client::Request(request),
-            Cause::Webhook(commit) => {
-                new.commit = commit;
-                Client::Request(request)
-            }
+        match cause {
+            Cause::User => {}
+            Cause::Webhook(commit) => new.commit = commit,
             Cause::Event(causes) => {
-                (new.causes, new.causers, new.origins) = (causes.workflows, causes.persons, causes.origins);
-                Client::Trigger(request)
+                (new.causes, new.causers, new.origins) = (causes.workflows, causes.persons, causes.origins)
             }
-            Cause::Slot(slot, overlap) => {
-                (new.slot, new.overlap) = (Some(slot), overlap);
-                Client::Trigger(request)
-            }
-        };
+            Cause::Slot(slot, overlap) => (new.slot, new.overlap) = (Some(slot), overlap),
+        }
         let grant = cluster.grant_of(name.as_str()).cloned();
         match inputs {
             Ok(inputs) => {
@@ -356,6 +356,12 @@ impl Starts {
                 Some(Ok(ids.first().map_or(sending.id, |id| WorkflowRunId(id.0))))
             }
             Answer::Applied { reply: Reply::Skipped(open), .. } => Some(Ok(WorkflowRunId(open.0))),
+            // A trigger retries what is unavailable or at a limit, but must not wait for one workflow's group.
+            Answer::Applied { reply: Reply::Refused(error), .. } if matches!(sending.client, Client::Trigger(_)) => {
+                let is_transient = matches!(error, CommandError::Full | CommandError::NoJob);
+                let code = if is_transient { RefusalCode::Unavailable } else { RefusalCode::Conflict };
+                Some(Err(Refusal { code, ..refused(&error) }))
+            }
             Answer::Applied { reply: Reply::Refused(error), .. } => Some(Err(refused(&error))),
             Answer::Applied { .. } => {
                 sending.commands.pop_front();
@@ -428,9 +434,10 @@ fn prepare_steps(
 
 fn end_start(client: Client, outcome: Result<WorkflowRunId, Refusal>, out: &mut Out) {
     match client {
-        Client::Request(id) | Client::Check(id) | Client::Trigger(id) => {
-            out.answer(id, outcome.map(Response::WorkflowStarted));
-        }
+        Client::Request(id) | Client::Check(id) => out.answer(id, outcome.map(Response::WorkflowStarted)),
+        Client::Trigger(Some(period)) => out.mutate(Mutation::TriggeredRunStarted(period, outcome.map(drop))),
+        // The next check of the slots repeats the start.
+        Client::Trigger(None) => {}
         Client::Slot(attempt) => {
             out.mutate(Mutation::SlotStarted(attempt, outcome.map(drop)));
         }

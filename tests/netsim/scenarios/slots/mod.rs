@@ -16,6 +16,7 @@ mod returns;
 mod singletons;
 mod takeovers;
 mod time_limits;
+mod triggers;
 mod upgrades;
 
 use std::collections::BTreeSet;

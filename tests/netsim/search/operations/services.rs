@@ -10,6 +10,7 @@ use serde_json::json;
 use narun_core::ids::{InstanceId, ServiceName};
 use narun_core::image::Image;
 use narun_core::time::Wall;
+use narun_crdt::doc_kind::DocKind;
 use narun_engine::access::Intent;
 use narun_engine::effect::Response;
 use narun_engine::impact::Operation;
@@ -198,8 +199,11 @@ pub(super) async fn exec(mut user: User) -> Option<()> {
 
 pub(super) async fn ask_impact(mut user: User) -> Option<()> {
     let (node, service) = (user.any_node(), user.any_service()?);
-    let operation =
-        user.pick(&[Operation::Drain(node.clone()), Operation::Remove(node), Operation::DeleteService(service)]);
+    let operation = user.pick(&[
+        Operation::Drain(node.clone()),
+        Operation::Remove(node),
+        Operation::Delete(DocKind::Service(service)),
+    ]);
     user.ask(Request::Impact(operation)).await
 }
 

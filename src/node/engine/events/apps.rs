@@ -2,12 +2,12 @@
 
 use std::mem::discriminant;
 
-use narun_client::wire::events::Event;
+use crate::apps::view::{AppOutcome, AppRevisionView, AppView, AppsView};
 use narun_core::ids::ServiceName;
 use narun_crdt::app::AppRevision;
-use narun_engine::apps::view::{AppOutcome, AppRevisionView, AppView, AppsView};
+use narun_ledger_core::event_queue::Event;
 
-pub(super) fn between(before: &AppsView, after: &AppsView) -> Vec<Event> {
+pub fn between(before: &AppsView, after: &AppsView) -> Vec<Event> {
     let mut events = Vec::new();
     for (name, app) in after.all.iter().filter(|(name, app)| before.all.get(*name) != Some(*app)) {
         let known = before.all.get(name).map(|known| &known.history[..]);
@@ -43,46 +43,4 @@ fn of_revision(app: &AppView, revision: &AppRevisionView, before: Option<&AppOut
         AppOutcome::RollingOut | AppOutcome::Replaced | AppOutcome::Superseded => None,
     };
     accepted.into_iter().chain(ended)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use narun_crdt::app::Failure;
-
-    use super::*;
-    use crate::testing::{app, app_revision};
-
-    #[test]
-    fn each_outcome_is_reported_once() {
-        let name = ServiceName::new("web").unwrap();
-        let failure = Failure { service: name.clone(), revision: 2, reason: "exited with code 3".into() };
-        let view = |outcomes: &[AppOutcome]| {
-            let history = outcomes.iter().zip(1..).map(|(outcome, number)| app_revision(number, outcome.clone()));
-            let mut history: Vec<_> = history.collect();
-            history.reverse();
-            AppsView { all: [(name.clone(), Arc::new(app(history)))].into(), ..AppsView::default() }
-        };
-        let views = [
-            AppsView::default(),
-            view(&[AppOutcome::RollingOut]),
-            view(&[AppOutcome::Healthy]),
-            view(&[AppOutcome::Healthy, AppOutcome::RolledBack(failure), AppOutcome::RollingOut]),
-            AppsView::default(),
-        ];
-        let events = views.windows(2).flat_map(|pair| between(&pair[0], &pair[1]));
-        let told: Vec<String> = events.map(|event| format!("{} {}", event.kind, event.revision.unwrap_or(0))).collect();
-        assert_eq!(
-            told,
-            [
-                "app-accepted 1",
-                "app-healthy 1",
-                "app-accepted 2",
-                "app-rolled-back 2",
-                "app-accepted 3",
-                "app-deleted 0"
-            ]
-        );
-    }
 }

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_client::wire::events::Event;
-use narun_core::ids::ServiceName;
-use narun_engine::view::{
+use super::event;
+use crate::view::{
     InstanceState, InstanceView, NodeStatus, NodeView, RevisionHealth, RevisionStatus, RevisionView, SecretView,
     ServiceView, View,
 };
+use narun_core::ids::ServiceName;
+use narun_core::time::Wall;
+use narun_ledger_core::event_queue::Event;
 use narun_spec::RunMode;
-
-use crate::explain::wait::{counts, has_process};
 
 /// The revisions of a new service that count as new: those written this long before the current one. Views are compared
 /// several times a second. Older revisions mean that this node has only now learned of the service.
@@ -32,18 +32,14 @@ enum Stage {
 
 /// Compares views.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub struct Changes {
     /// The furthest stage that each service's current revision has reached. A later failure does not lower it.
     stages: BTreeMap<ServiceName, (String, Stage)>,
 }
 
-fn event(kind: &str, subject: impl ToString, message: String) -> Event {
-    Event { kind: kind.to_owned(), subject: subject.to_string(), message, ..Event::default() }
-}
-
 impl Changes {
     /// Starts from the current state, which produces no events.
-    pub(super) fn since(view: &View) -> Self {
+    pub fn since(view: &View) -> Self {
         let mut changes = Self::default();
         for service in view.services.iter() {
             changes.stages.insert(
@@ -54,8 +50,8 @@ impl Changes {
         changes
     }
 
-    /// The events between two views, in a sensible order. Events without a timestamp happened just now.
-    pub(super) fn between(&mut self, before: &View, after: &View) -> Vec<Event> {
+    /// The events between two views, in a sensible order. Those whose time the view does not have happened `now`.
+    pub fn between(&mut self, before: &View, after: &View, now: Wall) -> Vec<Event> {
         let mut events = of_nodes(&before.nodes, &after.nodes);
         let mut touched = self.of_services(before, after, &mut events);
         of_instances(&before.instances, &after.instances, &mut touched, &mut events);
@@ -91,6 +87,7 @@ impl Changes {
             view.tickets.iter().map(|one| (one.id.clone(), format!("valid until {}", one.expires))).collect()
         };
         events.extend(named("ticket", tickets(before), tickets(after)));
+        events.iter_mut().filter(|event| event.at == Wall::default()).for_each(|event| event.at = now);
         events
     }
 
@@ -217,9 +214,9 @@ fn stage(service: &ServiceView, instances: &[InstanceView]) -> Stage {
         let pending = one.pending.as_ref().filter(|pending| pending.revision == service.current.number);
         service.current.spec.updates.start_first && pending.is_some_and(|it| !it.cannot_start && it.reason.is_none())
     };
-    match current().filter(|one| counts(one)).count() {
+    match current().filter(|one| one.counts_as_ready()).count() {
         ready if ready as u64 >= u64::from(desired) => Stage::Healthy,
-        _ if current().any(|one| has_process(one.state)) || instances.iter().any(is_starting) => Stage::Rolling,
+        _ if current().any(|one| one.state.has_process()) || instances.iter().any(is_starting) => Stage::Rolling,
         _ => Stage::Accepted,
     }
 }
@@ -274,7 +271,7 @@ fn of_instances(
 
 /// The event for an instance that disappeared from the view without a reported exit.
 fn stopped(gone: &InstanceView) -> Option<Event> {
-    has_process(gone.state).then(|| {
+    gone.state.has_process().then(|| {
         let name = format!("{}-{}", gone.service, gone.index);
         let message = format!("`{name}` on `{}` was stopped", gone.node);
         Event {
@@ -308,7 +305,7 @@ fn of_instance(known: Option<&InstanceView>, new: &InstanceView, events: &mut Ve
             _ => ("instance-out-of-memory", ", out of memory"),
         };
         events.push(Event {
-            timestamp: exit.at.to_string(),
+            at: exit.at,
             run: known.and_then(|known| known.run).map(|run| run.to_string()),
             exit_code: exit.code,
             signal: exit.signal,
@@ -318,7 +315,7 @@ fn of_instance(known: Option<&InstanceView>, new: &InstanceView, events: &mut Ve
     let is_new_run =
         new.run.is_some() && known.is_none_or(|known| known.run != new.run || known.started_at != new.started_at);
     if let Some(at) = new.started_at.filter(|_| is_new_run && new.state == InstanceState::Running) {
-        events.push(Event { timestamp: at.to_string(), ..tell("instance-started", format!("{place} was started")) });
+        events.push(Event { at, ..tell("instance-started", format!("{place} was started")) });
     }
     let waits = |state| matches!(state, InstanceState::Backoff | InstanceState::CrashLoop);
     if waits(new.state) && known.is_none_or(|known| !waits(known.state)) {
@@ -336,88 +333,4 @@ fn of_names(noun: &str, before: &BTreeMap<String, String>, after: &BTreeMap<Stri
     let gone = before.keys().filter(|name| !after.contains_key(*name));
     let gone = gone.map(|name| event(&format!("{noun}-deleted"), name, format!("{noun} `{name}` was removed")));
     changed.chain(gone).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use narun_core::plan::Ended;
-    use narun_core::time::Wall;
-
-    use super::*;
-    use crate::testing::{WEB, node, revision, settled, view};
-
-    fn kinds(events: &[Event]) -> Vec<(&str, &str)> {
-        events.iter().map(|event| (event.kind.as_str(), event.subject.as_str())).collect()
-    }
-
-    #[test]
-    fn an_update_has_events_from_start_to_end() {
-        let before = settled();
-        let mut changes = Changes::since(&before);
-        assert_eq!(changes.between(&before, &before), []);
-        let mut updated = before.clone();
-        let service = Arc::make_mut(&mut Arc::make_mut(&mut updated.services)[0]);
-        service.current = revision(3, "name: web\ntag: v2\nnodes: [{name: n1, replicas: 2}]\n");
-        Arc::make_mut(&mut updated.instances).iter_mut().for_each(|one| one.current = false);
-        assert_eq!(kinds(&changes.between(&before, &updated)), [("revision-accepted", "web")]);
-        let mut half = updated.clone();
-        Arc::make_mut(&mut half.instances)[0].current = true;
-        assert_eq!(kinds(&changes.between(&updated, &half)), [("revision-rolling", "web")]);
-        let mut whole = half.clone();
-        Arc::make_mut(&mut whole.instances)[1].current = true;
-        assert_eq!(kinds(&changes.between(&half, &whole)), [("revision-healthy", "web")]);
-        assert_eq!(kinds(&changes.between(&whole, &half)), [], "the health is reported once");
-        let gone = View { services: Arc::default(), instances: Arc::default(), ..whole.clone() };
-        assert_eq!(
-            kinds(&changes.between(&whole, &gone)),
-            [("service-deleted", "web"), ("instance-exited", "web-0"), ("instance-exited", "web-1")]
-        );
-    }
-
-    #[test]
-    fn deploys_between_two_views_have_all_their_events() {
-        let mut before = settled();
-        Arc::make_mut(&mut before.instances).iter_mut().for_each(|one| one.current = false);
-        let mut after = settled();
-        let service = Arc::make_mut(&mut Arc::make_mut(&mut after.services)[0]);
-        let past = |number, health, was_complete| RevisionView {
-            status: RevisionStatus::Past,
-            health: Some(health),
-            was_complete,
-            ..revision(number, WEB)
-        };
-        service.current = revision(5, WEB);
-        service.history = vec![
-            service.current.clone(),
-            past(4, RevisionHealth::NeverHealthy, false),
-            past(3, RevisionHealth::Healthy, true),
-            past(2, RevisionHealth::Healthy, true),
-        ];
-        let told = |before: &View| {
-            let events = Changes::since(before).between(before, &after).into_iter();
-            let events =
-                events.filter_map(|one| Some(format!("{} {}", one.kind.strip_prefix("revision-")?, one.revision?)));
-            events.collect::<Vec<_>>().join(", ")
-        };
-        let all =
-            "rolling 2, healthy 2, accepted 3, rolling 3, healthy 3, accepted 4, accepted 5, rolling 5, healthy 5";
-        assert_eq!(told(&before), all);
-        assert_eq!(told(&View { services: Arc::default(), ..before }), format!("accepted 2, {all}"));
-    }
-
-    #[test]
-    fn instances_and_nodes_come_and_go() {
-        let before = view();
-        let mut after = before.clone();
-        Arc::make_mut(&mut after.nodes)[1] = Arc::new(node("n2", NodeStatus::Alive));
-        let one = &mut Arc::make_mut(&mut after.instances)[0];
-        one.exit = Some(Ended { code: None, signal: Some(9), at: Wall(5_000), oom_kills: 1, ..Ended::default() });
-        (one.state, one.error) = (InstanceState::Backoff, Some("ended by signal 9".into()));
-        let events = Changes::since(&before).between(&before, &after);
-        assert_eq!(
-            kinds(&events),
-            [("node-up", "n2"), ("instance-out-of-memory", "web-0"), ("instance-backing-off", "web-0")]
-        );
-        assert_eq!((events[1].signal, events[1].timestamp.as_str()), (Some(9), "1970-01-01T00:00:05.000Z"));
-    }
 }

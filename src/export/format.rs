@@ -1,4 +1,4 @@
-//! The format of `narun export` and `narun import`: a tar archive.
+//! The format of `narun export` and `narun import`: a tar archive. Pure.
 //!
 //! | entry | content |
 //! |---|---|
@@ -8,109 +8,122 @@
 //! | `states.age` | the Terraform states, encrypted in the same way: a JSON object of names and file texts |
 //! | `blobs/HASH` | binaries and shared files by BLAKE3 hash; directories as tar archives |
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use narun_client::wire::apps::{App, AppPart};
 use narun_client::wire::workflows::WorkflowDeployer;
-use narun_client::wire::{ImageRef, Secret, Service, SharedFile};
+use narun_client::wire::{Hidden, ImageRef, Secret, Service, SharedFile};
 
 /// The format version. Adding a key does not change it; changing the meaning of a key does.
-pub(crate) const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 1;
 
-pub(crate) const CATALOG: &str = "catalog.json";
-pub(crate) const DIGEST: &str = "catalog.b3";
-pub(crate) const SECRETS: &str = "secrets.age";
-pub(crate) const STATES: &str = "states.age";
-pub(crate) const BLOBS: &str = "blobs/";
+pub const CATALOG: &str = "catalog.json";
+pub const DIGEST: &str = "catalog.b3";
+pub const SECRETS: &str = "secrets.age";
+pub const STATES: &str = "states.age";
+pub const BLOBS: &str = "blobs/";
 
 /// The size limit of `catalog.json`, in bytes: enough for more than ten thousand typical services.
-pub(crate) const CATALOG_LEN_MAX: u64 = 512 << 20;
+pub const CATALOG_LEN_MAX: u64 = 512 << 20;
 
 /// The desired state of a cluster.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Catalog {
-    pub(crate) format: u32,
+pub struct Catalog {
+    pub format: u32,
     /// The version of narun that wrote the export.
-    pub(crate) narun: String,
-    pub(crate) at: String,
-    pub(crate) services: Vec<ExportedService>,
-    pub(crate) files: Vec<ExportedFile>,
-    pub(crate) secrets: Vec<ExportedSecret>,
+    pub narun: String,
+    pub at: String,
+    pub services: Vec<ExportedService>,
+    pub files: Vec<ExportedFile>,
+    pub secrets: Vec<ExportedSecret>,
     /// Absent in exports from versions without workflows, which also ignore this key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) workflows: Vec<ExportedWorkflow>,
+    pub workflows: Vec<ExportedWorkflow>,
     /// Their parts are among `services`. Versions without apps import those as plain services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) apps: Vec<ExportedApp>,
+    pub apps: Vec<ExportedApp>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) states: Vec<crate::states::exported::ExportedState>,
+    pub states: Vec<ExportedState>,
     /// Absent if they are the defaults. The certificates are not exported: each cluster orders its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) acme: Option<narun_client::wire::certificates::AcmeSettings>,
+    pub acme: Option<narun_client::wire::certificates::AcmeSettings>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedApp {
-    pub(crate) name: String,
-    pub(crate) tag: String,
-    pub(crate) commit: Option<String>,
-    pub(crate) parts: Vec<ExportedPart>,
+pub struct ExportedApp {
+    pub name: String,
+    pub tag: String,
+    pub commit: Option<String>,
+    pub parts: Vec<ExportedPart>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedPart {
-    pub(crate) name: String,
-    pub(crate) service: String,
-    pub(crate) depends_on: Vec<String>,
-    pub(crate) pre_deploy: bool,
+pub struct ExportedPart {
+    pub name: String,
+    pub service: String,
+    pub depends_on: Vec<String>,
+    pub pre_deploy: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedWorkflow {
-    pub(crate) name: String,
+pub struct ExportedWorkflow {
+    pub name: String,
     /// The text of the workflow file.
-    pub(crate) spec: String,
+    pub spec: String,
     #[serde(default)]
-    pub(crate) paused: bool,
+    pub paused: bool,
     /// The limited token that deployed the workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) deployer: Option<WorkflowDeployer>,
+    pub deployer: Option<WorkflowDeployer>,
     /// The container images of its steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) images: Vec<ImageRef>,
+    pub images: Vec<ImageRef>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedService {
-    pub(crate) name: String,
+pub struct ExportedService {
+    pub name: String,
     /// In YAML.
-    pub(crate) spec: String,
-    pub(crate) stopped: bool,
-    pub(crate) images: Vec<ImageRef>,
+    pub spec: String,
+    pub stopped: bool,
+    pub images: Vec<ImageRef>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedFile {
-    pub(crate) name: String,
-    pub(crate) hash: String,
-    pub(crate) size: u64,
-    pub(crate) directory: bool,
-    pub(crate) executable: bool,
-    pub(crate) original_filename: String,
+pub struct ExportedFile {
+    pub name: String,
+    pub hash: String,
+    pub size: u64,
+    pub directory: bool,
+    pub executable: bool,
+    pub original_filename: String,
     /// The service that the file was deployed with.
-    pub(crate) service: Option<String>,
+    pub service: Option<String>,
     /// The services that may mount the file; empty means all.
     #[serde(default)]
-    pub(crate) services: Vec<String>,
+    pub services: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ExportedSecret {
-    pub(crate) name: String,
-    pub(crate) description: String,
-    pub(crate) services: Vec<String>,
-    pub(crate) nodes: Vec<String>,
+pub struct ExportedSecret {
+    pub name: String,
+    pub description: String,
+    pub services: Vec<String>,
+    pub nodes: Vec<String>,
 }
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ExportedState {
+    pub name: String,
+    pub version: u64,
+    pub lineage: String,
+    pub serial: u64,
+}
+
+/// The file of each state, by its name.
+pub type StateFiles = BTreeMap<String, Hidden>;
 
 impl From<App> for ExportedApp {
     /// Leaves out the parts whose services do not exist.
@@ -127,14 +140,11 @@ impl From<App> for ExportedApp {
 
 impl Catalog {
     /// The parts of an app, each with its service.
-    pub(crate) fn parts<'a>(
-        &'a self,
-        app: &'a ExportedApp,
-    ) -> impl Iterator<Item = (&'a ExportedPart, &'a ExportedService)> {
+    pub fn parts<'a>(&'a self, app: &'a ExportedApp) -> impl Iterator<Item = (&'a ExportedPart, &'a ExportedService)> {
         app.parts.iter().filter_map(|part| Some((part, self.services.iter().find(|one| one.name == part.service)?)))
     }
 
-    pub(crate) fn is_part(&self, service: &ExportedService) -> bool {
+    pub fn is_part(&self, service: &ExportedService) -> bool {
         self.apps.iter().flat_map(|app| &app.parts).any(|part| part.service == service.name)
     }
 }

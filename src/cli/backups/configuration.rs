@@ -1,0 +1,82 @@
+//! The settings and targets of a backup, in `narun backup --target` and `narun restore --target`. Wiring.
+
+use narun_client::Client;
+use narun_client::wire::targets::{ConfigurationItem, ConfigurationRestore, RestoreStage};
+use narun_describe::backups::NO_CONFIGURATION;
+
+use super::import::Change;
+use crate::console::failure::Failure;
+
+/// The configuration of one backup.
+pub(super) struct Configuration<'a> {
+    client: &'a Client,
+    target: &'a str,
+    id: &'a str,
+    request: ConfigurationRestore,
+    items: Vec<ConfigurationItem>,
+}
+
+impl<'a> Configuration<'a> {
+    /// Lists the items. `nodes` has the values of `--node`.
+    pub(super) async fn list(
+        client: &'a Client,
+        target: &'a str,
+        id: &'a str,
+        nodes: &[String],
+    ) -> Result<Self, Failure> {
+        let renamed = nodes.iter().filter_map(|pair| pair.split_once('=')).filter(|(_, new)| *new != "any");
+        let nodes = renamed.map(|(old, new)| (old.to_owned(), new.to_owned())).collect();
+        let request = ConfigurationRestore { stage: None, nodes };
+        let items = match client.restore_configuration(target, id, &request).await {
+            Err(error) if error.is_not_found() => {
+                let [kind, name, advice] = NO_CONFIGURATION.map(str::to_owned);
+                let stage = RestoreStage::AfterStart;
+                vec![ConfigurationItem { stage, kind, name, unchanged: false, omitted: Some(advice), error: None }]
+            }
+            items => items?,
+        };
+        Ok(Self { client, target, id, request, items })
+    }
+
+    /// A warning for each item that is not restored.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let warning = |ConfigurationItem { kind, name, omitted, .. }: &ConfigurationItem| {
+            Some(format!("warning: the backup lacks the {kind} `{name}`: {}", omitted.as_ref()?))
+        };
+        self.items.iter().filter_map(warning)
+    }
+
+    /// Leaves the items of a stage out.
+    pub(super) fn omit(&mut self, stage: RestoreStage, why: &str) {
+        for item in self.items.iter_mut().filter(|item| item.stage == stage && !item.unchanged) {
+            item.omitted.get_or_insert_with(|| why.to_owned());
+        }
+    }
+
+    /// Restores the items of a stage.
+    pub(super) async fn restore(&mut self, stage: RestoreStage) -> Result<(), Failure> {
+        if self.items.iter().any(|item| item.stage == stage && item.omitted.is_none() && !item.unchanged) {
+            self.request.stage = Some(stage);
+            let restored = self.client.restore_configuration(self.target, self.id, &self.request).await?;
+            self.items.retain(|item| item.stage != stage);
+            self.items.extend(restored);
+        }
+        Ok(())
+    }
+
+    /// Whether a setting has failed. It may be the one that forbids programs to run as root.
+    pub(super) fn lacks_a_setting(&self) -> bool {
+        self.items.iter().any(|item| item.kind == "setting" && item.error.is_some())
+    }
+
+    pub(super) fn changes(&self) -> impl Iterator<Item = Change> {
+        self.items.iter().cloned().map(|ConfigurationItem { kind, name, unchanged, omitted, error, stage: _ }| {
+            let change = match (&omitted, unchanged) {
+                (Some(_), _) => "omitted",
+                (None, true) => "unchanged",
+                (None, false) => "new",
+            };
+            Change { kind, name, change, note: omitted, error }
+        })
+    }
+}

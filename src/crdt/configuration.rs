@@ -1,0 +1,72 @@
+//! The part of a cluster's backup that an export lacks: settings, targets and the like. Pure.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+
+use narun_core::ids::{NodeName, ServiceName};
+use narun_core::secret_value::SecretValue;
+
+use crate::traffic::ApiRoute;
+use crate::{notification, target};
+
+/// The content of a backup's configuration file.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
+#[cbor(map)]
+pub struct Configuration {
+    #[n(0)]
+    pub items: Vec<Entry>,
+    /// The values of the internal secrets that the items need, by name. Those that the node could not read are missing.
+    #[n(1)]
+    pub values: BTreeMap<String, SecretValue>,
+}
+
+/// An [`Item`], or `None` for one that only a later version can read.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Entry(#[n(0)] pub Option<Item>);
+
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum Item {
+    /// A run-time setting, for the cluster or for a node. A secret one has no text.
+    #[n(0)]
+    Setting {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        node: Option<NodeName>,
+        #[n(2)]
+        text: Option<String>,
+    },
+    /// The labels that users have set on a node, or removed from it.
+    #[n(1)]
+    Labels(#[n(0)] NodeName, #[n(1)] BTreeMap<String, Option<String>>),
+    #[n(2)]
+    BackupTarget(#[n(0)] ServiceName, #[n(1)] target::Target),
+    #[n(3)]
+    NotificationTarget(#[n(0)] ServiceName, #[n(1)] notification::Target),
+    /// A service in maintenance mode, with its page.
+    #[n(4)]
+    Maintenance(#[n(0)] ServiceName, #[n(1)] String),
+    #[n(5)]
+    ApiRoute(#[n(0)] ApiRoute),
+    /// Something that the backup does not contain: its kind, its name, and what to do about it.
+    #[n(6)]
+    Omitted(#[n(0)] String, #[n(1)] String, #[n(2)] String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_item_of_a_later_version_leaves_the_others_readable() {
+        #[derive(Encode)]
+        enum Later {
+            #[n(99)]
+            Item(#[n(0)] u8),
+        }
+        let entries = (vec![(Later::Item(1),)], Entry(Some(Item::Maintenance("web".parse().unwrap(), "page".into()))));
+        let decoded: (Vec<Entry>, Entry) = minicbor::decode(&minicbor::to_vec(&entries).unwrap()).unwrap();
+        assert_eq!(decoded, (vec![Entry(None)], entries.1));
+    }
+}

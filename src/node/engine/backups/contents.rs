@@ -1,0 +1,138 @@
+//! What a backup of the cluster does with each kind of document. Pure.
+
+use narun_core::ids::{NodeKey, SecretName};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::task::Sealed;
+use narun_crdt::configuration::Item;
+use narun_crdt::doc_kind::{DocKind, SecretKind};
+use narun_crdt::document::Content;
+use narun_crdt::notification;
+use narun_crdt::traffic::{Maintenance, current};
+
+use crate::ClusterState;
+use crate::secrets::Readability;
+use crate::settings::Setting;
+
+/// How a document reaches a rebuilt cluster.
+enum Coverage {
+    /// `narun export` has it.
+    Export,
+    /// The backup's configuration has these items, or names what it omits.
+    Configuration(Vec<Item>),
+    /// The new cluster makes its own.
+    Rebuilt,
+}
+
+impl From<Option<Item>> for Coverage {
+    fn from(item: Option<Item>) -> Self {
+        Self::Configuration(item.into_iter().collect())
+    }
+}
+
+fn omitted(kind: &str, name: impl ToString, advice: &str) -> Item {
+    Item::Omitted(kind.to_owned(), name.to_string(), advice.to_owned())
+}
+
+impl ClusterState {
+    /// The items of a backup's configuration, and the values that they need as far as this node can decrypt them.
+    pub(super) fn configuration(&self) -> (Vec<Item>, Vec<Sealed>) {
+        let (mut items, mut sealed) = (Vec::new(), Vec::new());
+        for (key, entry) in self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_none()) {
+            let Coverage::Configuration(found) = self.coverage(key, entry.content()) else { continue };
+            if let DocKind::Secret(name) = key.kind()
+                && SecretKind::of(&name) != SecretKind::Unknown
+                && let Readability::Readable(value) = self.readability(&name)
+            {
+                sealed.push(value);
+            }
+            items.extend(found);
+        }
+        (items, sealed)
+    }
+
+    fn coverage(&self, key: &DocKey, content: &Content) -> Coverage {
+        match key.kind() {
+            DocKind::File(_)
+            | DocKind::Service(_)
+            | DocKind::App(_)
+            | DocKind::Workflow(_)
+            | DocKind::State(_)
+            | DocKind::AcmeSettings => Coverage::Export,
+            DocKind::Secret(name) => self.secret_coverage(&name),
+            DocKind::Setting(name) => self.setting_item(name).into(),
+            DocKind::Maintenance(name) => {
+                current(content).map(|Maintenance { page }| Item::Maintenance(name, page)).into()
+            }
+            DocKind::ApiRoute => current(content).map(Item::ApiRoute).into(),
+            DocKind::Node(node) => Coverage::Configuration(self.node_items(&node)),
+            DocKind::Token(id) => {
+                let token = self.tokens.get(id).filter(|token| token.expires > self.now.wall);
+                token.map(|token| omitted("token", &token.holder, "create it again with `narun token create`")).into()
+            }
+            DocKind::TokenRule(name) => {
+                Some(omitted("token rule", name, "add it again with `narun token rule add`")).into()
+            }
+            DocKind::Image => {
+                let advice = "the services and workflows that use it have their own copy";
+                self.named_image(key).map(|image| omitted("image name", image.reference, advice)).into()
+            }
+            DocKind::Certificate(_) | DocKind::Renewal(_) => Coverage::Rebuilt,
+            // The backup has snapshots of its own, and earlier ones stay in their buckets.
+            DocKind::Snapshot | DocKind::SnapshotOrders(_) | DocKind::Backups | DocKind::Transfer(_) => {
+                Coverage::Rebuilt
+            }
+            DocKind::Admission(_) | DocKind::Removal(_) | DocKind::Upgrade | DocKind::NodeOrder => Coverage::Rebuilt,
+            DocKind::Unknown => Some(of_later_version(key.as_str())).into(),
+        }
+    }
+
+    fn secret_coverage(&self, secret: &SecretName) -> Coverage {
+        match SecretKind::of(secret) {
+            SecretKind::User => Coverage::Export,
+            SecretKind::Setting(name) => Some(Item::Setting { name: name.to_owned(), node: None, text: None }).into(),
+            SecretKind::NotificationTarget(name) => {
+                let stored = self.secrets.internal(notification::AREA).find(|(known, _)| *known == secret);
+                let target = stored.and_then(|(_, stored)| notification::Target::of_description(&stored.description));
+                Some(target.map_or_else(|| of_later_version(secret.as_str()), |it| Item::NotificationTarget(name, it)))
+                    .into()
+            }
+            SecretKind::BackupTarget(name) => {
+                let target = self.targets.all.get(&name).map(|known| known.target.clone());
+                Some(target.map_or_else(|| of_later_version(secret.as_str()), |it| Item::BackupTarget(name, it))).into()
+            }
+            // A bucket has the keys of its snapshots, and an export has the states in plain text.
+            SecretKind::CertificateKey | SecretKind::SnapshotKey | SecretKind::StateKey => Coverage::Rebuilt,
+            SecretKind::Unknown => Some(of_later_version(secret.as_str())).into(),
+        }
+    }
+
+    /// The item for the document `SCOPE/NAME`, unless it is of a former member.
+    fn setting_item(&self, document: &str) -> Option<Item> {
+        let (scope, name) = document.split_once('/')?;
+        let key: Option<NodeKey> = scope.parse().ok();
+        let node = match key {
+            Some(key) => Some(self.nodes.members().get(&key)?.name.clone()),
+            None => None,
+        };
+        let view = self.settings.view();
+        let value = Setting::named(name).and_then(|setting| view.assigned.get(&(setting, key))?.value.as_ref());
+        Some(match value {
+            Some(value) => Item::Setting { name: name.to_owned(), node, text: Some(value.text.clone()) },
+            None => of_later_version(name),
+        })
+    }
+
+    fn node_items(&self, node: &NodeKey) -> Vec<Item> {
+        let Some(name) = self.nodes.members().get(node).map(|member| &member.name) else { return Vec::new() };
+        let settings = self.settings_of(node);
+        let labels = (!settings.labels.is_empty()).then(|| Item::Labels(name.clone(), settings.labels.clone()));
+        let addresses =
+            (!settings.addresses.is_empty()).then(|| omitted("addresses", name, "they belong to the old host"));
+        let drain = settings.drained.map(|_| omitted("drain", name, "it belongs to the old host"));
+        [labels, addresses, drain].into_iter().flatten().collect()
+    }
+}
+
+fn of_later_version(name: &str) -> Item {
+    omitted("object", name, "the node that made the backup runs an earlier version than the one that stored this")
+}

@@ -1,0 +1,184 @@
+//! Plans how the configuration of a backup is restored. Pure.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{NodeName, SecretName, ServiceName};
+use narun_core::secret_value::SecretValue;
+use narun_crdt::configuration::{Configuration, Entry, Item};
+use narun_crdt::{notification, target};
+
+use crate::input::{Request, SealedSecret};
+use crate::settings::Setting;
+use crate::view::View;
+use crate::{backups, notifications, settings};
+
+/// When an item is restored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    /// What services depend on.
+    BeforeImport,
+    /// What depends on services and secrets, or would change the imported services.
+    BeforeStart,
+    /// What must not act for a cluster that is half restored, or only a rehearsal.
+    AfterStart,
+}
+
+/// The restore of one item.
+#[derive(Clone, Debug)]
+pub struct Step {
+    pub stage: Stage,
+    pub kind: String,
+    pub name: String,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug)]
+pub enum Action {
+    Send(Request),
+    /// Encrypt this value as this secret, and send the request for it.
+    Seal(SecretName, SecretValue, SealedItem),
+    /// The cluster has the item, or one that its admin has put in its place.
+    Keep,
+    /// The item cannot be restored, for this reason.
+    Omit(String),
+}
+
+/// An item that lacks only its encrypted value.
+#[derive(Clone, Debug)]
+pub enum SealedItem {
+    Setting,
+    BackupTarget(ServiceName, target::Target),
+    NotificationTarget(ServiceName, notification::Target),
+}
+
+impl SealedItem {
+    pub fn request(self, sealed: SealedSecret) -> Request {
+        match self {
+            Self::Setting => Request::Settings(Box::new(settings::Request::PutSecret(sealed))),
+            Self::BackupTarget(name, target) => {
+                let sealed = Some(Box::new((target.location, target.key_name, sealed)));
+                Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: false, sealed }))
+            }
+            Self::NotificationTarget(name, target) => {
+                let put = notifications::Request::Put { name, target, sealed: Box::new(sealed), may_replace: false };
+                Request::Notify(Box::new(put))
+            }
+        }
+    }
+}
+
+/// The steps that restore a configuration to the cluster of `view`, in order. `renamed` maps old names of nodes to new
+/// ones.
+pub fn plan(configuration: &Configuration, view: &View, renamed: &BTreeMap<NodeName, NodeName>) -> Vec<Step> {
+    let planner = Planner { values: &configuration.values, view, renamed };
+    let mut steps: Vec<Step> = configuration.items.iter().flat_map(|entry| planner.steps(entry)).collect();
+    // The check of `programs.allow-root` depends on the other settings.
+    steps.sort_by_key(|step| (step.stage, step.name == Setting::AllowRoot.name()));
+    steps
+}
+
+fn step(stage: Stage, kind: &str, name: impl ToString, action: Action) -> Step {
+    Step { stage, kind: kind.to_owned(), name: name.to_string(), action }
+}
+
+struct Planner<'a> {
+    values: &'a BTreeMap<String, SecretValue>,
+    view: &'a View,
+    renamed: &'a BTreeMap<NodeName, NodeName>,
+}
+
+impl Planner<'_> {
+    fn steps(&self, Entry(item): &Entry) -> Vec<Step> {
+        let one = match item.clone() {
+            Some(Item::Setting { name, node, text }) => self.setting(&name, node.as_ref(), text),
+            Some(Item::Labels(node, labels)) => {
+                let action = self.on_node(&node, |node| {
+                    let remove =
+                        labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
+                    let set = labels.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+                    Action::Send(Request::LabelNode { node, set, remove })
+                });
+                step(Stage::BeforeImport, "labels", node, action)
+            }
+            Some(Item::BackupTarget(name, target)) => return self.backup_target(&name, target),
+            Some(Item::NotificationTarget(name, target)) => {
+                let secret = notifications::Request::secret_of(&name);
+                let action = match self.view.notifications.targets.iter().any(|known| known.name == name) {
+                    true => Action::Keep,
+                    false => self.seal(secret, SealedItem::NotificationTarget(name.clone(), target)),
+                };
+                step(Stage::AfterStart, "notification target", name, action)
+            }
+            Some(Item::Maintenance(service, page)) => {
+                let request = Request::SetMaintenance { service: service.clone(), page: Some(page) };
+                step(Stage::BeforeStart, "maintenance", service, Action::Send(request))
+            }
+            Some(Item::ApiRoute(route)) => step(
+                Stage::BeforeStart,
+                "API route",
+                route.host.clone(),
+                Action::Send(Request::SetApiRoute(Some(route))),
+            ),
+            Some(Item::Omitted(kind, name, advice)) => step(Stage::AfterStart, &kind, name, Action::Omit(advice)),
+            None => step(Stage::AfterStart, "object", "unknown", Action::Omit(LATER_VERSION.to_owned())),
+        };
+        vec![one]
+    }
+
+    fn setting(&self, name: &str, node: Option<&NodeName>, value: Option<String>) -> Step {
+        let shown = node.map_or_else(|| name.to_owned(), |node| format!("{name} on {node}"));
+        let Some(setting) = Setting::named(name) else {
+            return step(Stage::BeforeImport, "setting", shown, Action::Omit(LATER_VERSION.to_owned()));
+        };
+        let change =
+            |node| Action::Send(Request::Settings(Box::new(settings::Request::Change { setting, node, value })));
+        let action = match (setting.secret(), node) {
+            (Some(secret), _) => self.seal(secret, SealedItem::Setting),
+            (None, Some(node)) => self.on_node(node, |node| change(Some(node))),
+            (None, None) => change(None),
+        };
+        // These apply to new revisions, and an imported revision must stay as it was.
+        let is_of_programs = matches!(setting, Setting::DefaultUser | Setting::DefaultMode | Setting::AllowRoot);
+        step(if is_of_programs { Stage::BeforeStart } else { Stage::BeforeImport }, "setting", shown, action)
+    }
+
+    fn backup_target(&self, name: &ServiceName, target: target::Target) -> Vec<Step> {
+        let known = self.view.backup_targets.iter().find(|(_, known)| known.target.key_name == target.key_name);
+        let action = match known {
+            Some(_) => Action::Keep,
+            None => self.seal(target::secret_of(name), SealedItem::BackupTarget(name.clone(), target.clone())),
+        };
+        let (expression, timezone) = target.schedule.clone().map(|it| (it.expression, it.timezone)).unzip();
+        let schedule = match (known, &action) {
+            (_, Action::Omit(why)) => Action::Omit(why.clone()),
+            (Some((_, known)), _) if known.target.schedule.is_some() => Action::Keep,
+            (Some((_, known)), _) if expression.is_none() && known.target.keep == target.keep => Action::Keep,
+            _ => {
+                let name = known.map_or(name, |(name, _)| name).clone();
+                let request = backups::Request::Schedule { name, expression, timezone, keep: Some(target.keep) };
+                Action::Send(Request::BackupTargets(Box::new(request)))
+            }
+        };
+        vec![
+            step(Stage::BeforeImport, "backup target", name, action),
+            step(Stage::AfterStart, "backup schedule", name, schedule),
+        ]
+    }
+
+    fn on_node(&self, old: &NodeName, action: impl FnOnce(NodeName) -> Action) -> Action {
+        let node = self.renamed.get(old).unwrap_or(old);
+        match self.view.nodes.iter().any(|member| member.name == *node) {
+            true => action(node.clone()),
+            false => Action::Omit(format!("there is no node `{node}`; `--node {old}=NEW` chooses one")),
+        }
+    }
+
+    fn seal(&self, secret: SecretName, item: SealedItem) -> Action {
+        match self.values.get(secret.as_str()) {
+            Some(value) => Action::Seal(secret, value.clone(), item),
+            None => Action::Omit("the node that made the backup could not decrypt it".to_owned()),
+        }
+    }
+}
+
+const LATER_VERSION: &str = "only a later version of narun can restore it";
