@@ -8,7 +8,7 @@ use axum::{Extension, Json};
 
 use narun_client::wire::apps::{self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait};
 use narun_client::wire::{Hidden, NewSecret, states};
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_crdt::access::Action;
@@ -23,7 +23,7 @@ use narun_spec::{ENV_MAX, ServiceSpec};
 
 use crate::access::caller::{Detail, Subject};
 use crate::explain::apps::{app_of, revision_of};
-use crate::names::{WAIT_MAX, service_name};
+use crate::names::{WAIT_MAX, parse_name, service_name};
 use crate::secrets;
 use crate::server::error::{ApiError, Body, Params};
 use crate::services::images::expect_image;
@@ -81,8 +81,9 @@ pub(crate) async fn wait(
 }
 
 /// `POST /v1/apps`
+#[tracing::instrument(name = "deploy", skip_all, fields(app = ?asked.app, tag = ?asked.tag))]
 pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up>) -> Result<Revised, ApiError> {
-    let app = service_name(&asked.app)?;
+    let app = parse_name::<AppName>(&asked.app)?;
     let mut parts: Vec<NewPart> = asked.parts.iter().map(new_part).collect::<Result<_, _>>()?;
     for part in &mut parts {
         let sent = std::mem::take(&mut part.images);
@@ -122,7 +123,7 @@ pub(crate) async fn roll_back(
     Path(name): Path<String>,
     Body(wire::AppRollback { revision, remove, dry_run }): Body<wire::AppRollback>,
 ) -> Result<Revised, ApiError> {
-    let app = service_name(&name)?;
+    let app = parse_name::<AppName>(&name)?;
     let rollback = AppRollback { app: app.clone(), revision, remove: names(&remove)?, dry_run };
     Ok(respond(&app, state.node.roll_back_app(rollback).await?, Vec::new()))
 }
@@ -134,15 +135,15 @@ pub(crate) async fn delete(
     Params(AppDeletion { keep_data, volumes }): Params<AppDeletion>,
 ) -> Result<Json<AppDeleted>, ApiError> {
     let keep_data = (keep_data || volumes).then_some(keep_data);
-    let (existed, kept_data) = state.node.delete_app(service_name(&name)?, keep_data).await?;
+    let (existed, kept_data) = state.node.delete_app(parse_name(&name)?, keep_data).await?;
     Ok(Json(AppDeleted { app: name, existed, kept_data }))
 }
 
 fn find<'a>(view: &'a View, name: &str) -> Result<&'a AppView, Refusal> {
-    let found = ServiceName::new(name).ok().and_then(|name| view.apps.all.get(&name));
+    let found = AppName::new(name).ok().and_then(|name| view.apps.all.get(&name));
     found.map(|app| &**app).ok_or_else(|| {
         let refusal = Refusal::not_found(format!("no app `{name}`"));
-        match nearest(name, view.apps.all.keys().map(ServiceName::as_str)) {
+        match nearest(name, view.apps.all.keys().map(AppName::as_str)) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
             None => refusal.hint("`narun app list` shows all apps"),
         }
@@ -178,7 +179,7 @@ fn new_secret(name: &str, value: Option<&Hidden>, services: Option<Vec<String>>)
 /// The secrets of a request, and whether each would get a new value.
 async fn compared(
     state: &ApiState,
-    app: &ServiceName,
+    app: &AppName,
     values: &BTreeMap<String, Hidden>,
 ) -> Result<BTreeMap<SecretName, bool>, Refusal> {
     if values.len() > ENV_MAX {
@@ -214,12 +215,11 @@ async fn store_secrets(state: &ApiState, up: &Up, values: &BTreeMap<String, Hidd
     Ok(())
 }
 
-fn respond(app: &ServiceName, revised: AppRevised, secrets: Vec<String>) -> Revised {
+fn respond(app: &AppName, revised: AppRevised, secrets: Vec<String>) -> Revised {
     let AppRevised { revision, id, changed, parts } = revised;
     let touched = parts.iter().filter(|part| part.change != PartChange::Unchanged);
     // The audit log is searched by the names in the subject.
-    let subject: Vec<&str> =
-        std::iter::once(app).chain(touched.map(|part| &part.service)).map(|it| it.as_str()).collect();
+    let subject: Vec<&str> = std::iter::once(app.as_str()).chain(touched.map(|part| part.service.as_str())).collect();
     let subject = Subject(id.map(|_| subject.join(" ")));
     let part = |PartRevised { service, change, replaces, spec, notes }| wire::PartRevised {
         service: service.to_string(),

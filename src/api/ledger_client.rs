@@ -21,7 +21,7 @@ const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long to wait for a node to take the lease of a newly deployed spec, and the polling interval.
 const LEASED_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a request waits for an imminent upgrade of the ledger. That takes a second, or an election.
 const UPGRADED_WITHIN: Duration = Duration::from_secs(4);
@@ -68,7 +68,7 @@ pub(crate) async fn propose_run_request(ledger: &dyn LedgerBackend, command: Com
         while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. })
             && Instant::now() < leased_until
         {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             answer = ledger.ask(Question::Propose(command.clone())).await;
         }
         if answer != Answer::Unknown || Instant::now() >= again_until {

@@ -1,7 +1,9 @@
 //! Looks up the objects that requests name. Wiring.
 
+use std::str::FromStr;
 use std::time::Duration;
 
+use narun_core::ids::NameError;
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_describe::words::nearest;
@@ -9,6 +11,11 @@ use narun_engine::cluster::departed::Departed;
 use narun_engine::view::{NodeView, View};
 
 use crate::state::ApiState;
+
+/// Parses the name of an app, a workflow or a target.
+pub(crate) fn parse_name<T: FromStr<Err = NameError>>(text: &str) -> Result<T, Refusal> {
+    text.parse().map_err(Refusal::invalid)
+}
 
 pub(crate) fn service_name(text: &str) -> Result<ServiceName, Refusal> {
     ServiceName::new(text).map_err(Refusal::invalid)

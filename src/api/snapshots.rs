@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use narun_client::wire::snapshots::{
     CheckedSnapshot, NewSnapshots, Snapshot, SnapshotAttempt, SnapshotsDeleted, SnapshotsWanted, WhichSnapshot,
 };
-use narun_core::ids::{NodeName, ServiceName, VolumeName};
+use narun_core::ids::{NodeName, ServiceName, TargetName, VolumeName};
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Attempt, Cause, SnapshotId, State as AttemptState};
 use narun_engine::snapshots::view::SnapshotView;
@@ -74,7 +74,7 @@ pub(crate) async fn take(
     let unknown = || Refusal::invalid("invalid `consistency`: expected `freeze`, `stop` or `none`");
     let take = Take {
         which: which(&service, index, (volume, node), false)?,
-        to: to.iter().map(|name| ServiceName::new(name).map_err(Refusal::invalid)).collect::<Result<_, _>>()?,
+        to: to.iter().map(|name| TargetName::new(name).map_err(Refusal::invalid)).collect::<Result<_, _>>()?,
         consistency: consistency.map(|word| Consistency::from_word(&word).ok_or_else(unknown)).transpose()?,
         is_full: full,
         cause: Cause::Request,
@@ -200,7 +200,7 @@ fn told(SnapshotView { source, holders, is_local, is_of_lost_data }: &SnapshotVi
         added: snapshot.content.added,
         paused_ms: snapshot.paused_ms,
         holders: holders.iter().map(|(name, _)| name.to_string()).collect(),
-        targets: source.buckets.iter().map(ServiceName::to_string).collect(),
+        targets: source.buckets.iter().map(TargetName::to_string).collect(),
         local: *is_local,
         volume_lost: *is_of_lost_data,
         readable: source.is_readable(),

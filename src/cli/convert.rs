@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_spec::convert::{self, Converted, CrontabForm, Units, name_from};
 use narun_spec::{FileKind, WRITTEN_LEN_MAX, app};
 
@@ -107,7 +107,7 @@ impl Convert {
     }
 
     fn procfile(&self, path: &Path, text: &str) -> Result<Converted, String> {
-        let named = self.name.as_deref().and_then(|name| ServiceName::new(name).ok());
+        let named = self.name.as_deref().and_then(|name| AppName::new(name).ok());
         let name = named.or_else(|| app::name_of_folder(&folder(path)));
         let name = name.ok_or("its folder gives no valid name for the app; set one with `--name`")?;
         let has_dotenv = !is_input(path) && path.with_file_name(".env").is_file();

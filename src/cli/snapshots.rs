@@ -19,7 +19,7 @@ use crate::console::table::table;
 use crate::console::words;
 
 /// The polling interval while a snapshot is taken.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long an update from the volume's node may take to reach the node that the command talks to.
 const HEARD_WITHIN: Duration = Duration::from_secs(90);
@@ -164,7 +164,7 @@ async fn wait_for(
         if heard_at.elapsed() > HEARD_WITHIN {
             break Err(format!("node `{}` has not responded", ordered.node));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     progress.done();
     Ok(outcome)

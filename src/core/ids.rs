@@ -190,6 +190,22 @@ name!(
     ServiceName, [""; 0]
 );
 name!(
+    /// The name of an app.
+    AppName, [""; 0]
+);
+name!(
+    /// The name of a workflow.
+    WorkflowName, [""; 0]
+);
+name!(
+    /// The name of a state of OpenTofu or Terraform.
+    StateName, [""; 0]
+);
+name!(
+    /// The name of a backup target or a notification target.
+    TargetName, [""; 0]
+);
+name!(
     /// The name of a volume of a service.
     VolumeName, [""; 0]
 );
@@ -197,6 +213,25 @@ name!(
     /// A node's name, set by `--name` when it joined. Never one of [`RESERVED_NODE_NAMES`].
     NodeName, RESERVED_NODE_NAMES
 );
+
+impl AppName {
+    /// The name of a service that would collide with the app. The names of its parts begin with it.
+    pub fn to_service_name(&self) -> ServiceName {
+        ServiceName(self.0.clone())
+    }
+}
+
+impl WorkflowName {
+    /// The workflow that [stands in a service's place](Self::to_service_name) under this name.
+    pub fn from_service_name(name: &ServiceName) -> Self {
+        Self(name.0.clone())
+    }
+
+    /// The name where a workflow stands in a service's place: in the key of a cron job, and among a secret's users.
+    pub fn to_service_name(&self) -> ServiceName {
+        ServiceName(self.0.clone())
+    }
+}
 
 /// The maximum length of a shared file's or secret's name in bytes. The name is part of a document key, which older
 /// members limit to 160 bytes.

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::ServiceName;
+use crate::ids::{AppName, ServiceName};
 use subnet::Subnet;
 
 /// The prefix of the names of the host's interfaces that lead to instances.
@@ -35,7 +35,7 @@ pub struct OwnNetwork {
     pub hostname: String,
     /// The app whose services resolve by name.
     #[n(1)]
-    pub app: Option<ServiceName>,
+    pub app: Option<AppName>,
     /// The targets of `connect`, by the name under which each resolves.
     #[n(2)]
     pub connects: BTreeMap<String, ServiceName>,
@@ -72,7 +72,7 @@ pub struct Directory {
     pub proxy_port: u16,
     pub addresses: BTreeMap<ServiceName, Ipv4Addr>,
     /// For each app with own networks, its services by full name, short name and alias.
-    pub apps: BTreeMap<ServiceName, BTreeMap<String, ServiceName>>,
+    pub apps: BTreeMap<AppName, BTreeMap<String, ServiceName>>,
 }
 
 impl Directory {
@@ -149,11 +149,14 @@ mod tests {
         let directory = Directory {
             proxy_port: 9,
             addresses: virtual_addresses(&services),
-            apps: BTreeMap::from([(name("shop"), shop.map(|(short, full)| (short.to_owned(), name(full))).into())]),
+            apps: BTreeMap::from([(
+                "shop".parse().unwrap(),
+                shop.map(|(short, full)| (short.to_owned(), name(full))).into(),
+            )]),
         };
         let mut network = OwnNetwork {
             hostname: "shop-web-0".to_owned(),
-            app: Some(name("shop")),
+            app: Some("shop".parse().unwrap()),
             connects: BTreeMap::from([("smtp".to_owned(), name("mail"))]),
             extra_hosts: BTreeMap::from([("shop-db".to_owned(), None)]),
             ..OwnNetwork::default()

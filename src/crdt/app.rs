@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{NodeKey, SecretName, ServiceName};
+use narun_core::ids::{AppName, NodeKey, SecretName, ServiceName};
 use narun_core::time::Wall;
 
 use crate::document::RevisionId;
@@ -21,7 +21,7 @@ pub struct Stamp(#[n(0)] pub u64);
 #[cbor(map)]
 pub struct PartOf {
     #[n(0)]
-    pub app: ServiceName,
+    pub app: AppName,
     /// The stamp of the app's revision that last changed the service.
     #[n(1)]
     pub stamp: Stamp,

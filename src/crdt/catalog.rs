@@ -9,7 +9,9 @@ use std::fmt;
 
 use automerge::ChangeHash;
 
-use narun_core::ids::{BlobHash, FileName, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{
+    AppName, BlobHash, FileName, NodeKey, SecretName, ServiceName, StateName, TargetName, WorkflowName,
+};
 use narun_core::time::Wall;
 
 use crate::doc_kind::DocKind;
@@ -97,7 +99,7 @@ impl DocKey {
     }
 
     /// The document of a state of OpenTofu or Terraform.
-    pub fn state(name: &ServiceName) -> Self {
+    pub fn state(name: &StateName) -> Self {
         Self(format!("state/{name}"))
     }
 
@@ -112,7 +114,7 @@ impl DocKey {
     }
 
     /// The document of the cluster's backups in a target.
-    pub fn backups(target: &ServiceName) -> Self {
+    pub fn backups(target: &TargetName) -> Self {
         Self(format!("backups/{target}"))
     }
 
@@ -127,7 +129,7 @@ impl DocKey {
     }
 
     /// The document of a workflow.
-    pub fn workflow(name: &ServiceName) -> Self {
+    pub fn workflow(name: &WorkflowName) -> Self {
         Self(format!("workflow/{name}"))
     }
 
@@ -142,7 +144,7 @@ impl DocKey {
     }
 
     /// The document of an app.
-    pub fn app(name: &ServiceName) -> Self {
+    pub fn app(name: &AppName) -> Self {
         Self(format!("app/{name}"))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{NodeName, ServiceName};
+use narun_core::ids::{NodeName, ServiceName, TargetName};
 use narun_core::secret_value::SecretValue;
 
 use crate::traffic::ApiRoute;
@@ -41,9 +41,9 @@ pub enum Item {
     #[n(1)]
     Labels(#[n(0)] NodeName, #[n(1)] BTreeMap<String, Option<String>>),
     #[n(2)]
-    BackupTarget(#[n(0)] ServiceName, #[n(1)] target::Target),
+    BackupTarget(#[n(0)] TargetName, #[n(1)] target::Target),
     #[n(3)]
-    NotificationTarget(#[n(0)] ServiceName, #[n(1)] notification::Target),
+    NotificationTarget(#[n(0)] TargetName, #[n(1)] notification::Target),
     /// A service in maintenance mode, with its page.
     #[n(4)]
     Maintenance(#[n(0)] ServiceName, #[n(1)] String),

@@ -3,7 +3,9 @@
 //! Code that must consider every kind matches a [`DocKind`] without a wildcard, so that a new kind does not compile
 //! until each such place has decided about it.
 
-use narun_core::ids::{FileName, InstanceId, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{
+    AppName, FileName, InstanceId, NodeKey, SecretName, ServiceName, StateName, TargetName, WorkflowName,
+};
 
 use crate::catalog::DocKey;
 use crate::{certificate, notification, state, target};
@@ -16,7 +18,7 @@ pub enum DocKind<'a> {
     Secret(SecretName),
     /// A service or a schedule.
     Service(ServiceName),
-    App(ServiceName),
+    App(AppName),
     Maintenance(ServiceName),
     ApiRoute,
     /// The labels, addresses and drain of a node, and the deletions of its volumes.
@@ -36,10 +38,10 @@ pub enum DocKind<'a> {
     /// A run-time setting, as `SCOPE/NAME`.
     Setting(&'a str),
     /// A state of OpenTofu or Terraform.
-    State(ServiceName),
+    State(StateName),
     TokenRule(ServiceName),
     Token(&'a str),
-    Workflow(ServiceName),
+    Workflow(WorkflowName),
     Upgrade,
     NodeOrder,
     Admission(NodeKey),
@@ -54,8 +56,8 @@ pub enum SecretKind<'a> {
     User,
     /// The value of the secret setting with this name.
     Setting(&'a str),
-    NotificationTarget(ServiceName),
-    BackupTarget(ServiceName),
+    NotificationTarget(TargetName),
+    BackupTarget(TargetName),
     /// The key of a certificate or of an ACME account.
     CertificateKey,
     SnapshotKey,
@@ -67,7 +69,7 @@ pub enum SecretKind<'a> {
 impl<'a> SecretKind<'a> {
     pub fn of(secret: &'a SecretName) -> Self {
         let Some((area, name)) = secret.as_str().split_once('/') else { return Self::User };
-        match (area, ServiceName::new(name)) {
+        match (area, TargetName::new(name)) {
             (SETTING_AREA, _) => Self::Setting(name),
             (notification::AREA, Ok(name)) => Self::NotificationTarget(name),
             (target::AREA, Ok(name)) => Self::BackupTarget(name),
@@ -96,7 +98,7 @@ impl<'a> DocKind<'a> {
             ("secret", _) => Self::Secret(SecretName::new(name).ok()?),
             ("key", _) => Self::Secret(name.split_once('/').map(|(area, name)| SecretName::internal(area, name))?),
             ("service", _) => Self::Service(service()?),
-            ("app", _) => Self::App(service()?),
+            ("app", _) => Self::App(name.parse().ok()?),
             ("maintenance", _) => Self::Maintenance(service()?),
             ("setting", "api-route") => Self::ApiRoute,
             ("setting", "acme") => Self::AcmeSettings,
@@ -113,12 +115,12 @@ impl<'a> DocKind<'a> {
                 Self::Transfer(InstanceId { service: ServiceName::new(service).ok()?, index: index.parse().ok()? })
             }
             ("value", _) => Self::Setting(name),
-            ("state", _) => Self::State(service()?),
+            ("state", _) => Self::State(name.parse().ok()?),
             ("token-rule", _) => Self::TokenRule(service()?),
             ("token", _) if !name.is_empty() && name.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
                 Self::Token(name)
             }
-            ("workflow", _) => Self::Workflow(service()?),
+            ("workflow", _) => Self::Workflow(name.parse().ok()?),
             ("node-order", _) => Self::NodeOrder,
             ("admission", _) => Self::Admission(name.parse().ok()?),
             ("removal", _) => Self::Removal(name.parse().ok()?),

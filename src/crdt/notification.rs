@@ -10,7 +10,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, TargetName};
 use narun_core::time::Wall;
 
 use crate::access::matches;
@@ -304,7 +304,7 @@ pub struct Progress {
     #[n(5)]
     pub notices: BTreeMap<u64, Notice>,
     #[n(6)]
-    pub queues: BTreeMap<ServiceName, Queue>,
+    pub queues: BTreeMap<TargetName, Queue>,
     /// Whether the sender had the lease when it wrote this.
     #[n(7)]
     pub has_lease: bool,

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, TargetName, VolumeId, VolumeName};
 use narun_core::release::Blob;
 use narun_core::time::Wall;
 
@@ -67,7 +67,7 @@ pub struct Snapshot {
     pub on_nodes: bool,
     /// The backup targets that have the blobs.
     #[n(7)]
-    pub buckets: Vec<ServiceName>,
+    pub buckets: Vec<TargetName>,
     #[n(8)]
     pub content: Content,
     /// How long the instance was frozen or stopped.
@@ -143,7 +143,7 @@ pub struct Order {
     pub volumes: Vec<VolumeId>,
     /// The words of `to`. Empty means those of the specification.
     #[n(2)]
-    pub to: Vec<ServiceName>,
+    pub to: Vec<TargetName>,
     /// The word of `consistency`, instead of that of the specification.
     #[n(3)]
     pub consistency: Option<String>,

@@ -9,7 +9,7 @@ use std::fmt;
 use data_encoding::BASE64;
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{NodeKey, SecretName, ServiceName};
+use narun_core::ids::{NodeKey, SecretName, ServiceName, TargetName};
 use narun_core::secret_value::SecretValue;
 use narun_core::time::Wall;
 
@@ -28,7 +28,7 @@ const REGION_DEFAULT: &str = "us-east-1";
 const TEXT_LEN_MAX: usize = 512;
 
 /// The secret that holds a target.
-pub fn secret_of(name: &ServiceName) -> SecretName {
+pub fn secret_of(name: &TargetName) -> SecretName {
     SecretName::internal(AREA, name.as_str())
 }
 

@@ -23,7 +23,7 @@ use crate::options::Options;
 
 /// The polling interval for the host's addresses. It bounds how long other nodes take to find a node that moved. One
 /// poll takes well under a millisecond.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long bridge addresses must differ before they are advertised. Container hosts create and remove bridges
 /// constantly, and every address change is gossiped to all members.
@@ -137,7 +137,7 @@ impl Place {
                     return;
                 }
             }
-            narun_sys::polling::next_poll(LOOK_EVERY).await;
+            narun_sys::polling::next_poll(POLL_INTERVAL).await;
         }
     }
 

@@ -16,7 +16,7 @@ use narun_core::ids::NodeKey;
 /// How long to wait for a process with the same key to exit. A process that has released the data directory is about to
 /// exit.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Another process has the same key.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(crate) async fn hold(folder: Option<&Path>, key: &NodeKey) -> Result<Held, D
             Ok(()) => return Ok(Held(Some((file, path)))),
             Err(TryLockError::Error(_)) => return Ok(Held(None)),
             Err(TryLockError::WouldBlock) if Instant::now() >= deadline => return Err(DuplicateKey),
-            Err(TryLockError::WouldBlock) => sleep(LOOK_EVERY).await,
+            Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::wind_down::WIND_DOWN;
 use crate::{RunError, random};
 
 /// The polling interval while waiting for the writer thread, which exits within about a millisecond.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The row that records that this node has had a ledger database.
 const LEDGER: &[u8] = b"ledger";
@@ -102,7 +102,7 @@ impl Agreement {
         // hold.
         let closed = async {
             while !self.writer.is_finished() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         if tokio::time::timeout(WIND_DOWN, closed).await.is_err() {

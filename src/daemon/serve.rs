@@ -106,21 +106,21 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         stop,
     };
     let journal = narun_api::monitoring::events::journal::run(state.clone());
-    let statuses = narun_api::workflows::statuses::keep(state.clone());
-    tasks.spawn(narun_api::monitoring::telemetry::keep(state.clone(), layout.clone(), host.problems()));
+    let statuses = narun_api::workflows::statuses::run(state.clone());
+    tasks.spawn(narun_api::monitoring::telemetry::run(state.clone(), layout.clone(), host.problems()));
     let api = start_api(state, socket, listeners.https, log_copies.clone());
     tasks.spawn(statuses);
     tasks.spawn(journal);
-    tasks.spawn(audit.clone().keep_reporting());
-    tasks.spawn(audit.clone().keep_complete(transport.clone()));
+    tasks.spawn(audit.clone().report_entries());
+    tasks.spawn(audit.clone().fetch_missing(transport.clone()));
     tasks.spawn(peers::serve(transport.clone(), Protocol::Audit, Arc::new(audit), AuditLog::answer));
     tasks.spawn(adapters::serve_joiners(transport.clone(), cluster, node.clone()));
     if let Some(socket) = listeners.dns {
         tasks.spawn(dns::serve(socket, node.clone()));
     }
-    tasks.spawn(crate::settings::keep(node.clone(), exchange.clone(), layout.clone()));
+    tasks.spawn(crate::settings::run(node.clone(), exchange.clone(), layout.clone()));
     tasks.spawn(crate::settings::watch_default_user(node.clone(), host.problems().slot()));
-    tasks.spawn(meter.keep());
+    tasks.spawn(meter.run());
     tasks.spawn(exchange.tidy());
     tasks.spawn(peers::serve(transport.clone(), Protocol::Stores, stores, Stores::answer));
     let logs = Arc::new(LogServer::new(logs, log_copies.clone(), name.clone()));
@@ -130,7 +130,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         logs,
         |it, stream| async move { it.serve(stream).await },
     ));
-    tasks.spawn(log_copies.keep(host.problems()));
+    tasks.spawn(log_copies.run(host.problems()));
     let usage = Arc::new(UsageServer::new(node.clone(), known.clone()));
     tasks.spawn(peers::serve(
         transport.clone(),
@@ -138,7 +138,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         usage,
         |it, stream| async move { it.serve(stream).await },
     ));
-    tasks.spawn(known.past.keep(node.clone()));
+    tasks.spawn(known.past.run(node.clone()));
     tasks.spawn(peers::serve(transport.clone(), Protocol::Sessions, sessions, |it, stream| async move {
         it.serve(stream).await
     }));

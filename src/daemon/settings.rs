@@ -20,7 +20,7 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(600);
 const LOOK_UP_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
-pub(crate) async fn keep(node: NodeHandle, exchange: Arc<Exchange>, layout: Layout) {
+pub(crate) async fn run(node: NodeHandle, exchange: Arc<Exchange>, layout: Layout) {
     let started = exchange.limits();
     loop {
         let settings = node.view().settings.clone();

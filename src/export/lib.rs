@@ -1,4 +1,4 @@
-//! The archive that `narun export` writes, and that is part of every backup of a cluster. A shell over the API's client.
+//! The archive that `narun export` writes, and that every backup of a cluster has. A shell over the API's client.
 
 pub mod archive;
 pub mod contents;

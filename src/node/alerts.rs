@@ -26,7 +26,7 @@ const OVER_AFTER: Duration = Duration::from_secs(5);
 const INSTANCE_OVER_AFTER: Duration = Duration::from_secs(90);
 
 /// How often to check whether a problem has persisted or is resolved.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that has been logged.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ pub async fn tell(node: NodeHandle, now: impl Fn() -> Mono) {
         }
         tokio::select! {
             changed = view.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_EVERY), if alerts.is_waiting() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if alerts.is_waiting() => {}
         }
     }
 }

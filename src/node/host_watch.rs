@@ -19,7 +19,7 @@ use narun_engine::input::{HostState, Input};
 use crate::own_log::OwnLog;
 
 /// How often the host is checked. A check is a few system calls, and users who clean up want to see the effect.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Monitors this node's host.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl HostWatch {
                 }
                 told = state;
             }
-            narun_sys::polling::next_poll(LOOK_EVERY).await;
+            narun_sys::polling::next_poll(POLL_INTERVAL).await;
         }
     }
 

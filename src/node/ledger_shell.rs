@@ -18,7 +18,7 @@ use crate::shells::Agreement;
 
 /// How often a node outside the Raft group queries its membership, to show it to users and to know whether it can
 /// leave.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Forwards the engine's requests to the ledger. The engine has one request in flight per cron job, which bounds their
 /// number.
@@ -81,7 +81,7 @@ async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
             _ => tokio::select! {
                 biased;
                 () = inputs.closed() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             },
         }
     }
@@ -118,7 +118,7 @@ async fn watch_group(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
             biased;
             changed = own.changed() => if changed.is_err() { return },
             changed = trust.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }

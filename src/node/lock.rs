@@ -36,7 +36,7 @@ pub enum LockError {
 
 /// How long a stopping node may take to release its directory, and how often to check.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl DataDirLock {
     /// Locks the directory, waiting for a node that is stopping, as after `narun stop`. Such a node no longer listens
@@ -46,7 +46,7 @@ impl DataDirLock {
         loop {
             match Self::take(&layout.lock()) {
                 Err(LockError::InUse { .. }) if !answers(&layout.api_socket()) && Instant::now() < deadline => {
-                    sleep(LOOK_EVERY);
+                    sleep(POLL_INTERVAL);
                 }
                 taken => return taken,
             }

@@ -118,7 +118,7 @@ impl Proxies for ProxyLinks {
                 let (keys, table) = (self.keys.subscribe(), self.table.subscribe());
                 let (vault, tunnel, inputs) = (self.vault.clone(), self.tunnel.clone(), self.inputs.clone());
                 let link = Link { run, vault, tunnel, inputs, keys, table, requests };
-                let kept = link.keep(path.clone());
+                let kept = link.run(path.clone());
                 let task = self.tasks.spawn(async move { _ = tokio::join!(kept, watchdog) });
                 self.links.insert(run, (task, path));
             }
@@ -149,7 +149,7 @@ struct Link {
 }
 
 impl Link {
-    async fn keep(mut self, path: PathBuf) {
+    async fn run(mut self, path: PathBuf) {
         let mut delay = AGAIN_AFTER;
         loop {
             if let Ok(stream) = connect(&path).await

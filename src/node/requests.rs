@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use narun_blobs::inventory::{Cleanup, Inventory};
 use narun_core::ids::{
-    BlobHash, FileName, InstanceId, NodeKey, NodeName, SecretName, ServiceName, VolumeId, VolumeName, WorkflowRunId,
+    AppName, BlobHash, FileName, InstanceId, NodeKey, NodeName, SecretName, ServiceName, StateName, TargetName,
+    VolumeId, VolumeName, WorkflowName, WorkflowRunId,
 };
 use narun_core::image::Image;
 use narun_core::oci::{Digest, Reference};
@@ -176,9 +177,9 @@ requests! {
         delete_service(service: ServiceName, keep_data: bool) = Request::Delete { service, keep_data };
         delete_file(name: FileName, force: bool) = Request::DeleteFile { name, force };
         delete_secret(name: SecretName, force: bool) = Request::DeleteSecret { name, force };
-        delete_workflow(name: ServiceName) = Request::DeleteWorkflow { name };
-        delete_notification_target(name: ServiceName) = Request::Notify(Box::new(notifications::Request::Delete(name)));
-        delete_backup_target(name: ServiceName, force: bool) = target(backups::Request::Delete { name, force });
+        delete_workflow(name: WorkflowName) = Request::DeleteWorkflow { name };
+        delete_notification_target(name: TargetName) = Request::Notify(Box::new(notifications::Request::Delete(name)));
+        delete_backup_target(name: TargetName, force: bool) = target(backups::Request::Delete { name, force });
         remove_node(node: NodeName, how: Departing) = Request::RemoveNode { node, how };
         cancel_upgrade() = upgrade(UpgradeRequest::Cancel);
     }
@@ -197,10 +198,10 @@ requests! {
         restore(service: ServiceName, revision: Option<u32>) = Request::Restore { service, revision };
         roll_back(service: ServiceName, revision: Option<u32>) = Request::RollBack { service, revision };
         put_workflow(
-            name: ServiceName, text: String, by: String, images: Vec<Image>, is_paused: Option<bool>,
+            name: WorkflowName, text: String, by: String, images: Vec<Image>, is_paused: Option<bool>,
             imported: Option<Box<Deployer>>
         ) = Request::PutWorkflow { name, text, by, images, is_paused, imported };
-        pause_workflow(name: ServiceName, is_paused: bool) = Request::PauseWorkflow { name, is_paused };
+        pause_workflow(name: WorkflowName, is_paused: bool) = Request::PauseWorkflow { name, is_paused };
     }
     (Revised, Option<DryRun>): Response::Revised { revision, changed } => (Revised { revision, changed }, None),
         Response::Checked { revision, changed, obstacles, spec, notes }
@@ -213,7 +214,7 @@ requests! {
     }
     /// Returns whether the app existed, and whether its data is kept.
     (bool, bool): Response::AppDeleted { existed, kept_data } => (existed, kept_data); {
-        delete_app(app: ServiceName, keep_data: Option<bool>) = Request::DeleteApp { app, keep_data };
+        delete_app(app: AppName, keep_data: Option<bool>) = Request::DeleteApp { app, keep_data };
     }
     Vec<Build>: Response::Builds(builds) => builds; {
         prepare_builds(submission: Submission) = Request::PrepareBuilds(Box::new(submission));
@@ -258,7 +259,7 @@ requests! {
         change_acme(change: SettingsChange) = Request::ChangeAcme(Box::new(change));
     }
     Delivery: Response::TestMessage(delivery) => *delivery; {
-        test_message(name: ServiceName) = Request::Notify(Box::new(notifications::Request::Test(name)));
+        test_message(name: TargetName) = Request::Notify(Box::new(notifications::Request::Test(name)));
     }
     Option<UpgradeStatus>: Response::Upgrades(UpgradeResponse::Status(status)) => status; {
         upgrade_status() = upgrade(UpgradeRequest::Status);
@@ -285,7 +286,7 @@ requests! {
         change_secret(new: NewSecret) = Request::ChangeSecret(Box::new(new));
         ask_for_secret(name: SecretName) = Request::AskForSecret { name };
         put_secret_setting(sealed: SealedSecret) = Request::Settings(Box::new(settings::Request::PutSecret(sealed)));
-        put_notification_target(name: ServiceName, target: Target, sealed: Box<SealedSecret>, may_replace: bool) =
+        put_notification_target(name: TargetName, target: Target, sealed: Box<SealedSecret>, may_replace: bool) =
             Request::Notify(Box::new(notifications::Request::Put { name, target, sealed, may_replace }));
     }
     u32: Response::SecretRenewed { sealing } => sealing; { renew_secret(name: SecretName) = Request::RenewSecret { name }; }
@@ -332,48 +333,48 @@ requests! {
         adopt_snapshot(snapshot: Snapshot) = Request::Snapshots(snapshots::Request::Adopt(Box::new(snapshot)));
     }
     (): Response::BackupTargets(backups::Response::Done) => (); {
-        put_backup_target(name: ServiceName, may_replace: bool, sealed: Option<Box<(Location, String, SealedSecret)>>) =
+        put_backup_target(name: TargetName, may_replace: bool, sealed: Option<Box<(Location, String, SealedSecret)>>) =
             target(backups::Request::Put { name, may_replace, sealed });
-        schedule_backups(name: ServiceName, expression: Option<String>, timezone: Option<String>, keep: Option<u32>) =
+        schedule_backups(name: TargetName, expression: Option<String>, timezone: Option<String>, keep: Option<u32>) =
             target(backups::Request::Schedule { name, expression, timezone, keep });
-        report_backups(name: ServiceName, backups: Vec<Backup>) =
+        report_backups(name: TargetName, backups: Vec<Backup>) =
             target(backups::Request::Report { name, backups });
     }
     SnapshotId: Response::BackupTargets(backups::Response::Started(id)) => id; {
-        back_up(name: ServiceName) = target(backups::Request::BackUp(name));
+        back_up(name: TargetName) = target(backups::Request::BackUp(name));
     }
     /// Returns what this node can decrypt, and whether other nodes are about to give it more.
     (Vec<Sealed>, bool): Response::BackupTargets(backups::Response::Sealed { readable, is_more_coming })
         => (readable, is_more_coming); {
-        target_keys(name: ServiceName) = target(backups::Request::Open(name));
+        target_keys(name: TargetName) = target(backups::Request::Open(name));
         snapshot_keys() = target(backups::Request::Keys);
     }
     /// Returns the states, and whether their locks are known.
     (Vec<StateView>, bool): Response::States(StateResponse::Listed { states, has_locks }) => (states, has_locks); {
-        states(name: Option<ServiceName>) = state(StateRequest::List(name));
+        states(name: Option<StateName>) = state(StateRequest::List(name));
     }
     /// Returns a version with its key and the holders of its blob.
     (Version, Sealed, Vec<NodeKey>): Response::States(StateResponse::Found { version, key, holders })
         => (*version, key, holders); {
-        read_state(name: ServiceName, which: Which) = state(StateRequest::Read(name, which));
+        read_state(name: StateName, which: Which) = state(StateRequest::Read(name, which));
     }
     StateKey: Response::States(StateResponse::Key(sealed)) => StateKey::Existing(sealed),
         Response::States(StateResponse::NewKey { name, version, readers })
         => StateKey::Missing(name, ToSeal { version, readers, current: None }); {
-        state_key(name: ServiceName) = state(StateRequest::Key(name));
+        state_key(name: StateName) = state(StateRequest::Key(name));
     }
     /// Returns the version's number and whether it is new, or the lock that prevents the write.
     Result<(u64, bool), StateLock>: Response::States(StateResponse::Written { number, changed }) => Ok((number, changed)),
         Response::States(StateResponse::Locked(lock)) => Err(lock); {
-        write_state(name: ServiceName, write: Write) = state(StateRequest::Write(name, write));
+        write_state(name: StateName, write: Write) = state(StateRequest::Write(name, write));
     }
     /// Returns the lock that prevents the request, if any.
     Option<StateLock>: Response::States(StateResponse::Done) => None,
         Response::States(StateResponse::Locked(lock)) => Some(lock); {
-        put_state_key(name: ServiceName, key: SealedSecret) = state(StateRequest::PutKey(name, key));
-        lock_state(name: ServiceName, id: String, operation: String, by: String) =
+        put_state_key(name: StateName, key: SealedSecret) = state(StateRequest::PutKey(name, key));
+        lock_state(name: StateName, id: String, operation: String, by: String) =
             state(StateRequest::Lock { name, id, operation, by });
-        unlock_state(name: ServiceName, id: Option<String>) = state(StateRequest::Unlock(name, id));
+        unlock_state(name: StateName, id: Option<String>) = state(StateRequest::Unlock(name, id));
     }
 }
 

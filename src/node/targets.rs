@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{SecretName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::certificate::task::Sealed;
@@ -16,7 +16,7 @@ use crate::handle::NodeHandle;
 
 /// How long a new member waits for another node to encrypt a key for it, and how often it looks.
 const GIVEN_WITHIN: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The cluster's keys of snapshots. Creates one if no live member has any.
 pub async fn keys(node: &NodeHandle, vault: &Vault) -> Result<Keys, Refusal> {
@@ -36,7 +36,7 @@ pub async fn keys(node: &NodeHandle, vault: &Vault) -> Result<Keys, Refusal> {
 
 /// Opens a backup target. This sends no request to it.
 pub async fn bucket(node: &NodeHandle, vault: &Vault, name: &str) -> Result<Bucket, Refusal> {
-    let name = ServiceName::new(name).map_err(Refusal::invalid)?;
+    let name = TargetName::new(name).map_err(Refusal::invalid)?;
     let value = opened(vault, || node.target_keys(name.clone())).await?.pop();
     let unreadable = || {
         Refusal::unavailable(format!("this node cannot decrypt the keys of the backup target `{name}`"))
@@ -58,7 +58,7 @@ where
     loop {
         let (readable, is_more_coming) = request().await?;
         if is_more_coming && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         } else if is_more_coming && readable.is_empty() {
             return Err(Refusal::unavailable("this node has no key for snapshots and backup targets")
                 .hint("an operator-only member never gets them; use a node that runs services"));

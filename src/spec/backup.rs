@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{Datelike, NaiveDate};
 use serde_json::{Map, Value, json};
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{ServiceName, TargetName};
 use narun_core::time::Wall;
 
 use crate::fields::{Absent, Field, Shape, field};
@@ -107,7 +107,7 @@ pub struct Retention {
 pub struct Targets {
     pub nodes: bool,
     /// The names of backup targets, sorted.
-    pub buckets: Vec<ServiceName>,
+    pub buckets: Vec<TargetName>,
 }
 
 /// How a program is kept from writing while the last pass of a snapshot reads its files. Ordered by strictness.
@@ -167,7 +167,7 @@ impl Retention {
 
 impl Targets {
     /// Reads the words of `to`. No word means [`NODES`].
-    pub fn named(names: impl IntoIterator<Item = ServiceName>) -> Self {
+    pub fn named(names: impl IntoIterator<Item = TargetName>) -> Self {
         let (nodes, mut buckets): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name.as_str() == NODES);
         buckets.sort();
         buckets.dedup();
@@ -176,7 +176,7 @@ impl Targets {
 
     /// The words of `to`.
     pub fn words(&self) -> Vec<&str> {
-        self.nodes.then_some(NODES).into_iter().chain(self.buckets.iter().map(ServiceName::as_str)).collect()
+        self.nodes.then_some(NODES).into_iter().chain(self.buckets.iter().map(TargetName::as_str)).collect()
     }
 }
 
@@ -218,7 +218,7 @@ pub(crate) fn read(given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) -> B
             weekly: count("keepWeekly").unwrap_or(0),
             monthly: count("keepMonthly").unwrap_or(0),
         },
-        to: Targets::named(to.filter_map(|name| ServiceName::new(name).ok())),
+        to: Targets::named(to.filter_map(|name| TargetName::new(name).ok())),
         consistency: tree::text(given, "consistency").and_then(Consistency::from_word).unwrap_or(default.consistency),
         freeze_max_seconds: count("freezeMaxSeconds").unwrap_or(FREEZE_SECONDS),
         before,

@@ -86,7 +86,7 @@ struct Export {
 
 impl Exporter {
     /// Follows the settings until the node stops. The node must have published its first view.
-    pub async fn keep(self) {
+    pub async fn run(self) {
         let (mut views, mut tasks) = (self.views.clone(), JoinSet::new());
         let mut running: BTreeMap<Signal, AbortHandle> = BTreeMap::new();
         loop {

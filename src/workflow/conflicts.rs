@@ -212,7 +212,7 @@ mod tests {
                 match compared(first, second) {
                     Ok(()) => assert_eq!(i, j, "{first:?} and {second:?}"),
                     Err(error) => {
-                        assert!(i != j && error.to_string().contains("`out`"), "{first:?} and {second:?}: {error}")
+                        assert!(i != j && error.to_string().contains("`out`"), "{first:?} and {second:?}: {error}");
                     }
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, ServiceName, VolumeId};
+use narun_core::ids::{BlobHash, TargetName, VolumeId};
 use narun_crdt::configuration::Configuration;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::target::Backup;
@@ -33,15 +33,15 @@ pub(crate) struct Buckets(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    outages: BTreeMap<ServiceName, Outage>,
-    objects: BTreeSet<(ServiceName, SnapshotId, VolumeId)>,
+    outages: BTreeMap<TargetName, Outage>,
+    objects: BTreeSet<(TargetName, SnapshotId, VolumeId)>,
     /// The rows of each snapshot by its root, wherever it is stored.
     contents: BTreeMap<BlobHash, Rows>,
-    backups: BTreeMap<ServiceName, Vec<(Backup, Configuration)>>,
+    backups: BTreeMap<TargetName, Vec<(Backup, Configuration)>>,
 }
 
 impl Buckets {
-    pub(crate) fn set_outage(&self, bucket: ServiceName, outage: Option<Outage>) {
+    pub(crate) fn set_outage(&self, bucket: TargetName, outage: Option<Outage>) {
         let mut state = self.lock();
         state.outages.remove(&bucket);
         state.outages.extend(outage.map(|outage| (bucket, outage)));
@@ -52,11 +52,11 @@ impl Buckets {
     }
 
     /// Deletes everything in a bucket, as a lifecycle rule does.
-    pub(crate) fn empty(&self, bucket: &ServiceName) {
+    pub(crate) fn empty(&self, bucket: &TargetName) {
         self.lock().objects.retain(|(of, ..)| of != bucket);
     }
 
-    pub(crate) fn reach(&self, bucket: &ServiceName) -> Result<(), Failure> {
+    pub(crate) fn reach(&self, bucket: &TargetName) -> Result<(), Failure> {
         match self.lock().outages.get(bucket) {
             None => Ok(()),
             Some(Outage::Refuses) => Err(Failure { after: Duration::ZERO, error: format!("`{bucket}`: status 503") }),
@@ -67,31 +67,31 @@ impl Buckets {
     /// Reads or changes the backups of the cluster in a bucket, oldest first.
     pub(crate) fn with_backups<T>(
         &self,
-        bucket: &ServiceName,
+        bucket: &TargetName,
         access: impl FnOnce(&mut Vec<(Backup, Configuration)>) -> T,
     ) -> Result<T, Failure> {
         self.reach(bucket)?;
         Ok(access(self.lock().backups.entry(bucket.clone()).or_default()))
     }
 
-    pub(crate) fn upload(&self, bucket: &ServiceName, snapshot: &Snapshot) -> Result<(), Failure> {
+    pub(crate) fn upload(&self, bucket: &TargetName, snapshot: &Snapshot) -> Result<(), Failure> {
         self.reach(bucket)?;
         self.lock().objects.insert((bucket.clone(), snapshot.id, snapshot.volume.clone()));
         Ok(())
     }
 
-    pub(crate) fn forget(&self, bucket: &ServiceName, id: SnapshotId, volume: &VolumeId) -> Result<(), Failure> {
+    pub(crate) fn forget(&self, bucket: &TargetName, id: SnapshotId, volume: &VolumeId) -> Result<(), Failure> {
         self.reach(bucket)?;
         self.lock().objects.remove(&(bucket.clone(), id, volume.clone()));
         Ok(())
     }
 
     /// Whether a bucket has a snapshot, even if its server is down.
-    pub(crate) fn has(&self, bucket: &ServiceName, snapshot: &Snapshot) -> bool {
+    pub(crate) fn has(&self, bucket: &TargetName, snapshot: &Snapshot) -> bool {
         self.lock().objects.contains(&(bucket.clone(), snapshot.id, snapshot.volume.clone()))
     }
 
-    pub(crate) fn serves(&self, bucket: &ServiceName, snapshot: &Snapshot) -> bool {
+    pub(crate) fn serves(&self, bucket: &TargetName, snapshot: &Snapshot) -> bool {
         self.reach(bucket).is_ok() && self.has(bucket, snapshot)
     }
 

@@ -53,6 +53,7 @@ mod workload;
 mod invariants;
 mod journal;
 
+mod prune_locks;
 mod releases;
 mod scenarios;
 mod search;

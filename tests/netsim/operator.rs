@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, FileName, NodeName, SecretName, WorkflowRunId};
+use narun_core::ids::{BlobHash, FileName, NodeName, SecretName, WorkflowName, WorkflowRunId};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_engine::effect::Response;
@@ -129,7 +129,7 @@ impl Operator {
     pub(crate) async fn deploy_workflow(&self, name: &str, text: &str) -> Result<Response, Refusal> {
         let (text, by) = (format!("name: {name}\n{text}"), self.name.clone());
         self.request(Request::PutWorkflow {
-            name: service_name(name),
+            name: name.parse().unwrap(),
             text,
             by,
             images: Vec::new(),
@@ -140,7 +140,7 @@ impl Operator {
     }
 
     pub(crate) async fn run_workflow(&self, name: &str) -> Option<WorkflowRunId> {
-        let (name, by) = (service_name(name), Starter::trigger(&self.name));
+        let (name, by) = (WorkflowName::new(name).unwrap(), Starter::trigger(&self.name));
         let start = StartWorkflow { name, inputs: Ok(BTreeMap::new()), key: None, by, cause: Cause::User };
         started(self.request(Request::StartWorkflow(Box::new(start))).await)
     }
@@ -171,7 +171,8 @@ impl Operator {
 
 /// A query for the runs in some states, of one workflow or of all.
 pub(crate) fn in_states(workflow: Option<&str>, states: &[&str]) -> WorkflowRunQuery {
-    let (workflow, states) = (workflow.map(service_name), states.iter().map(ToString::to_string).collect());
+    let (workflow, states) =
+        (workflow.map(|name| name.parse().unwrap()), states.iter().map(ToString::to_string).collect());
     WorkflowRunQuery { workflow, states, limit: 200, ..WorkflowRunQuery::default() }
 }
 

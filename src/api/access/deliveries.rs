@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{SecretName, WorkflowName};
 use narun_core::permanent;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::SecretValue;
@@ -187,13 +187,13 @@ async fn read(
 /// The value of a secret that a workflow's webhook names. `state` must have all rights.
 pub(crate) async fn secret_of(
     state: &ApiState,
-    workflow: &ServiceName,
+    workflow: &WorkflowName,
     name: &SecretName,
 ) -> Result<SecretValue, ShellError> {
     let view = state.node.view();
     let secret = view.secrets.iter().find(|secret| secret.name == *name);
     let secret = secret.ok_or_else(|| permanent!("there is no secret `{name}`"))?;
-    if !secret.services.is_empty() && !secret.services.contains(workflow) {
+    if !secret.services.is_empty() && !secret.services.contains(&workflow.to_service_name()) {
         return Err(permanent!("the secret `{name}` is restricted to other names than `{workflow}`"));
     }
     let unreadable = || permanent!("this node cannot decrypt the secret `{name}`");

@@ -26,6 +26,7 @@ pub(crate) mod tokens;
 pub(crate) mod visibility;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::connect_info::ConnectInfo;
 use axum::extract::{MatchedPath, Request};
@@ -43,7 +44,11 @@ use crate::server::peer::{Caller, Origin};
 use crate::state::Ending;
 use authentication::refused;
 
+/// Numbers the requests of this process for the log.
+static REQUESTS: AtomicU64 = AtomicU64::new(1);
+
 /// Middleware that rejects unauthorized requests and audits the others.
+#[tracing::instrument(name = "request", skip_all, fields(id = REQUESTS.fetch_add(1, Ordering::Relaxed), operation))]
 pub(crate) async fn guard(
     axum::extract::State(gate): axum::extract::State<Arc<Gate>>,
     ConnectInfo(caller): ConnectInfo<Caller>,
@@ -55,6 +60,7 @@ pub(crate) async fn guard(
     let method = if *request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
     let rule = path.as_ref().and_then(|path| gate.rules.get(&(method.as_str(), path.as_str())).copied());
     let rule = &rule.unwrap_or(Rule::UNKNOWN);
+    tracing::Span::current().record("operation", rule.name);
     let named = path.map(|path| named_in(path.as_str(), request.uri().path())).unwrap_or_default();
     let access = match caller.origin {
         Origin::Step => gate.authenticate_step(request.headers(), rule).await,
@@ -95,6 +101,7 @@ pub(crate) async fn guard(
     {
         return refused(too_many);
     }
+    tracing::debug!(status = response.status().as_u16(), "responded");
     let is_done = response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if rule.is_noted && is_done && !is_repeated {
         let subject = response.extensions().get::<Subject>().map_or(Some(named), |subject| subject.0.clone());

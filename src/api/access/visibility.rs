@@ -28,5 +28,5 @@ pub(crate) fn users(
 ) -> Vec<String> {
     let services = view.services.iter().filter(service_uses).map(|service| &service.name);
     let workflows = view.workflows.iter().filter(|workflow| workflow.outline.as_deref().is_some_and(&steps_use));
-    services.chain(workflows.map(|workflow| &workflow.name)).map(ToString::to_string).collect()
+    services.map(ToString::to_string).chain(workflows.map(|workflow| workflow.name.to_string())).collect()
 }

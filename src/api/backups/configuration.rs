@@ -18,7 +18,7 @@ use super::lookup::open_backup;
 use crate::server::error::{ApiError, Body};
 use crate::state::{ApiState, State};
 
-/// `POST /v1/backup-targets/{name}/snapshots/{id}/configuration`: lists or restores what a backup has besides its export
+/// `POST /v1/backup-targets/{name}/snapshots/{id}/configuration`: lists or restores settings and targets
 pub(crate) async fn restore(
     State(state): State<ApiState>,
     Path((name, id)): Path<(String, String)>,

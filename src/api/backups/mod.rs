@@ -14,7 +14,7 @@ use axum::{Extension, Json};
 use narun_blobs::pipe::written_by;
 use narun_client::wire::ErrorWords;
 use narun_client::wire::targets::*;
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
@@ -32,7 +32,7 @@ use narun_sys::blocking;
 use self::lookup::open_backup;
 use crate::access::caller::Subject;
 use crate::backups::lookup::find;
-use crate::names::service_name;
+use crate::names::parse_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::stream::{Form, Piece};
 use crate::state::{ApiState, Ending, State};
@@ -51,7 +51,7 @@ pub(crate) async fn add(
     State(state): State<ApiState>,
     Body(asked): Body<NewBackupTarget>,
 ) -> Result<(Extension<Subject>, Json<BackupTargetAdded>), ApiError> {
-    let (name, may_replace) = (service_name(&asked.name)?, asked.replace);
+    let (name, may_replace) = (parse_name::<TargetName>(&asked.name)?, asked.replace);
     let location =
         Location::parse(&asked.url, asked.endpoint.as_deref(), asked.region.as_deref()).map_err(Refusal::invalid)?;
     let credentials = credentials(&asked.access_key, &asked.secret_key)?;
@@ -87,7 +87,7 @@ pub(crate) async fn schedule(
     Path(name): Path<String>,
     Body(BackupSchedule { schedule, timezone, keep }): Body<BackupSchedule>,
 ) -> Result<Json<BackupTarget>, ApiError> {
-    let name = service_name(&name)?;
+    let name = parse_name::<TargetName>(&name)?;
     state.node.schedule_backups(name.clone(), schedule, timezone, keep).await?;
     let view = state.node.view();
     let known =
@@ -101,7 +101,7 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(BackupTargetDeletion { force }): Params<BackupTargetDeletion>,
 ) -> Result<Json<BackupTargetDeleted>, ApiError> {
-    let existed = state.node.delete_backup_target(service_name(&name)?, force).await?;
+    let existed = state.node.delete_backup_target(parse_name(&name)?, force).await?;
     Ok(Json(BackupTargetDeleted { name, existed }))
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn back_up(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<BackupStarted>, ApiError> {
-    let id = state.node.back_up(service_name(&name)?).await?;
+    let id = state.node.back_up(parse_name(&name)?).await?;
     Ok(Json(BackupStarted { id: id.to_string() }))
 }
 
@@ -133,7 +133,7 @@ pub(crate) async fn adopt(
         let record =
             record_of(label).ok_or_else(|| Refusal::invalid(format!("`{id}` is not a snapshot of a volume")))?;
         // Retention must not apply, because the cluster that wrote the snapshot may still need it.
-        let own = Snapshot { cause: Cause::Request, on_nodes: false, buckets: vec![service_name(&name)?], ..record };
+        let own = Snapshot { cause: Cause::Request, on_nodes: false, buckets: vec![parse_name(&name)?], ..record };
         state.node.adopt_snapshot(own).await?;
     }
     Ok(Json(labels.iter().map(stored).collect()))
@@ -144,7 +144,7 @@ pub(crate) async fn forget(
     State(state): State<ApiState>,
     Path((name, id)): Path<(String, String)>,
 ) -> Result<Json<TargetPruned>, ApiError> {
-    let (view, target) = (state.node.view(), service_name(&name)?);
+    let (view, target) = (state.node.view(), parse_name(&name)?);
     let mut known = view.snapshots.all.iter().map(|it| &it.source.snapshot);
     if known.any(|it| it.id.to_string().eq_ignore_ascii_case(&id) && it.buckets.contains(&target)) {
         let hint = format!("first run `narun volume snapshots delete {id}`");
@@ -170,10 +170,10 @@ pub(crate) async fn prune(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<TargetPruned>, ApiError> {
-    pruned(&state, service_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await
+    pruned(&state, parse_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await
 }
 
-async fn pruned(state: &ApiState, target: ServiceName, bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
+async fn pruned(state: &ApiState, target: TargetName, bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
     let node = state.node.clone();
     let kept = move || {
         let view = node.view();
@@ -250,7 +250,7 @@ fn checked(bucket: &Bucket, progress: &Progress) -> Result<Vec<CheckedSnapshot>,
     Ok(results.iter().map(row).collect())
 }
 
-fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
+fn told(view: &View, name: &TargetName, known: &TargetView) -> BackupTarget {
     let TargetView { target, history } = known;
     BackupTarget {
         name: name.to_string(),
@@ -273,6 +273,6 @@ fn told(view: &View, name: &ServiceName, known: &TargetView) -> BackupTarget {
 }
 
 /// The backups of a target that the catalog knows, oldest first.
-fn cataloged(view: &View, target: &ServiceName) -> Vec<Backup> {
+fn cataloged(view: &View, target: &TargetName) -> Vec<Backup> {
     view.backup_targets.get(target).map(|known| known.history.backups.clone()).unwrap_or_default()
 }

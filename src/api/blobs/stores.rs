@@ -184,7 +184,8 @@ fn reference(reference: &Reference) -> BlobReference {
     let (name, revision) = match reference {
         Reference::Revision(name, id, _) => (Some(name.to_string()), Some(id.number)),
         Reference::File(name) => (Some(name.to_string()), None),
-        Reference::Workflow(name) | Reference::State(name) => (Some(name.to_string()), None),
+        Reference::Workflow(name) => (Some(name.to_string()), None),
+        Reference::State(name) => (Some(name.to_string()), None),
         Reference::Job | Reference::Image(_) | Reference::Upgrade => (None, None),
     };
     BlobReference { kind: reference.word().to_owned(), name, revision, text: reference.to_string() }

@@ -9,7 +9,7 @@ use narun_core::refusal::Refusal;
 use narun_crdt::doc_kind::DocKind;
 use narun_engine::impact::{self, Operation};
 
-use crate::names::{member, service_name};
+use crate::names::{member, parse_name, service_name};
 use crate::server::error::{ApiError, Params};
 use crate::state::{ApiState, State};
 use crate::volumes::which;
@@ -25,8 +25,8 @@ pub(crate) async fn show(
         Wanted::Leave if !now => Operation::Leave(member(&state, &name)?),
         Wanted::Leave | Wanted::Remove => Operation::Remove(member(&state, &name)?),
         Wanted::DeleteService => Operation::Delete(DocKind::Service(service_name(&name)?)),
-        Wanted::DeleteApp => Operation::Delete(DocKind::App(service_name(&name)?)),
-        Wanted::DeleteWorkflow => Operation::Delete(DocKind::Workflow(service_name(&name)?)),
+        Wanted::DeleteApp => Operation::Delete(DocKind::App(parse_name(&name)?)),
+        Wanted::DeleteWorkflow => Operation::Delete(DocKind::Workflow(parse_name(&name)?)),
         Wanted::DeleteSecret => Operation::Delete(DocKind::Secret(SecretName::new(&name).map_err(Refusal::invalid)?)),
         Wanted::DeleteFile => Operation::Delete(DocKind::File(FileName::new(&name).map_err(Refusal::invalid)?)),
         Wanted::DeleteVolumes => Operation::DeleteVolumes { which: which(&name, index, (volume, node), unused)?, now },

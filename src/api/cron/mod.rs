@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
 use narun_client::wire::{Part, Revised};
-use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::ids::{NodeKey, NodeName, ServiceName, WorkflowName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::view::{NodeView, ServiceView, View, name_of};
 use narun_ledger::command::{Command, CommandError, CronKey, Reply};
@@ -49,8 +49,9 @@ pub(crate) async fn history(
     let name = service_name(&name)?;
     // The ledger keeps the history of a deleted spec for a day.
     let there = find(&view, name.as_str());
-    if there.is_err() && view.workflows.iter().any(|workflow| workflow.name == name) {
-        return history_of_workflow(&state, &name, wanted.limit).await;
+    let workflow = WorkflowName::from_service_name(&name);
+    if there.is_err() && view.workflows.iter().any(|known| known.name == workflow) {
+        return history_of_workflow(&state, &workflow, wanted.limit).await;
     }
     let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
     let jobs = match &there {
@@ -78,7 +79,7 @@ pub(crate) async fn history(
 /// The slots of a scheduled workflow, with their runs.
 pub(crate) async fn history_of_workflow(
     state: &ApiState,
-    name: &ServiceName,
+    name: &WorkflowName,
     limit: Option<u64>,
 ) -> Result<Json<CronHistory>, ApiError> {
     let view = state.node.view();
@@ -92,7 +93,7 @@ pub(crate) async fn history_of_workflow(
             return Err(refused(state, &answer, &format!("cannot read the history of `{name}`")).await.into());
         }
     };
-    let mut history = history_of(&view, name, None, &[account])?;
+    let mut history = history_of(&view, &name.to_service_name(), None, &[account])?;
     history.rows.truncate(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
     Ok(Json(history))
 }

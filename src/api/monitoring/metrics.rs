@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 
 use narun_client::wire::Problem;
 use narun_client::wire::events::Event;
-use narun_core::ids::{InstanceId, ServiceName};
+use narun_core::ids::{InstanceId, ServiceName, WorkflowName};
 use narun_core::time::Wall;
 use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{InstanceState, View};
@@ -50,7 +50,7 @@ pub(crate) struct Metrics {
     jobs: Totals,
     slots: Totals,
     delays: Family<Labels, Histogram>,
-    workflows: Mutex<BTreeMap<ServiceName, WorkflowCounts>>,
+    workflows: Mutex<BTreeMap<WorkflowName, WorkflowCounts>>,
     /// Out-of-memory exits by service and instance.
     kills: Mutex<BTreeMap<(ServiceName, String), u64>>,
     /// The schedules that have metrics, each with the Unix time of its last successful run.
@@ -287,7 +287,7 @@ impl Metrics {
 
     fn register_workflows(&self, registry: &mut Registry) {
         let workflows = self.workflows.lock().clone();
-        let of = |name: &ServiceName| ("workflow", name.to_string());
+        let of = |name: &WorkflowName| ("workflow", name.to_string());
         let rows = workflows.iter().flat_map(|(name, counts)| {
             counts.runs.iter().map(move |(state, count)| (vec![of(name), ("state", state.clone())], float(*count)))
         });
@@ -300,7 +300,7 @@ impl Metrics {
         gauge(registry, "workflow_last_success_timestamp_seconds", "Time of the last successful run", rows);
     }
 
-    fn count_workflow(&self, name: &ServiceName, count: impl FnOnce(&mut WorkflowCounts)) {
+    fn count_workflow(&self, name: &WorkflowName, count: impl FnOnce(&mut WorkflowCounts)) {
         count(self.workflows.lock().entry(name.clone()).or_default());
     }
 
@@ -341,7 +341,7 @@ impl Metrics {
                         if cron_job.is_workflow {
                             let add =
                                 |counts: &mut WorkflowCounts| *counts.slots.entry(reason).or_default() += gap.count;
-                            self.count_workflow(&cron_job.name, add);
+                            self.count_workflow(&WorkflowName::from_service_name(&cron_job.name), add);
                             continue;
                         }
                         self.schedules.lock().entry(cron_job.name.clone()).or_default();

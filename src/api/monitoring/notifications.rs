@@ -8,7 +8,7 @@ use axum::{Extension, Json};
 use narun_client::wire::operations::{
     NewNotificationTarget, NotificationTarget, NotificationTargetAdded, NotificationTargetDeleted, NotificationTested,
 };
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_crdt::notification::{Format, Kind, Target};
 use narun_engine::notifications::Request;
@@ -102,9 +102,9 @@ pub(crate) async fn test(
 }
 
 /// A user may have given the URL in place of the name, so the text is not repeated.
-fn target_name(text: &str) -> Result<ServiceName, Refusal> {
+fn target_name(text: &str) -> Result<TargetName, Refusal> {
     let expected = "invalid name of a target: expected up to 63 lower-case letters, digits, `.`, `_` and `-`";
-    ServiceName::new(text).map_err(|_| Refusal::invalid(expected))
+    TargetName::new(text).map_err(|_| Refusal::invalid(expected))
 }
 
 fn one_of<T: Copy>(what: &str, text: &str, all: &[T], word: fn(T) -> &'static str) -> Result<T, Refusal> {

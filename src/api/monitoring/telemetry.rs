@@ -20,10 +20,10 @@ use crate::jobs::lookup::spec_of;
 use crate::state::ApiState;
 
 /// Exports what the settings select, until the node stops. `state` must have all rights.
-pub async fn keep(state: ApiState, layout: Layout, problems: Problems) {
+pub async fn run(state: ApiState, layout: Layout, problems: Problems) {
     state.node.shows().await;
     let (views, vault) = (state.node.views(), state.vault.clone());
-    Exporter { views, layout, vault, problems, sources: Arc::new(state) }.keep().await;
+    Exporter { views, layout, vault, problems, sources: Arc::new(state) }.run().await;
 }
 
 impl Sources for ApiState {

@@ -103,11 +103,15 @@ pub(crate) async fn history(
     Ok(Json(find(&view, &name)?.history.iter().map(|revision| revision_of(revision, lines)).collect()))
 }
 
+/// A response, with what the audit log records about its request.
+type Audited<T> = (Extension<Subject>, Extension<Detail>, Json<T>);
+
 /// `POST /v1/services`
+#[tracing::instrument(skip_all, fields(service, tag))]
 pub(crate) async fn deploy(
     State(state): State<ApiState>,
     Body(asked): Body<wire::Deploy>,
-) -> Result<(Extension<Subject>, Extension<Detail>, Json<Revised>), ApiError> {
+) -> Result<Audited<Revised>, ApiError> {
     let mut spec = ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?;
     if asked.acks == 0 {
         return Err(
@@ -115,6 +119,7 @@ pub(crate) async fn deploy(
         );
     }
     let (service, tag) = (spec.name.clone(), spec.tag.to_string());
+    tracing::Span::current().record("service", service.as_str()).record("tag", tag.as_str());
     let (images, files) = program_of(&mut spec, &asked.images, &asked.files)?;
     let images = containers::with_container(&state, &spec, images).await?;
     if asked.dry_run {

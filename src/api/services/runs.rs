@@ -27,7 +27,7 @@ use crate::state::ApiState;
 
 /// How often the ledger is polled about an active run. Users do not notice the delay, and a query costs a voter
 /// microseconds.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this time an unknown run counts as missing. A start reaches every node sooner.
 const KNOWN_WITHIN: Duration = Duration::from_secs(3);
@@ -107,7 +107,7 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
             }
             (RunState::Unknown, _) => {}
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -119,14 +119,14 @@ async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
             Ok(job) => job,
             Err(refusal) if refusal.code == RefusalCode::NotFound => return Some(refusal.message),
             Err(_) => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
         let question = Question::Await { watched: Watched::One(job.run.id), since: job.changed };
         // The job is read again regardless of the response.
         if !matches!(state.ledger.ask_within(question, AWAITED_WITHIN).await, Answer::Changed(_)) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

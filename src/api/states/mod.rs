@@ -16,7 +16,7 @@ use serde_json::json;
 use narun_client::wire::terraform::{
     StateLocked, StateLocking, StateWanted, StateWrite, StateWritten, TerraformLock, TerraformState, TerraformVersion,
 };
-use narun_core::ids::{BlobHash, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, SecretName, StateName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::{STATE_LEN_MAX, StateContent, Version};
@@ -103,7 +103,7 @@ pub(crate) async fn delete(
 
 async fn write(
     state: &ApiState,
-    name: ServiceName,
+    name: StateName,
     content: Option<StateContent>,
     StateWrite { lock, force }: StateWrite,
 ) -> Result<Response, ApiError> {
@@ -154,7 +154,7 @@ pub(crate) async fn unlock(
     }
 }
 
-fn locked(name: &ServiceName, StateLock { id, operation, by, at, step }: &StateLock) -> Response {
+fn locked(name: &StateName, StateLock { id, operation, by, at, step }: &StateLock) -> Response {
     let hint = match step {
         Some(step) => format!("the lock ends with the job `{}`", step.job),
         None => format!("if that client has stopped, `narun state unlock {name}` releases the lock"),
@@ -172,7 +172,7 @@ fn refused_as_lock(Refusal { code, message, hint }: Refusal, mut lock: serde_jso
 }
 
 /// The key for a new version, with its name. Creates the key if the cluster has none.
-async fn key_for_writing(state: &ApiState, name: &ServiceName) -> Result<(SecretName, Vault), Refusal> {
+async fn key_for_writing(state: &ApiState, name: &StateName) -> Result<(SecretName, Vault), Refusal> {
     match state.node.state_key(name.clone()).await? {
         StateKey::Existing(sealed) => Ok((sealed.name.clone(), opened(state, &sealed)?)),
         StateKey::Missing(secret, to_seal) => {
@@ -189,7 +189,7 @@ fn opened(state: &ApiState, Sealed { name, version, bytes }: &Sealed) -> Result<
     key.ok_or_else(|| Refusal::unavailable("this node cannot decrypt the key of the states"))
 }
 
-async fn described(state: &ApiState, name: Option<ServiceName>) -> Result<Vec<TerraformState>, Refusal> {
+async fn described(state: &ApiState, name: Option<StateName>) -> Result<Vec<TerraformState>, Refusal> {
     let (states, has_locks) = state.node.states(name).await?;
     Ok(states.into_iter().map(|one| told(one, has_locks)).collect())
 }
@@ -231,6 +231,6 @@ fn told(
     }
 }
 
-fn name_of(text: &str) -> Result<ServiceName, Refusal> {
-    ServiceName::new(text).map_err(|error| Refusal::invalid(format!("invalid state name: {error}")))
+fn name_of(text: &str) -> Result<StateName, Refusal> {
+    StateName::new(text).map_err(|error| Refusal::invalid(format!("invalid state name: {error}")))
 }

@@ -12,7 +12,7 @@ fn name(text: &str) -> ServiceName {
 
 /// The app `web` with these revisions, of which the first is current.
 pub fn app(history: Vec<AppRevisionView>) -> AppView {
-    AppView { name: name("web"), current: history[0].clone(), history, holds: Default::default() }
+    AppView { name: "web".parse().unwrap(), current: history[0].clone(), history, holds: Default::default() }
 }
 
 /// A revision of the app `web` that changes its only part.

@@ -14,6 +14,7 @@ use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::workflows::{
     LastRun, NewWorkflow, Workflow, WorkflowDeleted, WorkflowDeployed, WorkflowDeployer, WorkflowInput,
 };
+use narun_core::ids::WorkflowName;
 use narun_core::refusal::Refusal;
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
 use narun_describe::images::image_ref;
@@ -25,7 +26,7 @@ use narun_spec::workflow;
 
 use crate::access::caller::{Access, Subject};
 use crate::access::tokens;
-use crate::names::service_name;
+use crate::names::parse_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::state::{ApiState, State};
 use crate::workflows::lookup::{find_workflow, page};
@@ -159,7 +160,7 @@ pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<WorkflowDeleted>, ApiError> {
-    let workflow = service_name(&name)?;
+    let workflow = parse_name::<WorkflowName>(&name)?;
     let existed = state.node.delete_workflow(workflow.clone()).await?;
     if existed {
         runs::cancel_queued(&state, workflow).await?;

@@ -12,7 +12,7 @@ use narun_client::wire::workflows::{
     self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowCommit, WorkflowPhase, WorkflowPlan,
     WorkflowRuns, WorkflowStep, WorkflowWait,
 };
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_core::refusal::Refusal;
 use narun_engine::input::{Cause, StartWorkflow, Starter};
 use narun_engine::view::{View, name_of};
@@ -32,7 +32,7 @@ use crate::access::caller::{Access, Detail, Subject};
 use crate::blobs::give;
 use crate::jobs::lookup::waits_for;
 use crate::ledger_client::{propose, propose_until_known, refused};
-use crate::names::service_name;
+use crate::names::parse_name;
 use crate::server::error::{ApiError, Body, Params};
 use crate::server::idempotency::key_of;
 use crate::state::{ApiState, Ending, State};
@@ -103,7 +103,7 @@ pub(crate) async fn list(
     }
     let query = WorkflowRunQuery {
         id: None,
-        workflow: asked.workflow.as_deref().map(service_name).transpose()?,
+        workflow: asked.workflow.as_deref().map(parse_name).transpose()?,
         states,
         before: asked.before,
         limit: asked.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, PAGE_MAX),
@@ -190,7 +190,7 @@ pub(crate) async fn cancel(State(state): State<ApiState>, Path(id): Path<String>
 }
 
 /// Cancels the runs of a workflow that wait for their turn, newest first.
-pub(super) async fn cancel_queued(state: &ApiState, workflow: ServiceName) -> Result<(), Refusal> {
+pub(super) async fn cancel_queued(state: &ApiState, workflow: WorkflowName) -> Result<(), Refusal> {
     let (states, workflow) = (vec!["queued".to_owned()], Some(workflow));
     let mut query = WorkflowRunQuery { workflow, states, limit: PAGE_MAX, ..WorkflowRunQuery::default() };
     while let Answer::WorkflowRuns(page) = state.ledger.ask(Question::WorkflowRuns(query.clone())).await {

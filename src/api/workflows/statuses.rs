@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 
 use narun_client::web::{self, WebError};
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_core::shell_error::ShellError;
 use narun_core::temporary;
 use narun_engine::view::View;
@@ -26,7 +26,7 @@ use crate::state::ApiState;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The longest wait for a change, after which failed requests may be due again.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time limit of one request to a forge.
 const SENT_WITHIN: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ const SENT_WITHIN: Duration = Duration::from_secs(10);
 const CONCURRENT_MAX: usize = 8;
 
 /// Runs until the node stops. `state` must have all rights.
-pub async fn keep(state: ApiState) {
+pub async fn run(state: ApiState) {
     loop {
         tokio::time::sleep(PAUSE).await;
         let view = state.node.view();
@@ -50,7 +50,7 @@ pub async fn keep(state: ApiState) {
         futures::stream::iter(reports).buffer_unordered(CONCURRENT_MAX).count().await;
         let change = Question::Await { watched: Watched::WorkflowRun(None), since: page.changed };
         // The runs are read again regardless of the response.
-        drop(state.ledger.ask_within(change, LOOK_EVERY).await);
+        drop(state.ledger.ask_within(change, POLL_INTERVAL).await);
     }
 }
 
@@ -60,7 +60,7 @@ fn is_reporter(state: &ApiState, view: &View, target: &StatusTarget) -> bool {
     first.map_or_else(|| state.ledger.standing().leader == Some(view.me.key), |node| node.is_me)
 }
 
-fn target_of<'a>(view: &'a View, workflow: &ServiceName) -> Option<&'a StatusTarget> {
+fn target_of<'a>(view: &'a View, workflow: &WorkflowName) -> Option<&'a StatusTarget> {
     view.workflows.iter().find(|known| known.name == *workflow)?.status_target()
 }
 

@@ -162,7 +162,7 @@ impl Up {
             built.env.retain(|variable| !variable.secret.as_ref().is_some_and(is_stored_later));
             // A token's scope covers a part only once it exists.
             if prepared.history.is_empty() && client.has_token() && built.secrets().is_empty() {
-                built.name = file.app.name.clone();
+                built.name = file.app.name.to_service_name();
             }
             let images = program.provide(&client, &built, &prepared.history, &prepared.pulled).await;
             new.images = images.map_err(|failure| within(part, failure))?;

@@ -26,7 +26,7 @@ use crate::console::progress::Progress;
 use crate::console::words;
 
 /// How often the progress bar advances.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug)]
 pub(crate) struct Access {
@@ -143,7 +143,7 @@ impl Extract {
         }));
         let mut shown = 0;
         let result = loop {
-            match tokio::time::timeout(LOOK_EVERY, &mut restored).await {
+            match tokio::time::timeout(POLL_INTERVAL, &mut restored).await {
                 Ok(result) => break result,
                 Err(_) => {
                     let bytes = counter.bytes();

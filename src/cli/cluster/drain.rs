@@ -28,7 +28,7 @@ const DRAINED_WITHIN: Duration = Duration::from_secs(600);
 const ASK_FOR: Duration = Duration::from_secs(5);
 
 /// The polling interval while data is handed over.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Move instances off a node
 ///
@@ -163,7 +163,7 @@ pub(crate) async fn handed_over(client: &Client, wanted: &ImpactWanted) {
             note(format!("`{}`: {count} left after {waited} s; {}", wanted.name, one_line(&first.message)));
             said = Instant::now();
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -21,7 +21,7 @@ use crate::console::output::{Output, note};
 use crate::console::words;
 
 /// The polling interval. Long polls would end whenever the responding node restarts.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The default timeout of a restart: the time for which a node accepts the order.
 const RESTARTED_WITHIN: Duration = Duration::from_secs(120);
@@ -70,7 +70,7 @@ pub(super) async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(
     let deadline = deadline.min(Instant::now() + BACK_WITHIN);
     loop {
         match request().await {
-            Err(error) if is_passing(&error) && Instant::now() < deadline => tokio::time::sleep(LOOK_EVERY).await,
+            Err(error) if is_passing(&error) && Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
@@ -98,7 +98,7 @@ impl Restart {
                 return Err(Failure::failed(format!("node `{name}` has not restarted after {}", words::span(within)))
                     .hint("see its log, and `narun status`; a node whose clock is minutes ahead ignores the order"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -164,6 +164,6 @@ async fn went_down(client: &Client, ordered: &NodeOrdered, is_me: bool, is_now: 
             Err(error) if is_passing(&error) => {}
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -25,7 +25,7 @@ pub(crate) const END_WITHIN: Duration = Duration::from_secs(60);
 const TELL_AFTER: Duration = Duration::from_secs(1);
 
 /// The polling interval while waiting for the node to exit.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stop this host's node and its instances
 ///
@@ -63,7 +63,7 @@ impl Stop {
         gone(&client, deadline).await?;
         // The process holds the data directory and the port until it exits.
         while process.as_ref().is_some_and(|process| lives(process)) && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         output.answer(&json!({ "stopped": true }), || "the node has stopped\n".to_owned())
     }
@@ -101,7 +101,7 @@ async fn left_running(connection: &Connection, within: Duration) -> Result<bool,
             ))
             .hint("use --timeout to wait longer"));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }
@@ -137,7 +137,7 @@ pub(crate) async fn gone(client: &Client, deadline: Instant) -> Result<(), Failu
                     .hint("check its log to see what it is waiting for, or use --timeout to wait longer"));
             }
             // A node that is shutting down may reset connections.
-            _ => tokio::time::sleep(LOOK_EVERY).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

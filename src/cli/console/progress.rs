@@ -48,15 +48,15 @@ impl Progress {
 
     /// Returns once no bytes have been sent for `span`.
     pub(crate) async fn stalls_for(&self, span: Duration) {
-        const LOOK_EVERY: Duration = Duration::from_secs(1);
+        const POLL_INTERVAL: Duration = Duration::from_secs(1);
         let (mut seen, mut still) = (self.bar.position(), Duration::ZERO);
         while still < span {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             // Redraw: the rate and the remaining time change even while nothing is sent.
             self.sent(0);
             self.bar.tick();
             let before = std::mem::replace(&mut seen, self.bar.position());
-            still = if seen == before { still + LOOK_EVERY } else { Duration::ZERO };
+            still = if seen == before { still + POLL_INTERVAL } else { Duration::ZERO };
         }
     }
 

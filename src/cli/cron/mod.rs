@@ -35,7 +35,7 @@ pub(crate) const NEXT: usize = 5;
 const SETTLED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The polling interval during that wait.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Cron {
@@ -210,7 +210,7 @@ pub(crate) async fn note_firing(client: &Client, name: &str, suspend: bool) -> R
             note(format!("cron scheduling is currently unavailable: {why}"));
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

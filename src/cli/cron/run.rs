@@ -19,7 +19,7 @@ use crate::console::words;
 use crate::jobs::run::{EXIT_NARUN_FAILED, EXIT_TIMED_OUT};
 
 /// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Run a schedule now
 ///
@@ -115,7 +115,7 @@ async fn followed(connection: &Connection, client: &Client, asked: &RunAsked) ->
             note(format!("waiting for `{}`: {stands}", asked.service));
             said = stands;
         }
-        let until = Instant::now() + LOOK_EVERY;
+        let until = Instant::now() + POLL_INTERVAL;
         tokio::time::sleep_until(deadline.map_or(until, |(_, deadline)| deadline.min(until))).await;
     }
 }

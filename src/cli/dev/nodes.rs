@@ -24,7 +24,7 @@ use crate::console::output::note;
 const LOOPBACK: &str = "127.0.0.1:0";
 
 /// The polling interval while a node starts, which takes about 100 ms.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The variables that would point a command at another cluster, or a node at a service manager.
 const FOREIGN: [&str; 5] = ["NARUN_API", "NARUN_TOKEN", "NOTIFY_SOCKET", STEP_SOCKET_VARIABLE, STEP_TOKEN_VARIABLE];
@@ -83,7 +83,7 @@ impl Nodes {
             if let Ok(Some(_)) = child.try_wait() {
                 return Err(failed(&std::fs::read_to_string(&log).unwrap_or_default().trim_end()));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ use narun_client::wire::states::Operation;
 /// How long to wait for secrets to be re-encrypted.
 const SEALED_WITHIN: Duration = Duration::from_secs(15);
 /// The polling interval during that wait.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Secret {
@@ -334,7 +334,7 @@ impl Rotate {
                 let text = format!("`{}` is not re-encrypted yet: no node that can decrypt it is reachable", open.name);
                 return Err(Failure::failed(text).hint("narun re-encrypts it as soon as such a node is reachable"));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         output.answer(&asked, || asked.iter().map(|one| format!("secret `{}` rotated\n", one.name)).collect())
     }

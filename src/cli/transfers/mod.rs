@@ -23,7 +23,7 @@ use crate::console::table::table;
 use crate::console::words;
 
 /// The polling interval while a transfer runs.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often an unchanged state is printed again.
 const REPEAT_EVERY: Duration = Duration::from_secs(15);
@@ -172,7 +172,7 @@ pub(super) async fn finished(
             note(format!("`{instance}`: {} ({size}after {} s){error}", now.state, began.elapsed().as_secs()));
             said = Some((now.state, Instant::now()));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

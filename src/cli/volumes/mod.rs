@@ -26,7 +26,7 @@ use narun_client::wire::states::Operation;
 /// How long to wait until reachable nodes have deleted or restored their volumes.
 const CHANGED_WITHIN: Duration = Duration::from_secs(15);
 /// The polling interval during that wait.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Volume {
@@ -265,7 +265,7 @@ async fn wait_for(
         if !left.iter().any(is_reachable) || Instant::now() >= until {
             return Ok(left);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

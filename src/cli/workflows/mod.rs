@@ -362,7 +362,7 @@ impl Deploy {
         let (parsed, spec) = of_file(&file)?;
         let mut images = Vec::new();
         for reference in narun_engine::blobs::containers::of_steps(&parsed) {
-            let user = (&parsed.name, narun_client::wire::containers::PullKind::Workflow);
+            let user = (&parsed.name.to_service_name(), narun_client::wire::containers::PullKind::Workflow);
             images.extend(crate::deploy::container::pull_for(client, &reference, user, self.pull).await?);
         }
         let new = NewWorkflow { spec, images, dry_run: self.dry_run, ..NewWorkflow::default() };

@@ -44,7 +44,7 @@ const NAME_KEY: &str = "compat.name";
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
 /// The polling interval for that exit.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Executes commands on a cluster.
 pub struct K1s {
@@ -203,7 +203,7 @@ impl K1s {
             Found::Job(id) => {
                 let (mut job, deadline) = (self.client.cancel_job(&id).await?, Instant::now() + ENDS_WITHIN);
                 while job.ended_at.is_none() && Instant::now() < deadline {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     job = self.client.job(&id).await?;
                 }
                 self.client.delete_job(&id).await?;
@@ -222,7 +222,7 @@ impl K1s {
             if !is_open || Instant::now() >= deadline {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

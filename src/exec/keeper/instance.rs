@@ -564,6 +564,7 @@ impl Instance {
     }
 
     /// Completes or fails the run if its process tree is gone.
+    #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn finish(&mut self) -> Option<StateChange> {
         match self.tree.group.as_ref().map(|watched| watched.group.is_populated()) {
             Some(Ok(true)) => {
@@ -611,6 +612,7 @@ impl Instance {
     }
 
     /// Replaces the names that resolve in the run's own network.
+    #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn set_names(&mut self, names: Names) {
         let Some((handle, network)) = self.network.as_ref().zip(self.plan.network.as_mut()) else { return };
         match handle.set_names(names.clone()) {
@@ -699,6 +701,7 @@ impl Instance {
     }
 
     /// Records that the run has this plan's files and secrets, and notifies the program with a signal.
+    #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn refreshed(&mut self, plan: LaunchPlan, signal: i32) {
         let LaunchPlan { files, secrets, reloads, .. } = plan;
         (self.plan.files, self.plan.secrets, self.plan.reloads) = (files, secrets, reloads);
@@ -723,6 +726,7 @@ impl Instance {
 
     /// Requests a stop by signalling the first process. If the run is still starting, the signal is delivered once the
     /// program is running.
+    #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn signal(&mut self, number: i32) {
         self.network.iter().for_each(NetworkHandle::stopping);
         // A program that is already stopping may have restored the default action of its stop signal.
@@ -797,6 +801,7 @@ impl Instance {
     }
 
     /// Kills all of the run's processes.
+    #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn kill_tree(&mut self) {
         let was_killed = std::mem::replace(&mut self.is_killed, true);
         if let Some(Watched { group, .. }) = &self.tree.group

@@ -16,7 +16,7 @@ use super::segments::{Frames, Segments};
 use super::writer::events_after;
 
 /// The polling interval for a log that cannot be watched.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The fallback polling interval for a watched log.
 const LOOK_ANYWAY: Duration = Duration::from_secs(2);
@@ -274,13 +274,13 @@ impl Following {
 
     async fn wait(&mut self) {
         let Some(Watched { changes, is_log }) = &mut self.watched else {
-            return tokio::time::sleep(LOOK_EVERY).await;
+            return tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let longest = if *is_log { LOOK_ANYWAY } else { LOOK_EVERY };
+        let longest = if *is_log { LOOK_ANYWAY } else { POLL_INTERVAL };
         if let Ok(Err(_)) = tokio::time::timeout(longest, changes.changed()).await {
             // The directory was removed.
             self.watched = None;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

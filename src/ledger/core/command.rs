@@ -1,6 +1,6 @@
 //! The commands in the log, and the state machine's replies. Pure.
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, ServiceName, StateName, WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_crdt::upgrade::Turn;
@@ -42,8 +42,8 @@ pub struct CronKey {
 
 impl CronKey {
     /// The cron job of a workflow's schedule.
-    pub fn of_workflow(name: &ServiceName) -> Self {
-        Self { is_workflow: true, name: name.clone(), node: None }
+    pub fn of_workflow(name: &WorkflowName) -> Self {
+        Self { is_workflow: true, name: name.to_service_name(), node: None }
     }
 
     /// Whether two cron jobs belong to one spec or workflow. Such keys are adjacent in their order.
@@ -312,7 +312,7 @@ pub enum Command {
     #[n(60)]
     ChangeState {
         #[n(0)]
-        name: ServiceName,
+        name: StateName,
         #[n(1)]
         change: Box<StateChange>,
     },

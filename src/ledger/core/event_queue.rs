@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, WorkflowName};
 use narun_core::time::Wall;
 
 /// Maximum number of queued events: as many as the ledger has open runs. Further events wait with their observer.
@@ -84,7 +84,7 @@ pub struct QueuedEvent {
     #[n(2)]
     pub event: Event,
     #[n(3)]
-    pub workflows: Vec<ServiceName>,
+    pub workflows: Vec<WorkflowName>,
 }
 
 /// A change of the queue. An empty change reads it.
@@ -95,7 +95,7 @@ pub struct QueueChange {
     pub added: Vec<QueuedEvent>,
     /// The IDs of events, each with a workflow that needs no further attempt.
     #[n(1)]
-    pub done: Vec<(u64, ServiceName)>,
+    pub done: Vec<(u64, WorkflowName)>,
 }
 
 /// The queue after a change.

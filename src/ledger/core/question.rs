@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{BlobHash, NodeKey, RunId, StateName, WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
@@ -83,7 +83,7 @@ pub enum Question {
     Survey(#[n(0)] SurveyScope),
     /// One state of OpenTofu or Terraform, or all. The leader responds.
     #[n(60)]
-    States(#[n(0)] Option<ServiceName>),
+    States(#[n(0)] Option<StateName>),
 }
 
 /// The first eight bytes of a job's ID, as a number.
@@ -158,7 +158,7 @@ pub enum Answer {
     Survey(#[n(0)] Box<Survey>),
     /// See [`Question::States`].
     #[n(60)]
-    States(#[n(0)] BTreeMap<ServiceName, StateRow>),
+    States(#[n(0)] BTreeMap<StateName, StateRow>),
 }
 
 /// A page of events, in log order.
@@ -224,7 +224,7 @@ pub enum Happened {
         #[n(0)]
         run: WorkflowRunId,
         #[n(1)]
-        workflow: ServiceName,
+        workflow: WorkflowName,
         #[n(2)]
         state: String,
     },

@@ -1,6 +1,6 @@
 //! What the ledger knows about problems, and about work that a planned operation would affect. Pure.
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, ServiceName, StateName, WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::job::JobBody;
@@ -51,20 +51,20 @@ pub struct Survey {
     pub unstarted: Vec<(Work, JobBody)>,
     /// The runs of a restored backup that wait for an approval.
     #[n(8)]
-    pub restored: Vec<(ServiceName, WorkflowRunId)>,
+    pub restored: Vec<(WorkflowName, WorkflowRunId)>,
     /// The workflows whose last request to set a commit status failed.
     #[cbor(n(9), default)]
     pub unreported: Vec<crate::workflow_run::commit::UnreportedWorkflow>,
     /// The states that may be incomplete, each with the lock of its interrupted apply.
     #[cbor(n(60), default)]
-    pub interrupted_states: Vec<(ServiceName, crate::states::StateLock)>,
+    pub interrupted_states: Vec<(StateName, crate::states::StateLock)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct FailedWorkflow {
     #[n(0)]
-    pub workflow: ServiceName,
+    pub workflow: WorkflowName,
     #[n(1)]
     pub run: WorkflowRunId,
     /// When the run ended.
@@ -140,7 +140,7 @@ impl Limit {
 #[cbor(map)]
 pub struct WaitingPlan {
     #[n(0)]
-    pub workflow: ServiceName,
+    pub workflow: WorkflowName,
     #[n(1)]
     pub run: WorkflowRunId,
     /// The index of the step that made the plan.
@@ -167,7 +167,7 @@ pub enum Work {
     Run(#[n(0)] ServiceName, #[n(1)] RunId),
     /// A step of a workflow run, or a workspace that later steps of the run need.
     #[n(2)]
-    WorkflowRun(#[n(0)] ServiceName, #[n(1)] WorkflowRunId),
+    WorkflowRun(#[n(0)] WorkflowName, #[n(1)] WorkflowRunId),
 }
 
 impl std::fmt::Display for Work {

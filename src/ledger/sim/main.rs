@@ -5,8 +5,8 @@
 //! and `checker` compares that with the guarantees. The same seed gives the same simulation, down to the last message.
 //! A simulation starts the nodes, deploys cron jobs, injects faults, lets everything recover, and then checks.
 //!
-//! A failing seed prints how to repeat it with `NARUN_TRIAL_SEED`. `NARUN_TRIAL_TELL` prints each fault, and
-//! `NARUN_TRIAL_SLOTS` sets how many slots to simulate.
+//! A failing seed prints how to repeat it with `NARUN_SIM_SEED`. `NARUN_SIM_TRACE` prints each fault, and
+//! `NARUN_SIM_SLOTS` sets how many slots to simulate.
 
 // The numbers are shown when the tests run with `--nocapture`.
 #![allow(clippy::print_stdout)]

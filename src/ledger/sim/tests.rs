@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::*;
 
-/// How many slots to simulate unless `NARUN_TRIAL_SLOTS` is set, as `scripts/test.sh --long` does.
+/// How many slots to simulate unless `NARUN_SIM_SLOTS` is set, as `scripts/test.sh --long` does.
 const SLOTS: u64 = 6_000;
 
 /// A bug must be caught by one of this many consecutive seeds.
@@ -29,7 +29,7 @@ fn assert_clean(seed: u64, outcome: &Outcome) {
     assert!(
         violations.is_empty(),
         "{} guarantees were violated: {violations:#?}\nto reproduce: \
-         NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 scripts/test.sh --test ledgersim promises -- --nocapture",
+         NARUN_SIM_SEED={seed} NARUN_SIM_TRACE=1 scripts/test.sh --test ledgersim promises -- --nocapture",
         violations.len()
     );
 }
@@ -47,8 +47,8 @@ struct Sum {
 
 #[test]
 fn promises_are_kept_whatever_happens() {
-    let wanted = number("NARUN_TRIAL_SLOTS").unwrap_or(SLOTS);
-    let only = number("NARUN_TRIAL_SEED");
+    let wanted = number("NARUN_SIM_SLOTS").unwrap_or(SLOTS);
+    let only = number("NARUN_SIM_SEED");
     let sum = Mutex::new(Sum { next: only.unwrap_or(0), ..Sum::default() });
     let lock = || sum.lock();
     let take = || {
@@ -126,10 +126,10 @@ fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     }
 }
 
-/// `NARUN_TRIAL_LIVES` sets the number of simulations with jobs, and `NARUN_TRIAL_SEED` the first seed.
+/// `NARUN_SIM_SEEDS` sets the number of simulations with jobs, and `NARUN_SIM_SEED` the first seed.
 #[test]
 fn jobs_are_run_whatever_happens() {
-    let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(6));
+    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(6));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
         let outcome = live(Setup::with_jobs(seed, bias), None);
@@ -140,7 +140,7 @@ fn jobs_are_run_whatever_happens() {
 /// Simulations with workflow runs. Leaders die in every state of every step.
 #[test]
 fn workflow_runs_end_whatever_happens() {
-    let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(12));
+    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(12));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
         let outcome = live(Setup::with_workflow_runs(seed, bias), None);
@@ -150,7 +150,7 @@ fn workflow_runs_end_whatever_happens() {
 
 /// Checks that some seed from `first` on catches the bug.
 fn catch(bug: Bug, bias: Bias, first: u64) {
-    let first = number("NARUN_TRIAL_SEED").unwrap_or(first);
+    let first = number("NARUN_SIM_SEED").unwrap_or(first);
     let seeds = first..first + CATCH_SEEDS_MAX;
     for seed in seeds.clone() {
         if let Some(wrong) = live(setup_for(bug, seed, bias), Some(bug)).verdict.violations.first() {
@@ -173,15 +173,15 @@ fn named<T: Copy + std::fmt::Debug>(variable: &str, all: &[T]) -> Option<T> {
     Some(*found.unwrap_or_else(|| panic!("{variable} must be one of {all:?}, not `{name}`")))
 }
 
-/// Many brief simulations, to search for bugs or for seeds. `NARUN_TRIAL_SEED` is the first seed, `NARUN_TRIAL_LIVES`
-/// the number of simulations, `NARUN_TRIAL_LEANING` their bias, and `NARUN_TRIAL_BUG` a deliberate bug.
+/// Many brief simulations, to search for bugs or for seeds. `NARUN_SIM_SEED` is the first seed, `NARUN_SIM_SEEDS`
+/// the number of simulations, `NARUN_SIM_BIAS` their bias, and `NARUN_SIM_BUG` a deliberate bug.
 #[test]
 #[ignore = "an hour, or as long as one likes"]
 fn many_brief_lives() {
-    let first = number("NARUN_TRIAL_SEED").unwrap_or(0);
-    let bias = named("NARUN_TRIAL_LEANING", &Bias::ALL).unwrap_or(Bias::Nowhere);
-    let bug = named("NARUN_TRIAL_BUG", Bug::ALL);
-    for seed in first..first + number("NARUN_TRIAL_LIVES").unwrap_or(500) {
+    let first = number("NARUN_SIM_SEED").unwrap_or(0);
+    let bias = named("NARUN_SIM_BIAS", &Bias::ALL).unwrap_or(Bias::Nowhere);
+    let bug = named("NARUN_SIM_BUG", Bug::ALL);
+    for seed in first..first + number("NARUN_SIM_SEEDS").unwrap_or(500) {
         let began = cpu_time();
         let outcome = live(Setup::brief(seed, bias), bug);
         let (took, slots) = (cpu_time() - began, outcome.verdict.slots);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_ledger::job::NewJob;
 use narun_ledger::run::Overlap;
@@ -38,7 +38,7 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewWorkflowRun, Vec<Workfl
     let new = NewWorkflowRun {
         id,
         request: id.0,
-        workflow: ServiceName::new(workflow).expect("it is a name"),
+        workflow: WorkflowName::new(workflow).expect("it is a name"),
         revision: 1,
         text: String::new(),
         inputs: BTreeMap::new(),

@@ -13,13 +13,12 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use narun_core::ids::NodeKey;
 use narun_core::shell_error::ShellError;
-use narun_engine::compat::Feature;
-use narun_engine::view::{NodeStatus, NodeView, View};
+use narun_engine::view::View;
 use narun_gossip::transport::Protocol;
 use narun_sys::blocking;
 
-use super::sources::{Gap, Sources};
-use super::store::{Files, Held, first_kept};
+use super::replication::{Gap, Held, Sources, gaps, serving, to_send};
+use super::store::Files;
 use super::{AuditLog, Entry, RETRY_AFTER};
 use crate::logs::serve::StreamError;
 use crate::logs::wire::encode;
@@ -38,7 +37,7 @@ type Response = Vec<(NodeKey, Vec<Entry>)>;
 
 impl AuditLog {
     /// Stores the entries of all nodes until this node stops.
-    pub async fn keep_complete(self, members: impl Peers) {
+    pub async fn fetch_missing(self, members: impl Peers) {
         self.0.node.shows().await;
         let mut views = self.0.node.views();
         let (mut sources, mut turns) = (Sources::new(views.borrow().me.key), interval(ASK_IN_TURN_EVERY));
@@ -85,10 +84,7 @@ impl AuditLog {
     async fn gaps(&self) -> BTreeSet<Gap> {
         self.with(|state, view| {
             state.take_reported(view);
-            let gaps = state.store.held.iter().flat_map(|(node, numbers)| {
-                numbers.missing(first_kept(numbers.last())..=numbers.last()).into_iter().map(|gap| (*node, *gap.end()))
-            });
-            gaps.collect()
+            gaps(&state.store.held)
         })
         .await
     }
@@ -129,28 +125,18 @@ impl AuditLog {
     }
 }
 
-fn serving(view: &View) -> BTreeSet<NodeKey> {
-    view.nodes.iter().filter(|member| serves(member)).map(|member| member.key).collect()
-}
-
-fn serves(member: &NodeView) -> bool {
-    let has_protocol = member.version.as_deref().is_some_and(|version| Feature::AuditHistory.is_in(version));
-    !member.is_me && member.status == NodeStatus::Alive && has_protocol
-}
-
 /// Some of the entries that are in `ours` and not in `theirs`.
 fn lacking(files: &Files, ours: &Held, theirs: &Held) -> Response {
-    let (mut response, mut len, none) = (Response::new(), 0, Default::default());
-    for (node, numbers) in ours {
-        let known = theirs.get(node).unwrap_or(&none);
-        let ranges = numbers.without(known, first_kept(numbers.last().max(known.last())));
+    let (mut response, mut len) = (Response::new(), 0);
+    for (node, ranges) in to_send(ours, theirs) {
         let fits = |entry: &Entry| {
             let has_space = len < RESPONSE_LEN;
             len += encode(entry).len();
             has_space
         };
-        let entries: Vec<Entry> = ranges.flat_map(|range| files.read(*node, range)).take_while(fits).collect();
-        response.extend((!entries.is_empty()).then_some((*node, entries)));
+        let entries: Vec<Entry> =
+            ranges.into_iter().flat_map(|range| files.read(node, range)).take_while(fits).collect();
+        response.extend((!entries.is_empty()).then_some((node, entries)));
     }
     response
 }

@@ -7,6 +7,7 @@
 pub mod fetch;
 mod import;
 mod numbers;
+pub mod replication;
 mod sources;
 mod store;
 
@@ -28,7 +29,8 @@ use narun_gossip::neighbors::FULL_MESH_MAX;
 
 use crate::handle::NodeHandle;
 use parking_lot::Mutex;
-use store::{Files, Store, first_kept};
+use replication::first_kept;
+use store::{Files, Store};
 
 pub(crate) use store::copy;
 
@@ -207,7 +209,7 @@ impl AuditLog {
     }
 
     /// Syncs and reports this node's entries until the node stops.
-    pub async fn keep_reporting(self) {
+    pub async fn report_entries(self) {
         self.0.node.shows().await;
         let (sender, mut synced) = watch::channel(VecDeque::new());
         let syncing = async {

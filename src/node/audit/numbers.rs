@@ -6,19 +6,19 @@ use std::ops::RangeInclusive;
 /// The first and the last number of each range. Ranges neither overlap nor touch.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
-pub(super) struct Numbers(#[n(0)] BTreeMap<u64, u64>);
+pub struct Numbers(#[n(0)] BTreeMap<u64, u64>);
 
 impl Numbers {
-    pub(super) fn contains(&self, number: u64) -> bool {
+    pub fn contains(&self, number: u64) -> bool {
         self.0.range(..=number).next_back().is_some_and(|(_, last)| number <= *last)
     }
 
     /// The highest number, or 0.
-    pub(super) fn last(&self) -> u64 {
+    pub fn last(&self) -> u64 {
         self.0.values().next_back().copied().unwrap_or(0)
     }
 
-    pub(super) fn insert(&mut self, number: u64) {
+    pub fn insert(&mut self, number: u64) {
         if self.contains(number) {
             return;
         }
@@ -30,7 +30,7 @@ impl Numbers {
     }
 
     /// The parts of `range` that are not in the set, lowest first.
-    pub(super) fn missing(&self, range: RangeInclusive<u64>) -> Vec<RangeInclusive<u64>> {
+    pub fn missing(&self, range: RangeInclusive<u64>) -> Vec<RangeInclusive<u64>> {
         let (mut missing, mut next) = (Vec::new(), *range.start());
         for (first, last) in self.0.range(..=range.end()) {
             if *first > next {
@@ -43,7 +43,7 @@ impl Numbers {
     }
 
     /// The parts of this set from `first` on that `other` lacks, highest first.
-    pub(super) fn without(&self, other: &Self, first: u64) -> impl Iterator<Item = RangeInclusive<u64>> {
+    pub fn without(&self, other: &Self, first: u64) -> impl Iterator<Item = RangeInclusive<u64>> {
         self.0.iter().rev().flat_map(move |(start, last)| other.missing(first.max(*start)..=*last).into_iter().rev())
     }
 }

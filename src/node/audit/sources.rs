@@ -16,10 +16,10 @@ use narun_gossip::neighbors::FULL_MESH_MAX;
 const ASKERS: usize = 3;
 
 /// Missing entries: their node, and the last of their numbers.
-pub(super) type Gap = (NodeKey, u64);
+pub type Gap = (NodeKey, u64);
 
 #[derive(Debug)]
-pub(super) struct Sources {
+pub struct Sources {
     me: NodeKey,
     /// The other members that are up and serve entries.
     up: BTreeSet<NodeKey>,
@@ -34,16 +34,16 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    pub(super) fn new(me: NodeKey) -> Self {
+    pub fn new(me: NodeKey) -> Self {
         let (up, due, gaps, failed) = Default::default();
         Self { me, up, due, gaps, failed, turn: me }
     }
 
-    pub(super) fn up(&self) -> &BTreeSet<NodeKey> {
+    pub fn up(&self) -> &BTreeSet<NodeKey> {
         &self.up
     }
 
-    pub(super) fn set_up(&mut self, up: BTreeSet<NodeKey>) {
+    pub fn set_up(&mut self, up: BTreeSet<NodeKey>) {
         let watched = if up.len() < FULL_MESH_MAX { up.len() } else { ASKERS };
         self.due.extend(after(self.me, &up).take(watched).filter(|node| !self.up.contains(node)));
         // A member that returns is asked again.
@@ -53,12 +53,12 @@ impl Sources {
         self.up = up;
     }
 
-    pub(super) fn set_gaps(&mut self, gaps: BTreeSet<Gap>) {
+    pub fn set_gaps(&mut self, gaps: BTreeSet<Gap>) {
         self.gaps = gaps.into_iter().map(|gap| (gap, self.gaps.remove(&gap).unwrap_or_default())).collect();
     }
 
     /// Makes the next member in the order of keys due.
-    pub(super) fn take_turn(&mut self) {
+    pub fn take_turn(&mut self) {
         if let Some(node) = after(self.turn, &self.up).next() {
             self.turn = node;
             self.due.insert(node);
@@ -66,7 +66,7 @@ impl Sources {
     }
 
     /// The member to ask now. It is not returned again before [`Sources::fetched`] or [`Sources::retry`].
-    pub(super) fn take_next(&mut self) -> Option<NodeKey> {
+    pub fn take_next(&mut self) -> Option<NodeKey> {
         let for_gaps = self.gaps.iter().flat_map(|((owner, _), asked)| {
             let owner = self.up.get(owner).copied();
             owner.into_iter().chain(after(self.me, &self.up)).filter(move |node| !asked.contains(node))
@@ -77,7 +77,7 @@ impl Sources {
     }
 
     /// Records that a member has sent all that this node lacked. Call it before the gaps are updated.
-    pub(super) fn fetched(&mut self, node: NodeKey) {
+    pub fn fetched(&mut self, node: NodeKey) {
         self.due.remove(&node);
         self.failed.remove(&node);
         for asked in self.gaps.values_mut() {
@@ -85,11 +85,11 @@ impl Sources {
         }
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }
 
-    pub(super) fn retry(&mut self) {
+    pub fn retry(&mut self) {
         self.failed.clear();
     }
 }

@@ -14,24 +14,10 @@ use std::path::{Path, PathBuf};
 use narun_core::ids::NodeKey;
 
 use super::Entry;
-use super::numbers::Numbers;
-
-/// Entries per file: about 200 KiB, which a query for the latest entries reads in a few milliseconds.
-const PER_FILE: u64 = 1_000;
-
-/// How many entries of each node are kept: years of deploys, or a week of one job per second.
-const KEPT_MAX: u64 = 600 * PER_FILE;
+use super::replication::{Held, KEPT_MAX, PER_FILE, first_kept};
 
 /// The file that exists while stored entries may lack details that other members have.
 const LACKS_DETAILS: &str = "lacks-details";
-
-/// The numbers of the stored entries of each node.
-pub(super) type Held = BTreeMap<NodeKey, Numbers>;
-
-/// The lowest number that is kept of a node whose latest entry is `last`.
-pub(super) fn first_kept(last: u64) -> u64 {
-    (last.saturating_sub(KEPT_MAX) / PER_FILE * PER_FILE).max(1)
-}
 
 /// The directory of the log. Reading needs no more than this.
 #[derive(Clone, Debug)]

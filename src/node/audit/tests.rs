@@ -79,8 +79,8 @@ impl Cluster {
                 drop(reply.send(Ok(Response::Noted)));
             }
         });
-        tokio::spawn(log.clone().keep_reporting());
-        tokio::spawn(log.clone().keep_complete(self.clone()));
+        tokio::spawn(log.clone().report_entries());
+        tokio::spawn(log.clone().fetch_missing(self.clone()));
         log
     }
 

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use narun_blobs_core::plan::COPIES;
-use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::ids::{BlobHash, ServiceName, WorkflowName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
 use narun_ledger_core::question::{Answer, FailedCronJob, Question};
@@ -147,7 +147,10 @@ impl Checkup {
             problems.push(problem(name, ProblemCode::ScheduleCannotRun, text, &hint));
         }
         let failed = self.survey.failed.iter().filter(|one| match one.cron_job.is_workflow {
-            true => cluster.workflows.get(&one.cron_job.name).is_some_and(|workflow| !workflow.file.is_paused),
+            true => cluster
+                .workflows
+                .get(&WorkflowName::from_service_name(&one.cron_job.name))
+                .is_some_and(|workflow| !workflow.file.is_paused),
             false => fires(&one.cron_job.name),
         });
         problems.extend(failed.filter_map(|one| cluster.failed_run(one)));
@@ -156,7 +159,7 @@ impl Checkup {
 
     fn workflow_problems(&self, cluster: &ClusterState) -> Vec<Problem> {
         let is_active =
-            |name: &ServiceName| cluster.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
+            |name: &WorkflowName| cluster.workflows.get(name).is_some_and(|workflow| !workflow.file.is_paused);
         let failed = self.survey.failed_workflows.iter().filter(|one| is_active(&one.workflow));
         let failed = failed.map(|FailedWorkflow { workflow, run, at, step, error }| {
             let text = format!("a run of this workflow failed at {at}, in step `{step}`: {error}");

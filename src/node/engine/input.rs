@@ -8,7 +8,8 @@ use std::time::Duration;
 use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::inventory::Cleanup;
 use narun_core::ids::{
-    BlobHash, FileName, InstanceId, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId, VolumeName,
+    AppName, BlobHash, FileName, InstanceId, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId, VolumeName,
+    WorkflowName,
 };
 use narun_core::image::Image;
 use narun_core::plan::{Limitation, ProcessEvent};
@@ -208,7 +209,7 @@ pub enum Request {
     RollBackApp(Box<AppRollback>),
     /// Delete an app and its parts.
     DeleteApp {
-        app: ServiceName,
+        app: AppName,
         /// Whether to keep the parts' data permanently. By default, only if a container image has volumes.
         keep_data: Option<bool>,
     },
@@ -357,7 +358,7 @@ pub enum Request {
     Images(Box<crate::blobs::containers::ImageRequest>),
     /// Store a validated workflow file.
     PutWorkflow {
-        name: ServiceName,
+        name: WorkflowName,
         /// The file's content.
         text: String,
         /// The user who stores it.
@@ -370,9 +371,9 @@ pub enum Request {
         imported: Option<Box<narun_crdt::workflow_file::Deployer>>,
     },
     /// Disable or enable a workflow's triggers.
-    PauseWorkflow { name: ServiceName, is_paused: bool },
+    PauseWorkflow { name: WorkflowName, is_paused: bool },
     /// Delete a workflow. Its runs continue.
-    DeleteWorkflow { name: ServiceName },
+    DeleteWorkflow { name: WorkflowName },
     /// Start a run of a workflow. The run is started even if the client does not wait for the response.
     StartWorkflow(Box<StartWorkflow>),
     /// Start a run that repeats the steps of a finished run that did not succeed.
@@ -492,7 +493,7 @@ impl Departing {
 /// A request for a workflow run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartWorkflow {
-    pub name: ServiceName,
+    pub name: WorkflowName,
     /// The given inputs, or why a trigger could not compute them.
     pub inputs: Result<BTreeMap<String, String>, String>,
     /// The client's idempotency key.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::plan::Sweep;
-use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName, StateName};
 use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
 use narun_crdt::catalog::{DocDelta, DocKey, DocState};
@@ -58,7 +58,7 @@ pub(crate) enum Mutation {
     /// Enters a blob that a shell has written.
     AddBlob(Blob),
     /// Removes an uploaded blob, unless a version of this Terraform state refers to it.
-    DiscardUpload(ServiceName, BlobHash),
+    DiscardUpload(StateName, BlobHash),
     RestartInstance(InstanceId),
     /// Ignores the health checks that are in progress, because the instance is about to be frozen.
     ForgetProbes(InstanceId),

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use narun_core::capacity::Capacity;
 use narun_core::confinement::Enforced;
-use narun_core::ids::{BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId};
+use narun_core::ids::{
+    BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, TargetName, VolumeId,
+    WorkflowName,
+};
 use narun_core::image::Image;
 use narun_core::ports::GivenPort;
 use narun_core::proxy::ProxyFacts;
@@ -45,7 +48,7 @@ pub struct View {
     /// All routes, by host and path.
     pub routes: Arc<Vec<RouteView>>,
     pub certificates: Arc<CertificatesView>,
-    pub backup_targets: Arc<BTreeMap<ServiceName, crate::backups::TargetView>>,
+    pub backup_targets: Arc<BTreeMap<TargetName, crate::backups::TargetView>>,
     pub snapshots: Arc<crate::snapshots::view::SnapshotsView>,
     pub settings: Arc<crate::settings::SettingsView>,
     pub notifications: Arc<crate::notifications::view::NotificationsView>,
@@ -548,7 +551,7 @@ pub struct TokenView {
 /// A workflow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowView {
-    pub name: ServiceName,
+    pub name: WorkflowName,
     /// The newest revision.
     pub file: Arc<WorkflowFile>,
     /// `None` if a later version wrote a file that this version cannot parse.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use narun_blobs::exchange::Exchange;
-use narun_core::ids::{ServiceName, VolumeId};
+use narun_core::ids::{TargetName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{SnapshotId, series};
@@ -68,11 +68,11 @@ impl Reader {
         Ok(blocking(move || Snapshot::open(Arc::new(store), &keys, root)).await?)
     }
 
-    async fn series(&self, bucket: &ServiceName, volume: &VolumeId) -> Result<Series, Refusal> {
+    async fn series(&self, bucket: &TargetName, volume: &VolumeId) -> Result<Series, Refusal> {
         Ok(targets::bucket(&self.node, &self.vault, bucket.as_str()).await?.series(&series(volume)))
     }
 
-    async fn forget(&self, id: SnapshotId, volume: &VolumeId, buckets: &[ServiceName]) -> Result<(), Refusal> {
+    async fn forget(&self, id: SnapshotId, volume: &VolumeId, buckets: &[TargetName]) -> Result<(), Refusal> {
         let mut result = Ok(());
         for bucket in buckets {
             result = result.and(self.forget_in(id, volume, bucket).await);
@@ -80,7 +80,7 @@ impl Reader {
         result
     }
 
-    async fn forget_in(&self, id: SnapshotId, volume: &VolumeId, bucket: &ServiceName) -> Result<(), Refusal> {
+    async fn forget_in(&self, id: SnapshotId, volume: &VolumeId, bucket: &TargetName) -> Result<(), Refusal> {
         let (node, target, name) = (self.node.clone(), bucket.clone(), series(volume));
         let kept = move || node.view().snapshots.kept_in(&target).remove(&name).unwrap_or_default();
         let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
@@ -78,7 +78,7 @@ struct Work {
 struct Destination {
     store: Arc<dyn Store>,
     /// Set if that is a bucket.
-    upload: Option<(ServiceName, Arc<Upload>)>,
+    upload: Option<(TargetName, Arc<Upload>)>,
 }
 
 type Writers = Vec<(Writer, Folder)>;
@@ -166,7 +166,7 @@ impl Work {
         &self,
         (snapshot, written): (&Snapshot, &Written),
         from: &Destination,
-        bucket: &ServiceName,
+        bucket: &TargetName,
         keys: Arc<Keys>,
     ) -> Result<(), Refusal> {
         let series = self.reader.series(bucket, &snapshot.volume).await?;

@@ -107,7 +107,7 @@ impl HostMeter {
     }
 
     /// Takes a sample every minute while the node runs.
-    pub async fn keep(self) {
+    pub async fn run(self) {
         let (mut minutes, mut before) = (interval(EVERY), Ticks::read());
         minutes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         minutes.tick().await;

@@ -49,7 +49,7 @@ struct Kept {
 
 impl Past {
     /// Takes a sample every minute while the node runs.
-    pub async fn keep(self, node: NodeHandle) {
+    pub async fn run(self, node: NodeHandle) {
         let mut minutes = interval(EVERY);
         minutes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -1,52 +1,24 @@
-//! Keeps uploads and pruning of one series apart. Shell.
-//!
-//! Each side writes its lock, and then lists the locks. So of two that overlap, at least one sees the other. Pruning
-//! then gives up, and an upload waits. This needs no conditional writes, which some servers ignore.
-//!
-//! A holder rewrites its lock regularly. Ages are measured by the server's clock, so nodes need not agree on the time.
+//! The lock that keeps uploads and pruning of one series apart. Shell; `lock_rules` has the rules.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
+use narun_sys::clock::now;
+
 use super::client::Client;
+use super::lock_rules::{RENEW_EVERY, Side, Tenure, inspect};
 use crate::Error;
 use crate::keys::random;
-
-/// How often a holder rewrites its lock.
-const RENEW_EVERY: Duration = Duration::from_secs(30);
-
-/// A holder gives up if it has not renewed its lock for this long. With the longest request that it may have started
-/// by then, it stays below [`ABANDONED_AFTER`].
-const HELD_FOR: Duration = Duration::from_secs(5 * 60);
-
-/// The age from which a lock belongs to a node that died.
-pub(super) const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
-
-#[derive(Clone, Copy)]
-pub(super) enum Side {
-    Upload,
-    Prune,
-}
-
-impl Side {
-    fn suffix(self) -> &'static str {
-        match self {
-            Self::Upload => ".upload",
-            Self::Prune => ".prune",
-        }
-    }
-}
 
 /// Dropping a lock removes it in the background.
 pub(super) struct Lock {
     client: Client,
     directory: String,
     name: String,
-    renewed: Arc<Mutex<SystemTime>>,
+    tenure: Arc<Mutex<Tenure>>,
     /// The renewing thread removes the lock when the channel closes.
     renewer: Mutex<Option<(Sender<()>, JoinHandle<()>)>>,
 }
@@ -54,20 +26,20 @@ pub(super) struct Lock {
 impl Lock {
     pub(super) fn take(client: &Client, directory: String, side: Side) -> Result<Self, Error> {
         let name = format!("{}{}", data_encoding::HEXLOWER.encode(&random::<8>()), side.suffix());
-        let (path, renewed) = (format!("{directory}/{name}"), Arc::new(Mutex::new(SystemTime::now())));
+        let (path, tenure) = (format!("{directory}/{name}"), Arc::new(Mutex::new(Tenure::since(now()))));
         client.put(&path, "lock".into())?;
-        let ((stop, stopped), own, since) = (channel(), client.clone(), renewed.clone());
+        let ((stop, stopped), own, shared) = (channel(), client.clone(), tenure.clone());
         let renewer = thread::spawn(move || {
             while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let started = SystemTime::now();
-                if own.put(&path, "lock".into()).is_ok() && is_recent(&since) {
-                    *since.lock() = started;
+                let started = now();
+                if own.put(&path, "lock".into()).is_ok() {
+                    shared.lock().renew(started, now());
                 }
             }
             // A lock that stays is ignored once it is old.
             let _ = own.delete(&path);
         });
-        Ok(Self { client: client.clone(), directory, name, renewed, renewer: Mutex::new(Some((stop, renewer))) })
+        Ok(Self { client: client.clone(), directory, name, tenure, renewer: Mutex::new(Some((stop, renewer))) })
     }
 
     /// Returns whether that side has a lock. Removes abandoned locks.
@@ -78,18 +50,18 @@ impl Lock {
 
     fn lists(&self, other: Side) -> Result<bool, Error> {
         let locks = self.client.list(&self.directory)?;
-        let own = locks.iter().find(|lock| lock.name == self.name).ok_or_else(|| self.expired())?;
-        let oldest = own.modified - ABANDONED_AFTER.as_secs().cast_signed();
-        for lock in locks.iter().filter(|lock| lock.modified < oldest) {
+        let locks: Vec<_> = locks.iter().map(|lock| (lock.name.as_str(), lock.modified)).collect();
+        let found = inspect(&self.name, &locks, other).ok_or_else(|| self.expired())?;
+        for name in found.abandoned {
             // The keys may not permit deletions.
-            let _ = self.client.delete(&format!("{}/{}", self.directory, lock.name));
+            let _ = self.client.delete(&format!("{}/{name}", self.directory));
         }
-        Ok(locks.iter().any(|lock| lock.modified >= oldest && lock.name.ends_with(other.suffix())))
+        Ok(found.has_other_side)
     }
 
     /// Fails if others may have taken the lock for abandoned at any time.
     pub(super) fn check(&self) -> Result<(), Error> {
-        if is_recent(&self.renewed) { Ok(()) } else { Err(self.expired()) }
+        if self.tenure.lock().is_valid(now()) { Ok(()) } else { Err(self.expired()) }
     }
 
     /// Removes the lock, and waits for that.
@@ -105,9 +77,4 @@ impl Lock {
     fn expired(&self) -> Error {
         Error::LockExpired(self.client.name.clone())
     }
-}
-
-/// This uses the wall clock, which also advances while the host is suspended.
-fn is_recent(renewed: &Mutex<SystemTime>) -> bool {
-    renewed.lock().elapsed().unwrap_or_default() < HELD_FOR
 }

@@ -5,7 +5,7 @@
 //! snapshots/SERIES/ID          a `Label`, encrypted with the bucket's key; written last
 //! packs/SERIES/HASH            a pack or root
 //! packs/SERIES/HASH.damaged    a check found this object damaged, so no new snapshot may use it
-//! locks/SERIES/RANDOM.SIDE     see `lock`
+//! locks/SERIES/RANDOM.SIDE     see `lock_rules`
 //! ```
 //!
 //! A *series* is the snapshots of one volume. They share packs only with each other. `SERIES` is a keyed hash of the
@@ -16,6 +16,7 @@
 
 mod client;
 mod lock;
+pub mod lock_rules;
 mod responses;
 mod series;
 

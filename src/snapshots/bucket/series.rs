@@ -12,7 +12,8 @@ use narun_core::secret_value::SecretValue;
 use narun_core::time::Wall;
 
 use super::client::Client;
-use super::lock::{ABANDONED_AFTER, Lock, Side};
+use super::lock::Lock;
+use super::lock_rules::{ABANDONED_AFTER, Side};
 use super::{Bucket, Label, labels_of};
 use crate::keys::Purpose;
 use crate::read::read_root;
@@ -20,7 +21,7 @@ use crate::store::{from_any_copy, get_verified, hash_of};
 use crate::{Error, Key, Keys, Object, Progress, Snapshot, Store, Written, parallel};
 
 /// How often a waiting upload looks whether pruning has finished.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The suffix of the marker of a damaged object.
 const DAMAGED: &str = ".damaged";
@@ -81,7 +82,7 @@ impl Series {
             if started.elapsed() > 2 * ABANDONED_AFTER {
                 return Err(Error::Locked(self.client().name.clone()));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(Arc::new(Upload { series: self.clone(), id: id.to_owned(), lock }))
     }

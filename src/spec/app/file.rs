@@ -2,7 +2,7 @@
 //!
 //! Each entry of `services` becomes the tree of an ordinary specification, which the ordinary rules then validate.
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
 
 use super::{
@@ -99,7 +99,7 @@ impl Reader<'_, '_> {
         check::fields(&table, &given, "", &mut self.mistakes);
         let mut env = self.shared(&["env", "envFile"]).map(|spec| spec.env).unwrap_or_default();
         let command = self.shared(&["preDeploy"]).map(|spec| spec.pre_deploy).unwrap_or_default();
-        let name = ServiceName::new(tree::field(top, "name")?.text()?).ok()?;
+        let name = AppName::new(tree::field(top, "name")?.text()?).ok()?;
         let secrets_file = tree::field(top, "secretsFile").and_then(Node::text).map(str::to_owned);
         let secrets = secrets_file.as_ref().map(|path| self.secrets(&name, path, &mut env)).unwrap_or_default();
         let mut parts = self.parts(&name)?;
@@ -117,7 +117,7 @@ impl Reader<'_, '_> {
     }
 
     /// Reads `secretsFile`, and appends its variables to `env`.
-    fn secrets(&mut self, app: &ServiceName, path: &str, env: &mut Vec<EnvVar>) -> Vec<(SecretName, SecretValue)> {
+    fn secrets(&mut self, app: &AppName, path: &str, env: &mut Vec<EnvVar>) -> Vec<(SecretName, SecretValue)> {
         let (variables, mut errors) =
             self.files.variables(path).map_or_else(|errors| (Vec::new(), errors), |all| (all, Vec::new()));
         let mut secrets = Vec::new();
@@ -149,7 +149,7 @@ impl Reader<'_, '_> {
         ServiceSpec::from_written(Node::Map(fields)).inspect_err(report).ok()
     }
 
-    fn parts(&mut self, app: &ServiceName) -> Option<Vec<Part>> {
+    fn parts(&mut self, app: &AppName) -> Option<Vec<Part>> {
         let services = match tree::field(self.top, "services")? {
             Node::Map(services) if (1..=PARTS_MAX).contains(&services.len()) => services,
             Node::Map(services) => {
@@ -183,7 +183,7 @@ impl Reader<'_, '_> {
         Some(parts)
     }
 
-    fn part(&mut self, app: &ServiceName, key: &str, given: &Fields, path: &str) -> Option<Part> {
+    fn part(&mut self, app: &AppName, key: &str, given: &Fields, path: &str) -> Option<Part> {
         let names = ServiceName::new(key).and_then(|name| Ok((service_name(app, &name)?, name)));
         let (service, name) = names.inspect_err(|error| self.wrong(path, error.to_string())).ok()?;
         let mut depends_on = Vec::new();

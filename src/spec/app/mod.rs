@@ -12,7 +12,7 @@ mod procfile;
 #[cfg(test)]
 mod tests;
 
-use narun_core::ids::{NameError, SecretName, ServiceName};
+use narun_core::ids::{AppName, NameError, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
 
 use crate::inherit::Given;
@@ -31,7 +31,7 @@ const NO_TAG: &str = "untagged";
 /// A validated app file. Paths are as written: relative to the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct App {
-    pub name: ServiceName,
+    pub name: AppName,
     /// The `.env` file whose values become secrets.
     pub secrets_file: Option<String>,
     /// In the order written.
@@ -63,7 +63,7 @@ pub struct Part {
 }
 
 /// The name of the service that is the part `part` of an app.
-pub fn service_name(app: &ServiceName, part: &ServiceName) -> Result<ServiceName, NameError> {
+pub fn service_name(app: &AppName, part: &ServiceName) -> Result<ServiceName, NameError> {
     ServiceName::new(&format!("{app}-{part}"))
 }
 
@@ -76,11 +76,11 @@ pub fn check_tag(tag: &str) -> Result<(), String> {
 }
 
 /// The name of the secret that holds a variable of an app's `secretsFile`.
-fn secret_name(app: &ServiceName, variable: &str) -> Result<SecretName, String> {
+fn secret_name(app: &AppName, variable: &str) -> Result<SecretName, String> {
     SecretName::new(&format!("{app}.{variable}")).map_err(|error| error.to_string())
 }
 
 /// Whether a secret is named like those of an app's `secretsFile`.
-pub fn is_secret_of(app: &ServiceName, secret: &SecretName) -> bool {
+pub fn is_secret_of(app: &AppName, secret: &SecretName) -> bool {
     secret.as_str().strip_prefix(app.as_str()).is_some_and(|rest| rest.starts_with('.'))
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use narun_core::ids::{NAME_LEN_MAX, ServiceName};
+use narun_core::ids::{AppName, NAME_LEN_MAX, ServiceName};
 
 use crate::mistake::{Mistake, Mistakes};
 use crate::yaml;
@@ -11,15 +11,15 @@ use crate::yaml;
 const DERIVED_LEN_MAX: usize = NAME_LEN_MAX - 23;
 
 /// The app name for a folder, such as `my-shop` for `My Shop`. `None` if it has no ASCII letter or digit.
-pub fn name_of_folder(folder: &str) -> Option<ServiceName> {
+pub fn name_of_folder(folder: &str) -> Option<AppName> {
     let words: Vec<&str> = folder.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let mut name = words.join("-").to_ascii_lowercase();
     name.truncate(DERIVED_LEN_MAX);
-    ServiceName::new(name.trim_end_matches('-')).ok()
+    AppName::new(name.trim_end_matches('-')).ok()
 }
 
 /// The `narun.yaml` that means the same as a Procfile. `has_dotenv` is true if a `.env` file is beside it.
-pub fn from_procfile(app: &ServiceName, text: &str, has_dotenv: bool) -> Result<String, Mistakes> {
+pub fn from_procfile(app: &AppName, text: &str, has_dotenv: bool) -> Result<String, Mistakes> {
     let (mut processes, mut mistakes) = (Map::new(), Vec::new());
     for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {

@@ -108,7 +108,7 @@ services:
 fn a_procfile_becomes_an_app() {
     let text =
         "\u{feff}# processes\r\nweb:gunicorn -b :$PORT app:app\r\n\r\nrelease: ./migrate\r\nWorker : rq worker\r\n";
-    let file = from_procfile(&name("shop"), text, true).unwrap();
+    let file = from_procfile(&"shop".parse().unwrap(), text, true).unwrap();
     let app = App::parse(&file).unwrap();
     let names: Vec<&str> = app.parts.iter().map(|part| part.spec.name.as_str()).collect();
     assert_eq!(names, ["shop-web", "shop-worker"]);
@@ -126,14 +126,14 @@ fn a_wrong_procfile_is_refused_by_line() {
         ("web:", "line 1: `web` has no command"),
         ("release: ./migrate", "found no process"),
     ] {
-        let found = from_procfile(&name("shop"), text, false).unwrap_err().to_string();
+        let found = from_procfile(&"shop".parse().unwrap(), text, false).unwrap_err().to_string();
         assert!(found.starts_with(expected), "{found}");
     }
 }
 
 #[test]
 fn a_folder_names_its_app() {
-    assert_eq!(name_of_folder("My Shop_2 (copy)"), Some(name("my-shop-2-copy")));
+    assert_eq!(name_of_folder("My Shop_2 (copy)"), Some("my-shop-2-copy".parse().unwrap()));
     assert_eq!(name_of_folder(&"a-".repeat(50)).unwrap().as_str().len(), 39);
     assert_eq!(name_of_folder("商店"), None);
 }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 
 use self::matrix::{Combination, fill_in};
 use super::expression::{self, Expression};
@@ -86,7 +86,7 @@ impl Workflow {
         reader.note_new_fields(&top, &["`concurrency`", "`shell`"]);
         reader.shell = shell(&top);
         let concurrency = reader.concurrency(tree::field(&top, "concurrency"));
-        let name = tree::field(&top, "name").and_then(Node::text).and_then(|name| ServiceName::new(name).ok());
+        let name = tree::field(&top, "name").and_then(Node::text).and_then(|name| WorkflowName::new(name).ok());
         let triggers = triggers::read(name.as_ref(), tree::field(&top, "on"), &reader.inputs, &mut reader.mistakes);
         if triggers.expressions().iter().any(Expression::has_call) {
             reader.uses_new(FUNCTIONS);
@@ -187,7 +187,7 @@ impl Reader {
         entries.into_iter().map(|node| (variables::name_of(&node).unwrap_or_default().to_owned(), node)).collect()
     }
 
-    fn steps(&mut self, workflow: Option<&ServiceName>, given: Option<&Node>) -> Vec<Step> {
+    fn steps(&mut self, workflow: Option<&WorkflowName>, given: Option<&Node>) -> Vec<Step> {
         let list = match given {
             Some(Node::List(list)) if !list.is_empty() => list,
             None => return Vec::new(),
@@ -293,7 +293,7 @@ impl Reader {
 
     fn draft(
         &mut self,
-        workflow: Option<&ServiceName>,
+        workflow: Option<&WorkflowName>,
         steps: &[Fields],
         place: usize,
         matrix: Combination,
@@ -482,7 +482,7 @@ impl Reader {
         let whole = |number: u64| Node::Whole(i128::from(number), None);
         let word = |text: &str| Node::Text(text.to_owned());
         let given = [
-            ("name", word(workflow.map_or("workflow", ServiceName::as_str))),
+            ("name", word(workflow.map_or("workflow", WorkflowName::as_str))),
             ("tag", word("step")),
             ("runMode", word("job")),
             ("command", word(STEP_PROGRAM)),

@@ -32,7 +32,7 @@ pub use file::{STEPS_MAX, variable, workflow_schema};
 pub use narun_core::plan::{STEP_COMMAND, STEP_VARIABLES};
 pub use triggers::{Given, Triggers};
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 
 use self::concurrency::Concurrency;
 use self::graph::Link;
@@ -54,7 +54,7 @@ const PROMPT_VALUES_LEN_MAX: usize = 1_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Workflow {
     /// Unique in the cluster.
-    pub name: ServiceName,
+    pub name: WorkflowName,
     pub description: String,
     pub inputs: Vec<Input>,
     pub triggers: Triggers,

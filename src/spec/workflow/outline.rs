@@ -58,7 +58,7 @@ impl Outline {
         let (description, inputs, triggers) = (description.clone(), inputs.clone(), triggers.clone());
         let mut outline = Self { description, inputs, triggers, ..Self::default() };
         for secret in workflow.triggers.webhook.iter().flat_map(|webhook| webhook.secrets()) {
-            outline.secrets.entry(secret.clone()).or_default().insert(name.clone());
+            outline.secrets.entry(secret.clone()).or_default().insert(name.to_service_name());
         }
         for step in steps {
             if outline.steps.last() != Some(&step.name) {

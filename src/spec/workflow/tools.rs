@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::StateName;
 
 use super::deployment::within_step;
 use super::expression::filled;
@@ -193,10 +193,10 @@ impl Recipe {
     }
 
     /// Replaces the expressions in the name of the step's state with their values, and returns that name.
-    pub fn resolve_state(&mut self, names: &Names<'_>) -> Result<Option<ServiceName>, String> {
+    pub fn resolve_state(&mut self, names: &Names<'_>) -> Result<Option<StateName>, String> {
         let Some(Tool::Terraform(Terraform { state: Some(state), .. })) = &mut self.tool else { return Ok(None) };
         *state = filled(state, names)?;
-        ServiceName::new(state).map(Some).map_err(|error| format!("invalid state name: {error}"))
+        StateName::new(state).map(Some).map_err(|error| format!("invalid state name: {error}"))
     }
 
     /// For whom the step acts, if it needs a token.

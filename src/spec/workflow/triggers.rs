@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 
 pub use webhook::{NoRun, Webhook};
 
@@ -91,7 +91,7 @@ impl Scope for Json<'_> {
 }
 
 pub(super) fn read(
-    workflow: Option<&ServiceName>,
+    workflow: Option<&WorkflowName>,
     given: Option<&Node>,
     inputs: &[Input],
     mistakes: &mut Vec<Mistake>,
@@ -162,7 +162,7 @@ fn types(node: Option<&Node>, mistakes: &mut Vec<Mistake>) -> Vec<String> {
     types
 }
 
-fn cron(workflow: Option<&ServiceName>, node: &Node, mistakes: &mut Vec<Mistake>) -> Option<CronSpec> {
+fn cron(workflow: Option<&WorkflowName>, node: &Node, mistakes: &mut Vec<Mistake>) -> Option<CronSpec> {
     let mut given: Fields = match node {
         Node::Map(given) => given.clone(),
         node => match node.text() {
@@ -188,7 +188,7 @@ fn cron(workflow: Option<&ServiceName>, node: &Node, mistakes: &mut Vec<Mistake>
         return None;
     }
     let word = |text: &str| Node::Text(text.to_owned());
-    let name = workflow.map_or("workflow", ServiceName::as_str);
+    let name = workflow.map_or("workflow", WorkflowName::as_str);
     // Complete the specification, so that all rules for schedules apply here too.
     let rest = [("name", name), ("tag", "workflow"), ("runMode", "cron"), ("command", STEP_PROGRAM)];
     given.extend(rest.map(|(name, text)| (name.to_owned(), word(text))));

@@ -23,7 +23,7 @@ use crate::proto::{OfResource, Span};
 use crate::{Export, disk_failed, now};
 
 /// How often the leader reads the ledger's events. Finished jobs beyond a queue's retention are kept somewhat longer.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far back a new leader starts, in milliseconds. That covers an election, and the last reads of the old leader.
 const TAKEOVER_MARGIN_MS: u64 = 10_000;
@@ -54,7 +54,7 @@ async fn collect_deploys(export: &Arc<Export>) {
             }
             last = Some(event.id);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -66,7 +66,7 @@ async fn collect_runs(export: &Arc<Export>) {
     let (mut index, mut since): (u64, Wall) = stored.as_deref().and_then(parsed).unwrap_or_else(takeover);
     let mut is_stored = stored.is_some();
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let Some(leader) = sources.ledger_leader() else { continue };
         if leader != export.exporter.view().me.key {
             (index, since) = takeover();
@@ -136,7 +136,7 @@ impl Export {
     async fn store(self: &Arc<Self>, spans: Vec<Span>, position: (&'static str, String), problem: &ProblemSlot) {
         loop {
             while self.outbox.is_full() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             let (export, spans, (name, position)) = (self.clone(), spans.clone(), position.clone());
             let stored: io::Result<()> = blocking(move || {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::{NodeName, SecretName};
+use narun_core::ids::{NodeName, SecretName, TargetName};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::access::{Grant, Right};
 use narun_crdt::configuration::{Configuration, Entry, Item};
@@ -42,14 +42,16 @@ fn of_targets(request: backups::Request) -> Request {
 }
 
 async fn add_target(world: &mut World, bucket: &str) {
-    let (name, location) = (service_name(bucket), Location::parse(&format!("s3://{bucket}"), None, None).unwrap());
+    let (name, location) =
+        (TargetName::new(bucket).unwrap(), Location::parse(&format!("s3://{bucket}"), None, None).unwrap());
     let sealed = Some(Box::new((location, bucket.to_owned(), seal(world, secret_of(&name)).await)));
     accepted(world, of_targets(backups::Request::Put { name, may_replace: false, sealed })).await;
 }
 
 /// Waits until the last backup to `main` has ended.
 async fn outcome(world: &mut World) -> RunState {
-    let state = |world: &World| Some(world.view(0).backup_targets[&service_name("main")].history.last.clone()?.state);
+    let state =
+        |world: &World| Some(world.view(0).backup_targets[&"main".parse().unwrap()].history.last.clone()?.state);
     let has_ended = |world: &World| state(world).is_some_and(|state| !state.is_open());
     let within = Duration::from_secs(300);
     world.until(within, "the backup", |world| has_ended(world).then_some(()).ok_or_else(|| "it runs".to_owned())).await;
@@ -57,12 +59,12 @@ async fn outcome(world: &mut World) -> RunState {
 }
 
 async fn back_up(world: &mut World) -> RunState {
-    accepted(world, of_targets(backups::Request::BackUp(service_name("main")))).await;
+    accepted(world, of_targets(backups::Request::BackUp("main".parse().unwrap()))).await;
     outcome(world).await
 }
 
 fn stored(world: &World) -> Vec<(Backup, Configuration)> {
-    world.hosts[0].buckets.with_backups(&service_name("main"), |stored| stored.clone()).ok().unwrap()
+    world.hosts[0].buckets.with_backups(&"main".parse().unwrap(), |stored| stored.clone()).ok().unwrap()
 }
 
 /// One request for each kind of configuration, which sets it or, without `is_set`, removes it.
@@ -93,7 +95,8 @@ fn a_round_trip_restores_or_names_every_kind_of_configuration() {
         for bucket in ["main", "other"] {
             add_target(world, bucket).await;
         }
-        let (other, ops, expression) = (service_name("other"), service_name("ops"), Some("0 0 29 2 *".to_owned()));
+        let (other, ops, expression) =
+            (TargetName::new("other").unwrap(), TargetName::new("ops").unwrap(), Some("0 0 29 2 *".to_owned()));
         let schedule = backups::Request::Schedule { name: other.clone(), expression, timezone: None, keep: Some(3) };
         let (format, origin) = (Format::Webhook, "https://hooks.test".to_owned());
         let target = notification::Target { format, origin, kinds: [].into(), names: [].into(), every_seconds: None };
@@ -165,7 +168,7 @@ fn a_round_trip_restores_or_names_every_kind_of_configuration() {
 #[test]
 fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
     scenario("a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one", 3, async |mut world| {
-        let (world, main) = (&mut world, service_name("main"));
+        let (world, main) = (&mut world, TargetName::new("main").unwrap());
         deployed(world, 0, Deployment::new("db", "m1", crate::operations::on(&[2], 1)).volume("data")).await;
         add_target(world, "main").await;
         let keep_one =

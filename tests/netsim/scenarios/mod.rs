@@ -6,6 +6,7 @@ mod addresses;
 mod backups;
 mod belonging;
 mod clocks;
+mod copies;
 mod crashes;
 mod deploys;
 mod drains;

@@ -244,7 +244,9 @@ impl Story {
         let broken = self.with_scene(problems, |scene| {
             let broken = scene.view.services.iter().filter(|service| services::needs_repair(scene, service));
             // An app is deployed once for all its parts.
-            let app = |name: &ServiceName| scene.view.apps.owners.get(name).map_or(name.clone(), |of| of.app.clone());
+            let app = |name: &ServiceName| {
+                scene.view.apps.owners.get(name).map_or(name.clone(), |of| of.app.to_service_name())
+            };
             let mut apps = BTreeSet::new();
             broken.map(|service| service.name.clone()).filter(|name| apps.insert(app(name))).collect::<Vec<_>>()
         });

@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 
 use super::names::{BUCKETS, TEAMS, domain_of};
 use super::script::Area;
@@ -12,7 +12,6 @@ use crate::disk::Speed;
 use crate::host::Rollback;
 use crate::network::Weather;
 use crate::node_process::Fuse;
-use crate::operations::service_name;
 use crate::random::{self, Stream};
 use crate::world::World;
 
@@ -56,8 +55,8 @@ pub(super) enum Fault {
     CommandsHang(usize, bool),
     TunnelClosed(usize, bool),
     ReceiversUnreachable(bool),
-    Bucket(ServiceName, Option<Outage>),
-    BucketEmptied(ServiceName),
+    Bucket(TargetName, Option<Outage>),
+    BucketEmptied(TargetName),
     Authority(Trouble, bool),
     /// The host's data directory is backed up, or replaced with that backup.
     BackUp(usize),
@@ -140,9 +139,9 @@ fn trouble(trouble: Trouble) -> (Fault, Option<Fault>) {
     switch(|on| Fault::Authority(trouble.clone(), on))
 }
 
-fn bucket(stream: &mut Stream) -> ServiceName {
+fn bucket(stream: &mut Stream) -> TargetName {
     let name = *random::pick(stream, &BUCKETS);
-    service_name(name)
+    TargetName::new(name).unwrap()
 }
 
 fn domain(stream: &mut Stream) -> String {

@@ -15,7 +15,6 @@ use super::names::{BUCKETS, TEAMS, team_of};
 use super::operations::{apps, backups, secrets, services, traffic, work};
 use super::script::Area;
 use super::user::User;
-use crate::operations::service_name;
 use crate::operator::in_states;
 
 /// Undoes the changes of nodes and settings, and stores everything again that services may need.
@@ -109,7 +108,7 @@ pub(super) async fn follow_hint(user: User, problem: Problem) -> Option<()> {
         }
         // Nothing starts these workflows again.
         "workflow-failed" if problem.subject != work::TIMER => {
-            user.send(Request::PauseWorkflow { name: service_name(&problem.subject), is_paused: true }).await?;
+            user.send(Request::PauseWorkflow { name: problem.subject.parse().unwrap(), is_paused: true }).await?;
         }
         "jobs-held" | "jobs-cannot-run" | "run-restored" => {
             let Answer::Jobs(page) =

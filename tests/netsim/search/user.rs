@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::ids::{AppName, NodeKey, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::Right;
 use narun_engine::effect::Response;
@@ -21,7 +21,6 @@ use super::operations::{Kind, subject_of};
 use super::script::Setup;
 use crate::blobs::Shelf;
 use crate::journal::{Effect, Journal, Write};
-use crate::operations::service_name;
 use crate::operator::Operator;
 use crate::random::{self, Stream};
 use crate::trace::Trace;
@@ -107,8 +106,8 @@ impl User {
         self.service(|_| true).map(|service| service.name.clone())
     }
 
-    pub(super) fn app(&self) -> ServiceName {
-        service_name(self.team)
+    pub(super) fn app(&self) -> AppName {
+        AppName::new(self.team).unwrap()
     }
 
     pub(super) fn members(&self) -> Vec<usize> {

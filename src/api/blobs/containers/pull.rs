@@ -73,7 +73,7 @@ pub(crate) async fn of_workflow(state: &ApiState, workflow: &Workflow, sent: &[I
             expect_image(state, image).await?;
         }
         all.extend(match images.is_empty() {
-            true => resolve(state, &reference, &workflow.name, PullKind::Workflow).await?,
+            true => resolve(state, &reference, &workflow.name.to_service_name(), PullKind::Workflow).await?,
             false => images,
         });
     }

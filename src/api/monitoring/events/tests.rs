@@ -98,7 +98,7 @@ fn each_outcome_is_reported_once() {
         let history = outcomes.iter().zip(1..).map(|(outcome, number)| app_revision(number, outcome.clone()));
         let mut history: Vec<_> = history.collect();
         history.reverse();
-        AppsView { all: [(name.clone(), Arc::new(app(history)))].into(), ..AppsView::default() }
+        AppsView { all: [("web".parse().unwrap(), Arc::new(app(history)))].into(), ..AppsView::default() }
     };
     let views = [
         AppsView::default(),

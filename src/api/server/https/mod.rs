@@ -82,7 +82,7 @@ pub async fn serve(https: HttpsListener, state: ApiState, shutdown: impl Future<
     let shared = Arc::new(Shared { router, tls, allows_plain, proxies, end: end.clone() });
     let connection_limit = Arc::new(ConnectionLimit::default());
     let (mut tasks, mut shutdown) = (JoinSet::new(), pin!(shutdown));
-    let mut looks = tokio::time::interval(tls::LOOK_EVERY);
+    let mut looks = tokio::time::interval(tls::POLL_INTERVAL);
     loop {
         tokio::select! {
             biased;

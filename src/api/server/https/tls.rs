@@ -26,7 +26,7 @@ use narun_sys::clock;
 use super::certificate::{self, OWN_SUBJECT, Untimely, Unusable};
 
 /// How often the files and the dates are checked, because certificates expire and are renewed while a node runs.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The PEM files of a certificate and its key.
 #[derive(Clone, PartialEq, Eq, Debug)]

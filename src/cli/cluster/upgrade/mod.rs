@@ -15,7 +15,7 @@ use narun_client::wire::upgrade::{self as wire, NewUpgrade, UpgradeBinary, Upgra
 use narun_engine::compat::Feature;
 use narun_spec::ServiceSpec;
 
-use super::power::{LOOK_EVERY, patiently};
+use super::power::{POLL_INTERVAL, patiently};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -134,7 +134,7 @@ async fn follow(client: &Client, mut upgrade: wire::Upgrade, within: Duration) -
             let text = format!("not finished after {}: {}", words::span(within), text::summary(&upgrade));
             return Err(Failure::failed(text).hint("`narun upgrade --status` shows the progress"));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let next = patiently(deadline, || client.upgrade_status()).await?;
         if next.id != upgrade.id {
             return Err(Failure::failed(format!("the upgrade was cancelled or replaced; {}", text::summary(&next))));

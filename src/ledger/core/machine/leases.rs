@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{ServiceName, WorkflowName};
 
 use super::index::Facets;
 use super::state::CronJob;
@@ -69,7 +69,7 @@ impl Machine {
         }
         let mut cron_job = CronJob::new(begin.max(self.state.floor));
         if key.is_workflow {
-            self.take_over_slots(entry, &key.name, &mut cron_job);
+            self.take_over_slots(entry, &WorkflowName::from_service_name(&key.name), &mut cron_job);
         }
         self.state.cron_jobs.insert(key.clone(), Arc::new(cron_job));
         Ok(())

@@ -4,7 +4,7 @@
 //! applying a plan at any time since the step that made it was started. Two applies therefore never overlap. A step
 //! that was included with `uses` also counts for the workflow that defines it.
 
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
@@ -15,7 +15,7 @@ pub(super) const STALE_PLAN: &str =
     "another plan was applied after this one was made: use `narun workflow run` to plan again";
 
 /// The workflows for which a step applies a plan.
-fn applies_for<'a>(run: &'a WorkflowRun, step: &'a WorkflowRunStep) -> impl Iterator<Item = &'a ServiceName> {
+fn applies_for<'a>(run: &'a WorkflowRun, step: &'a WorkflowRunStep) -> impl Iterator<Item = &'a WorkflowName> {
     step.applies.into_iter().flat_map(|_| [&run.new.workflow].into_iter().chain(&step.defined_in))
 }
 

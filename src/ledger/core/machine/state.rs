@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, ServiceName, StateName, WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{CronKey, Departure, SessionId};
@@ -58,7 +58,7 @@ pub(super) struct State {
     pub(super) generations: BTreeMap<narun_core::ids::InstanceId, super::generations::Generations>,
     /// The states of OpenTofu and Terraform.
     #[cbor(n(60), skip_if = "crate::is_default")]
-    pub(super) states: BTreeMap<ServiceName, crate::states::StateRow>,
+    pub(super) states: BTreeMap<StateName, crate::states::StateRow>,
     #[cbor(n(70), skip_if = "crate::is_default")]
     pub(super) backups: BTreeMap<narun_core::ids::VolumeId, super::backups::BackupClaim>,
     /// The last node that was allowed to switch to a new binary.
@@ -85,13 +85,13 @@ pub(super) struct WorkflowRunTable {
     pub(super) count: u64,
     /// The last slot of each workflow that was decided before the ledger was upgraded.
     #[cbor(n(2), default)]
-    pub(super) slots: BTreeMap<ServiceName, Slot>,
+    pub(super) slots: BTreeMap<WorkflowName, Slot>,
     /// For each workflow, the log index at which a plan was last applied, and the run that applied it.
     #[cbor(n(3), default)]
-    pub(super) applied: BTreeMap<ServiceName, (u64, WorkflowRunId)>,
+    pub(super) applied: BTreeMap<WorkflowName, (u64, WorkflowRunId)>,
     /// For each workflow, the log index at which any other run than that one last applied a plan.
     #[cbor(n(4), skip_if = "crate::is_default")]
-    pub(super) applied_before: BTreeMap<ServiceName, u64>,
+    pub(super) applied_before: BTreeMap<WorkflowName, u64>,
 }
 
 /// The jobs, including finished jobs that are still kept.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::StateName;
 
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
@@ -19,7 +19,7 @@ impl Machine {
     pub(super) fn change_state(
         &mut self,
         entry: Entry,
-        name: &ServiceName,
+        name: &StateName,
         change: &StateChange,
     ) -> Result<Reply, CommandError> {
         let mut row = self.state.states.get(name).cloned().unwrap_or_default();
@@ -95,7 +95,7 @@ impl Machine {
         row.interrupted.as_ref().or(lapsed)
     }
 
-    pub(super) fn interrupted_states(&self) -> impl Iterator<Item = (ServiceName, StateLock)> {
+    pub(super) fn interrupted_states(&self) -> impl Iterator<Item = (StateName, StateLock)> {
         self.state.states.iter().filter_map(|(name, row)| Some((name.clone(), self.interrupted(row)?.clone())))
     }
 
@@ -119,7 +119,7 @@ impl Machine {
     }
 
     /// The state with this name, or all states.
-    pub fn states(&self, name: Option<&ServiceName>) -> BTreeMap<ServiceName, StateRow> {
+    pub fn states(&self, name: Option<&StateName>) -> BTreeMap<StateName, StateRow> {
         let wanted = self.state.states.iter().filter(|(known, _)| name.is_none_or(|name| name == *known));
         wanted.map(|(name, row)| (name.clone(), self.reported(row))).collect()
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, WorkflowName};
 use narun_spec::workflow::graph::Outcome;
 
 use super::Machine;
@@ -50,7 +50,7 @@ impl Machine {
         }
     }
 
-    fn failed_workflow(&self, workflow: &ServiceName) -> Option<FailedWorkflow> {
+    fn failed_workflow(&self, workflow: &WorkflowName) -> Option<FailedWorkflow> {
         let decides = |run: &&WorkflowRun| match run.end.map(|end| end.outcome) {
             Some(Outcome::Succeeded) => true,
             Some(Outcome::Failed) => run.new.is_unattended || run.new.slot.is_some(),

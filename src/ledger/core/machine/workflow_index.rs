@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{BlobHash, ServiceName, WorkflowRunId};
+use narun_core::ids::{BlobHash, WorkflowName, WorkflowRunId};
 use narun_spec::workflow::recipe::Archive;
 
 use super::watch::Watch;
@@ -17,7 +17,7 @@ pub(super) struct WorkflowRunIndex {
     /// Runs by sequence number.
     pub(super) numbers: BTreeMap<u64, WorkflowRunId>,
     /// The sequence numbers of each workflow's runs.
-    pub(super) of_workflows: BTreeMap<ServiceName, BTreeSet<u64>>,
+    pub(super) of_workflows: BTreeMap<WorkflowName, BTreeSet<u64>>,
     /// Unfinished runs, by the log index of their last change.
     pub(super) open: BTreeSet<(u64, WorkflowRunId)>,
     /// Finished runs, in the order in which they finished.

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, WorkflowName, WorkflowRunId};
 use narun_spec::workflow::flat::{name_in, seen_from, trusted_prefix};
 use narun_spec::workflow::graph::{Facts, Link, Moves, Now, Outcome, next, steps_seen};
 use narun_spec::workflow::recipe::{Archive, Context, Report, Seen};
@@ -123,7 +123,7 @@ impl Machine {
     }
 
     /// The runs of a workflow, newest first.
-    pub(super) fn runs_of(&self, workflow: &ServiceName) -> impl Iterator<Item = &WorkflowRun> {
+    pub(super) fn runs_of(&self, workflow: &WorkflowName) -> impl Iterator<Item = &WorkflowRun> {
         let index = &self.index.workflow_runs;
         let numbers = index.of_workflows.get(workflow).into_iter().flatten().rev();
         numbers.filter_map(|number| self.workflow_run(index.numbers.get(number)?))

@@ -7,7 +7,7 @@
 //! Until the ledger is upgraded, the leader names the slot in the run itself, as 0.12.1 does. The second half of this
 //! file has those rules.
 
-use narun_core::ids::{RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{RunId, WorkflowName, WorkflowRunId};
 use narun_crdt::document::RevisionId;
 use narun_spec::workflow::graph::Outcome;
 
@@ -73,7 +73,7 @@ impl Machine {
     }
 
     /// Makes a workflow's new cron job continue from the slots that were decided before the upgrade.
-    pub(super) fn take_over_slots(&self, entry: Entry, workflow: &ServiceName, cron_job: &mut CronJob) {
+    pub(super) fn take_over_slots(&self, entry: Entry, workflow: &WorkflowName, cron_job: &mut CronJob) {
         let last = self.state.workflow_runs.slots.get(workflow).filter(|_| !bug!(EarlierSlotsForgotten));
         cron_job.cursor = cron_job.cursor.max(last.copied().unwrap_or_default());
         cron_job.open.extend(self.open_slots(workflow).filter_map(|WorkflowRun { new, .. }| {
@@ -111,7 +111,7 @@ impl Machine {
         Ok(open)
     }
 
-    fn is_next_slot(&self, workflow: &ServiceName, slot: Slot) -> Result<(), CommandError> {
+    fn is_next_slot(&self, workflow: &WorkflowName, slot: Slot) -> Result<(), CommandError> {
         if self.state.is_upgraded && !bug!(BothSchedulersRun) {
             return Err(CommandError::Cursor(slot));
         }
@@ -120,11 +120,11 @@ impl Machine {
     }
 
     /// Returns an open scheduled run of the workflow.
-    fn open_slot(&self, workflow: &ServiceName) -> Option<WorkflowRunId> {
+    fn open_slot(&self, workflow: &WorkflowName) -> Option<WorkflowRunId> {
         self.open_slots(workflow).next().map(|run| run.new.id)
     }
 
-    fn open_slots(&self, workflow: &ServiceName) -> impl Iterator<Item = &WorkflowRun> {
+    fn open_slots(&self, workflow: &WorkflowName) -> impl Iterator<Item = &WorkflowRun> {
         self.open_runs().filter(move |run| run.new.slot.is_some() && run.new.workflow == *workflow)
     }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_core::time::Wall;
 use narun_spec::schedule::Schedule;
 use narun_spec::{CatchUp, Concurrency, CronSpec};
@@ -21,7 +21,7 @@ const MISSED_MAX: usize = 1_000;
 /// The slot of the workflow `name` to start now, with its overlap policy. `page` is the ledger's response to
 /// [`open_runs`].
 pub fn next_slot(
-    name: &ServiceName,
+    name: &WorkflowName,
     cron: &CronSpec,
     deployed_at: Wall,
     page: &WorkflowRunPage,
@@ -94,8 +94,8 @@ mod tests {
         assert_eq!(slot("{schedule: '*/10 * * * *', suspend: true}", 100, 110, false), None);
     }
 
-    fn name(text: &str) -> ServiceName {
-        ServiceName::new(text).unwrap()
+    fn name(text: &str) -> WorkflowName {
+        WorkflowName::new(text).unwrap()
     }
 
     fn minute(number: u64) -> Wall {

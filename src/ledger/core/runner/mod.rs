@@ -38,7 +38,7 @@ pub use self::runs::{HeldAttempt, Permit, attempt_of};
 pub use self::slots::CronPlan;
 pub use self::upcoming::{EXPECTED_AFTER, EXPECTED_BEFORE};
 
-use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowName};
 use narun_core::time::{Mono, Now, Wall};
 use narun_spec::{Concurrency, OnNodeLoss as LossPolicy};
 
@@ -320,7 +320,7 @@ impl Runner {
     }
 
     /// Notifies the runner that the schedule of a workflow has changed.
-    pub fn workflow_changed(&mut self, name: &ServiceName) {
+    pub fn workflow_changed(&mut self, name: &WorkflowName) {
         self.dirty.insert(CronKey::of_workflow(name));
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::workflow::graph::{Link, Outcome};
@@ -25,7 +25,7 @@ const SHARED_LEN_MIN: usize = 1_024;
 /// A run of a workflow's revision, without inputs.
 pub fn new_run(
     id: WorkflowRunId,
-    workflow: &ServiceName,
+    workflow: &WorkflowName,
     file: &WorkflowFile,
     owner: String,
     at: Wall,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use narun_core::backoff::doubled;
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::triggers::delivery::Commit;
@@ -69,7 +69,7 @@ pub struct StatusNote {
 #[cbor(map)]
 pub struct UnreportedWorkflow {
     #[n(0)]
-    pub workflow: ServiceName,
+    pub workflow: WorkflowName,
     #[n(1)]
     pub failed: StatusNote,
 }

@@ -14,7 +14,7 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, WorkflowName, WorkflowRunId};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_spec::workflow::ApprovalRule;
@@ -41,7 +41,7 @@ pub struct NewWorkflowRun {
     #[cbor(n(1), with = "minicbor::bytes")]
     pub request: [u8; 16],
     #[n(2)]
-    pub workflow: ServiceName,
+    pub workflow: WorkflowName,
     /// The revision of the workflow.
     #[n(3)]
     pub revision: u32,
@@ -74,7 +74,7 @@ pub struct NewWorkflowRun {
     pub scopes: Vec<Scope>,
     /// The workflows whose events led to this run, so that no workflow triggers itself.
     #[cbor(n(13), default)]
-    pub causes: Vec<ServiceName>,
+    pub causes: Vec<WorkflowName>,
     /// For a scheduled run, the run of the workflow's cron job and the fence of its current attempt.
     #[n(14)]
     pub claim: Option<(RunId, Fence)>,
@@ -174,7 +174,7 @@ pub struct WorkflowRunStep {
     pub shared: Option<JobBody>,
     /// The workflow that defines the step, if the step applies a plan and was included with `uses`.
     #[n(13)]
-    pub defined_in: Option<ServiceName>,
+    pub defined_in: Option<WorkflowName>,
     /// The log index at which the step was started, or 0 if that was before the ledger was upgraded.
     #[cbor(n(14), skip_if = "crate::is_default")]
     pub begun_index: u64,
@@ -498,7 +498,7 @@ pub struct WorkflowRunQuery {
     #[n(0)]
     pub id: Option<String>,
     #[n(1)]
-    pub workflow: Option<ServiceName>,
+    pub workflow: Option<WorkflowName>,
     /// Matches any of these states. Empty matches all.
     #[n(2)]
     pub states: Vec<String>,
@@ -532,7 +532,7 @@ pub struct WorkflowRunPage {
     pub changed: u64,
     /// The last decided slot of each workflow.
     #[cbor(n(3), default)]
-    pub slots: BTreeMap<ServiceName, Slot>,
+    pub slots: BTreeMap<WorkflowName, Slot>,
 }
 
 /// Links a job to the workflow step that it runs.

@@ -1,6 +1,6 @@
 //! Tests of the rules for assembling, retrying and approving workflow runs.
 
-use narun_core::ids::{BlobHash, WorkflowRunId};
+use narun_core::ids::{BlobHash, WorkflowName, WorkflowRunId};
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::workflow::{Step, Work};
 
@@ -28,7 +28,7 @@ pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
         resumed_at: None,
         earlier: Vec::new(),
     };
-    let new = new_run(ID, &ServiceName::new("w").unwrap(), &file, "ann".into(), Wall(1));
+    let new = new_run(ID, &WorkflowName::new("w").unwrap(), &file, "ann".into(), Wall(1));
     WorkflowRun {
         new: NewWorkflowRun { person: "ann".into(), ..new },
         number: 1,
@@ -75,7 +75,7 @@ fn job() -> NewJob {
         submitter: None,
         id: RunId([2; 16]),
         request: [2; 16],
-        queue: ServiceName::new("default").unwrap(),
+        queue: narun_core::ids::ServiceName::new("default").unwrap(),
         priority: 0,
         body: JobBody::default(),
         class: JobClass(0),

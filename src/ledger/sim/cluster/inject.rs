@@ -11,7 +11,7 @@ use crate::history::Affected;
 impl SimCluster {
     pub(super) async fn inject(&mut self, fault: Fault) {
         self.lock().count(fault.name());
-        if std::env::var_os("NARUN_TRIAL_TELL").is_some() {
+        if std::env::var_os("NARUN_SIM_TRACE").is_some() {
             println!("{:>7} {fault:?}", self.now());
         }
         match fault {

@@ -198,7 +198,7 @@ impl SimCluster {
         match event {
             Event::Update => {
                 self.spread_updates();
-                if std::env::var_os("NARUN_TRIAL_TELL").is_some_and(|how| how == "2") {
+                if std::env::var_os("NARUN_SIM_TRACE").is_some_and(|how| how == "2") {
                     self.tell();
                 }
                 self.note(UPDATES_EVERY, Event::Update);

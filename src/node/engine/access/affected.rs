@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName};
+use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName, WorkflowName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
 use narun_crdt::catalog::DocKey;
@@ -34,7 +34,7 @@ impl ClusterState {
     }
 
     /// A workflow's name, and those of all workflows that include it.
-    pub(super) fn workflows_including<'a>(&'a self, name: &'a ServiceName) -> BTreeSet<&'a ServiceName> {
+    pub(super) fn workflows_including<'a>(&'a self, name: &'a WorkflowName) -> BTreeSet<&'a WorkflowName> {
         let (mut found, mut open) = (BTreeSet::from([name]), vec![name]);
         while let Some(used) = open.pop() {
             let users = self.outlines().filter(|(_, outline)| outline.uses.contains(used.as_str()));
@@ -295,7 +295,7 @@ impl List<'_> {
             // This precedes every pull. A token that runs no programs must not make the node send requests either.
             ImageRequest::Platforms => self.items.push(Affected::Data("container images".to_owned())),
             ImageRequest::Find { user, .. } => {
-                user.iter().for_each(|user| self.document(DocKind::Service(user.clone())))
+                user.iter().for_each(|user| self.document(DocKind::Service(user.clone())));
             }
             ImageRequest::Login { secret, user } => {
                 let Some(known) = self.cluster.secrets.all().get(secret) else { return };
@@ -449,7 +449,7 @@ impl List<'_> {
     /// The service and the workflow that a name in `--for` refers to.
     fn named_user(&mut self, name: &ServiceName, through: &Object) {
         self.service(name, Some(through));
-        self.workflow(name, Some(through));
+        self.workflow(&WorkflowName::from_service_name(name), Some(through));
     }
 
     /// A new revision of a service, with the revisions whose data it takes over.
@@ -567,7 +567,7 @@ impl List<'_> {
 
     /// The programs of an existing workflow and of all workflows that include it. The steps of a run pass outputs and
     /// files to each other, so what reaches one step reaches them all.
-    fn workflow(&mut self, name: &ServiceName, through: Option<&Object>) {
+    fn workflow(&mut self, name: &WorkflowName, through: Option<&Object>) {
         let cluster = self.cluster;
         let found = cluster.workflows_including(name);
         let itself = Object::new("workflow", name);
@@ -609,7 +609,7 @@ impl List<'_> {
         }
     }
 
-    fn replaced_workflow(&mut self, name: &ServiceName) {
+    fn replaced_workflow(&mut self, name: &WorkflowName) {
         self.document(DocKind::Workflow(name.clone()));
         self.workflow(name, None);
     }
@@ -653,7 +653,7 @@ impl List<'_> {
                 self.items.push(Affected::Reserved(what.to_owned()));
             }
             let users = self.cluster.secrets.all().get(name).map(|secret| &secret.services);
-            self.read(Object::new("secret", name), users, &parsed.name);
+            self.read(Object::new("secret", name), users, &parsed.name.to_service_name());
         }
     }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use data_encoding::{BASE64, HEXLOWER};
 
 use narun_core::confinement::{Modes, PathRule};
-use narun_core::ids::{BlobHash, RunId, ServiceName};
+use narun_core::ids::{BlobHash, RunId, StateName, WorkflowName};
 use narun_core::layout::Layout;
 use narun_core::plan::{LaunchPlan, STEP_SOCKET_VARIABLE, STEP_TOKEN_VARIABLE};
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -84,7 +84,7 @@ pub(crate) struct StepToken {
     workflow: String,
     authority: Authority,
     /// The state that the step uses, with the step's job. `None` for a `deploy` step.
-    state: Option<(ServiceName, RunId)>,
+    state: Option<(StateName, RunId)>,
     /// Whether the step makes a plan and applies none. It runs the code of a module before any approval.
     only_plans: bool,
 }
@@ -97,7 +97,7 @@ impl StepToken {
         Some(Self {
             hash: BlobHash::of(secret.as_bytes()),
             authority: Authority::of(&recipe)?,
-            state: recipe.state().and_then(|name| Some((ServiceName::new(name).ok()?, plan.known_run()))),
+            state: recipe.state().and_then(|name| Some((StateName::new(name).ok()?, plan.known_run()))),
             only_plans: recipe.plan.is_some() && recipe.given.is_none(),
             workflow: recipe.workflow,
         })
@@ -122,9 +122,10 @@ impl StepToken {
 impl ClusterState {
     /// Records the authority of each `deploy` step of a run that is starting, and the owner of each cache. `text` is
     /// the file of the run's workflow `top`; the workflows that it uses are the current ones.
-    pub(crate) fn empower(&self, step: &mut Step, top: &ServiceName, text: &str) -> Result<(), Refusal> {
+    pub(crate) fn empower(&self, step: &mut Step, top: &WorkflowName, text: &str) -> Result<(), Refusal> {
         let Work::Job { spec, recipe } = &mut step.work else { return Ok(()) };
-        let known = self.workflows.get(&spec.name).filter(|known| spec.name != *top || known.file.text == text);
+        let name = WorkflowName::from_service_name(&spec.name);
+        let known = self.workflows.get(&name).filter(|known| name != *top || known.file.text == text);
         if let Some(cache) = &mut recipe.cache {
             // A deployer with more rights must not inherit files. A file that has been replaced has its own cache.
             let grant = known.map(|known| known.file.deployer.as_ref().map(|deployer| &deployer.grant));
@@ -184,7 +185,7 @@ impl ClusterState {
     }
 
     /// The running step that has the token with this ID, and its state, if it uses one.
-    pub(crate) fn state_step(&self, id: &str) -> Option<(StepAttempt, &ServiceName)> {
+    pub(crate) fn state_step(&self, id: &str) -> Option<(StepAttempt, &StateName)> {
         let attempt: RunId = id.strip_prefix(ID_PREFIX)?.parse().ok()?;
         let (state, job) = self.runs.step_tokens().find(|(known, _)| *known == attempt)?.1.state.as_ref()?;
         Some((StepAttempt { job: *job, attempt }, state))
@@ -229,7 +230,7 @@ impl ClusterState {
     }
 
     /// The workflows that have `deploy` steps, with their deployers.
-    fn deploying_workflows(&self) -> impl Iterator<Item = (&ServiceName, Option<&Deployer>)> {
+    fn deploying_workflows(&self) -> impl Iterator<Item = (&WorkflowName, Option<&Deployer>)> {
         let deploying = self.workflows.iter().filter(|(_, known)| known.outline.as_ref().is_some_and(|it| it.deploys));
         deploying.map(|(name, known)| (name, known.file.deployer.as_ref()))
     }
@@ -241,7 +242,7 @@ impl ClusterState {
 
     /// The rights that a user who feeds the steps of this workflow would gain: its own, and those of the workflows that
     /// include it.
-    pub(crate) fn deployers_behind(&self, name: &ServiceName, through: Option<&Object>) -> Vec<Affected> {
+    pub(crate) fn deployers_behind(&self, name: &WorkflowName, through: Option<&Object>) -> Vec<Affected> {
         let including = self.workflows_including(name);
         let deploying = self.deploying_workflows().filter(|(user, _)| including.contains(user));
         let affected = deploying.map(|(user, deployer)| Affected::Deployer {
@@ -364,12 +365,12 @@ mod tests {
         world.solo.end(attempt, 1);
         assert_eq!(world.attempt("a1"), None);
 
-        let text = world.solo.node.engine.cluster.workflows[&name("a1")].file.text.clone();
+        let text = world.solo.node.engine.cluster.workflows[&"a1".parse().unwrap()].file.text.clone();
         world
             .ask(
                 Some(8),
                 Request::PutWorkflow {
-                    name: name("a1"),
+                    name: "a1".parse().unwrap(),
                     text,
                     by: "ci".into(),
                     images: Vec::new(),
@@ -425,8 +426,9 @@ mod tests {
 
     #[test]
     fn a_plan_cannot_change_its_state_and_no_step_can_delete_it() {
-        let write =
-            |content, force| StateRequest::Write(name("prod"), Write { content, lock: None, force, by: String::new() });
+        let write = |content, force| {
+            StateRequest::Write("prod".parse().unwrap(), Write { content, lock: None, force, by: String::new() })
+        };
         let content = || Some(crate::states::tests::content(1));
         for (plans, may_write) in [(true, false), (false, true)] {
             let mut world = World::new();
@@ -434,9 +436,9 @@ mod tests {
             let (attempt, hash) = world.attempt("a1").unwrap();
             let may = |request| world.solo.node.engine.cluster.check_step_request(attempt, &request).is_ok();
             assert_eq!(may(write(content(), false)), may_write);
-            assert!(may(StateRequest::Unlock(name("prod"), None)));
+            assert!(may(StateRequest::Unlock("prod".parse().unwrap(), None)));
             let (id, _) = world.identify(hash).unwrap();
-            let key = (!may_write).then(|| StateRequest::Key(name("prod")));
+            let key = (!may_write).then(|| StateRequest::Key("prod".parse().unwrap()));
             for request in [write(None, false), write(content(), true)].into_iter().chain(key) {
                 let request = Box::new(Request::States(Box::new(request)));
                 let refusal = world.ask(None, Request::ByToken { id: id.clone(), request }).unwrap_err();

@@ -99,7 +99,7 @@ fn attempt(row: &str, world: &mut World, by: By) -> Vec<(Action, Option<Answer>)
             (ServiceDelete, Some(world.ask(by, delete("root")))),
             (JobRun, Some(world.submit(by, "job", "user: other"))),
             (WorkflowDeploy, Some(world.put_workflow(by, "release", "{run: x, user: app}"))),
-            (WorkflowDelete, Some(world.ask(by, Request::DeleteWorkflow { name: name("release") }))),
+            (WorkflowDelete, Some(world.ask(by, Request::DeleteWorkflow { name: "release".parse().unwrap() }))),
         ],
         "Roll back to a privileged revision" => {
             vec![(ServiceDeploy, ask(Request::RollBack { service: name("was-root"), revision: Some(1) }))]

@@ -58,7 +58,7 @@ mod tests {
             (operator, None, Some("offsite"), Some("`admin`")),
         ] {
             let which = WhichVolumes { service: name("db"), index: None, name: None, node: None, unused: false };
-            let to = to.into_iter().map(name).collect();
+            let to = to.into_iter().map(|target: &str| target.parse().unwrap()).collect();
             let take = Take { which, to, consistency, is_full: false, cause: Cause::Request };
             let answer = world.ask(by, Request::Snapshots(snapshots::Request::Take(Box::new(take))));
             let refusal = answer.err().filter(|refusal| refusal.code == RefusalCode::NotAllowed);

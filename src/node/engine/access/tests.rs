@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use narun_blobs_core::event::BlobEvent;
 use narun_core::confinement::Reach;
-use narun_core::ids::{BlobHash, FileName, InstanceId, SecretName};
+use narun_core::ids::{BlobHash, FileName, InstanceId, SecretName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::plan::{LaunchPlan, ProcessEvent};
 use narun_core::platform::Platform;
@@ -172,7 +172,7 @@ impl World {
         self.ask(
             by,
             Request::PutWorkflow {
-                name: name(workflow),
+                name: workflow.parse().unwrap(),
                 text,
                 by: mark(by),
                 images: Vec::new(),
@@ -183,7 +183,7 @@ impl World {
     }
 
     pub(super) fn start(&mut self, by: By, workflow: &str) -> Answer {
-        let (name, inputs, starter) = (name(workflow), Ok(BTreeMap::new()), Starter::trigger(&mark(by)));
+        let (name, inputs, starter) = (workflow.parse().unwrap(), Ok(BTreeMap::new()), Starter::trigger(&mark(by)));
         self.ask(
             by,
             Request::StartWorkflow(Box::new(StartWorkflow {
@@ -288,7 +288,7 @@ impl Act {
             _ => match self.uses {
                 0 => world.ask(by, Request::DeleteSecret { name: SecretName::new(own).unwrap(), force: true }),
                 1 => world.ask(by, Request::DeleteFile { name: FileName::new(own).unwrap(), force: true }),
-                _ => world.ask(by, Request::DeleteWorkflow { name: service }),
+                _ => world.ask(by, Request::DeleteWorkflow { name: WorkflowName::from_service_name(&service) }),
             },
         };
         answer.is_ok()
@@ -558,7 +558,7 @@ fn a_token_retries_only_the_deployed_file() {
     world.pass(10);
     world.solo.end(world.solo.launched[0].run, 1);
     world.pass(10);
-    world.ask(None, Request::DeleteWorkflow { name: name("b1") }).unwrap();
+    world.ask(None, Request::DeleteWorkflow { name: "b1".parse().unwrap() }).unwrap();
     assert_refused(world.retry(APP).unwrap(), "changed or deleted");
     world.retry(None).unwrap().unwrap();
 }

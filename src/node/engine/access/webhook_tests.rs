@@ -4,7 +4,6 @@ use narun_core::refusal::RefusalCode;
 
 use super::tests::{By, PLAIN, World};
 use crate::input::Request;
-use crate::solo_cluster::name;
 
 const APP: By = Some(1);
 const SCOPED: By = Some(2);
@@ -13,7 +12,7 @@ fn is_allowed(world: &mut World, by: By, (signing, token): (&str, &str), step: &
     let webhook = format!("{{secret: {signing}, status: {{url: 'https://h/repos/a/b', secret: {token}}}}}");
     let text = format!("{{name: a1, on: {{webhook: {webhook}}}, steps: [{step}]}}");
     let request = Request::PutWorkflow {
-        name: name("a1"),
+        name: "a1".parse().unwrap(),
         text,
         by: String::new(),
         images: Vec::new(),

@@ -21,7 +21,7 @@ pub(crate) mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
@@ -39,13 +39,13 @@ use view::AppsView;
 #[derive(Debug, Default)]
 pub(crate) struct Apps {
     /// Including deleted apps, until their tombstones are purged.
-    all: BTreeMap<ServiceName, App>,
+    all: BTreeMap<AppName, App>,
     /// Why parts may not start their current revision yet.
     holds: BTreeMap<ServiceName, Reason>,
     /// The apps whose documents or parts have changed since they were last settled.
-    dirty: BTreeSet<ServiceName>,
+    dirty: BTreeSet<AppName>,
     /// The revisions whose parts are all ready, and when that has lasted long enough.
-    steady: BTreeMap<ServiceName, (RevisionId, Mono)>,
+    steady: BTreeMap<AppName, (RevisionId, Mono)>,
     pub(crate) view: Arc<AppsView>,
 }
 
@@ -56,13 +56,13 @@ impl Apps {
 
     /// Whether the rollback of a part at this time needs no problem of its own: the app reports it as its rollback, or
     /// has been deployed again since.
-    pub(crate) fn has_answered(&self, app: &ServiceName, service: &ServiceName, at: narun_core::time::Wall) -> bool {
+    pub(crate) fn has_answered(&self, app: &AppName, service: &ServiceName, at: narun_core::time::Wall) -> bool {
         let current = self.get(app).map(|app| &app.current.revision);
         current.is_some_and(|it| it.at > at || it.undoes.as_ref().is_some_and(|failure| failure.service == *service))
     }
 
     /// An app that is not deleted.
-    fn get(&self, name: &ServiceName) -> Option<&App> {
+    fn get(&self, name: &AppName) -> Option<&App> {
         self.all.get(name).filter(|app| !app.is_deleted)
     }
 
@@ -72,15 +72,19 @@ impl Apps {
     }
 
     /// The services whose last revisions name this app, including deleted ones.
-    fn owned<'a>(&'a self, app: &'a ServiceName) -> impl Iterator<Item = (&'a ServiceName, Stamp)> {
-        let alike = self.view.owners.range(app..).take_while(|(name, _)| name.as_str().starts_with(app.as_str()));
+    fn owned<'a>(&'a self, app: &'a AppName) -> impl Iterator<Item = (&'a ServiceName, Stamp)> {
+        let alike = self
+            .view
+            .owners
+            .range(app.to_service_name()..)
+            .take_while(|(name, _)| name.as_str().starts_with(app.as_str()));
         alike.filter(move |(_, of)| of.app == *app).map(|(name, of)| (name, of.stamp))
     }
 }
 
 #[derive(Debug)]
 struct App {
-    name: ServiceName,
+    name: AppName,
     current: AppRev,
     /// All retained revisions that could be read, newest first.
     history: Vec<AppRev>,
@@ -96,7 +100,7 @@ struct AppRev {
 }
 
 impl App {
-    fn read(name: &ServiceName, content: &Content) -> Option<Self> {
+    fn read(name: &AppName, content: &Content) -> Option<Self> {
         let read = |(id, body): (&RevisionId, &Vec<u8>)| {
             let revision = Arc::new(minicbor::decode(body).ok()?);
             Some(AppRev { id: *id, revision, is_completed: content.completed.contains(id) })
@@ -149,7 +153,7 @@ fn undone(service: &Service, stamp: Stamp) -> Option<Failure> {
 
 impl Apps {
     /// Reads an app's document.
-    pub(crate) fn update(&mut self, name: &ServiceName, document: Option<&Content>, dirty: &mut Dirty) {
+    pub(crate) fn update(&mut self, name: &AppName, document: Option<&Content>, dirty: &mut Dirty) {
         match document.and_then(|content| App::read(name, content)) {
             Some(app) => self.all.insert(name.clone(), app),
             None => self.all.remove(name),
@@ -210,7 +214,7 @@ impl ClusterState {
     }
 
     /// The services of an app that are not deleted.
-    pub(crate) fn live_parts(&self, app: &ServiceName) -> Vec<ServiceName> {
+    pub(crate) fn live_parts(&self, app: &AppName) -> Vec<ServiceName> {
         let live = self.apps.owned(app).filter(|(name, _)| self.services.get(name).is_some());
         live.map(|(name, _)| name.clone()).collect()
     }

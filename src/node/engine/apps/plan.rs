@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::catalog::DocKey;
@@ -55,7 +55,7 @@ pub enum PartChange {
 
 /// The next revision of an app.
 pub(crate) struct Plan {
-    pub(super) app: ServiceName,
+    pub(super) app: AppName,
     pub(super) tag: String,
     pub(super) commit: Option<String>,
     pub(super) cause: &'static str,
@@ -229,7 +229,7 @@ impl Engine {
     }
 
     /// Deletes an app and its parts.
-    pub(crate) fn delete_app(&mut self, name: &ServiceName, keep_data: Option<bool>, out: &mut Out) -> Answer {
+    pub(crate) fn delete_app(&mut self, name: &AppName, keep_data: Option<bool>, out: &mut Out) -> Answer {
         let keep_data = keep_data.unwrap_or_else(|| self.cluster.has_image_volumes(name));
         let Some(app) = self.cluster.apps.get(name) else {
             return Ok(Response::AppDeleted { existed: false, kept_data: false });
@@ -253,14 +253,14 @@ impl Engine {
 
 impl ClusterState {
     /// The services of an app that are not among the planned parts.
-    pub(super) fn left_out(&self, app: &ServiceName, parts: &[Planned]) -> Vec<ServiceName> {
+    pub(super) fn left_out(&self, app: &AppName, parts: &[Planned]) -> Vec<ServiceName> {
         let mut live = self.live_parts(app);
         live.retain(|service| !parts.iter().any(|planned| planned.part.service == *service));
         live
     }
 
     /// Refuses a name that belongs to a service outside the app.
-    pub(super) fn check_owner(&self, app: &ServiceName, service: &ServiceName) -> Result<(), Refusal> {
+    pub(super) fn check_owner(&self, app: &AppName, service: &ServiceName) -> Result<(), Refusal> {
         let conflict = |text: String| Refusal::conflict(text);
         match self.next_part_of(service) {
             Some(of) if of.app == *app => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::app::Part;
 use narun_crdt::revision::Revision;
@@ -20,7 +20,7 @@ use crate::services::{Rev, Service};
 /// A request to roll an app back, or to restore it after its deletion.
 #[derive(Clone, Debug)]
 pub struct AppRollback {
-    pub app: ServiceName,
+    pub app: AppName,
     /// Defaults to the newest earlier revision that was healthy and differs, or to the last one of a deleted app.
     pub revision: Option<u32>,
     /// The services that may be deleted.

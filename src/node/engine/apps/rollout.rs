@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{AppName, NodeKey, ServiceName};
 use narun_core::reason::Reason;
 use narun_crdt::app::{Failure, Part, PartOf};
 use narun_crdt::catalog::DocKey;
@@ -47,7 +47,7 @@ impl Engine {
     /// Recomputes the holds in the apps of the services that are being settled. Other parts whose hold has changed are
     /// settled in the next round.
     pub(crate) fn settle_holds(&mut self, settled: &BTreeSet<ServiceName>) {
-        let apps: BTreeSet<ServiceName> =
+        let apps: BTreeSet<AppName> =
             settled.iter().filter_map(|name| Some(self.cluster.apps.part_of(name)?.app.clone())).collect();
         for app in apps {
             let hold = |name: &ServiceName| {
@@ -98,7 +98,7 @@ impl Engine {
         has_written
     }
 
-    fn follow_rollout(&mut self, name: &ServiceName, out: &mut Out) -> bool {
+    fn follow_rollout(&mut self, name: &AppName, out: &mut Out) -> bool {
         let steady = self.cluster.apps.steady.remove(name);
         let Some(app) = self.cluster.apps.get(name) else { return false };
         let (id, now) = (app.current.id, self.cluster.now.mono);
@@ -118,7 +118,7 @@ impl Engine {
 
     /// Makes the services match the app's current revision where another revision of the app has changed them. A stamp
     /// that this node does not know belongs to a revision that is still on its way.
-    fn repair_parts(&mut self, name: &ServiceName, out: &mut Out) -> bool {
+    fn repair_parts(&mut self, name: &AppName, out: &mut Out) -> bool {
         let Some(app) = self.cluster.apps.all.get(name).filter(|_| !bug!(PartsNotRepaired)) else { return false };
         let current = app.current.revision.clone();
         let known = self.cluster.apps.owned(name).filter(|(_, stamp)| app.knows(*stamp));

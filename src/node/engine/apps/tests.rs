@@ -60,7 +60,12 @@ fn changes(answer: Answer) -> Vec<String> {
 
 fn roll_back(node: &mut Node, revision: Option<u32>, remove: &[&str]) -> Answer {
     let remove = remove.iter().map(|it| name(it)).collect();
-    node.request(Request::RollBackApp(Box::new(AppRollback { app: name("shop"), revision, remove, dry_run: false })))
+    node.request(Request::RollBackApp(Box::new(AppRollback {
+        app: "shop".parse().unwrap(),
+        revision,
+        remove,
+        dry_run: false,
+    })))
 }
 
 /// Runs the cluster for 40 s, and returns the last word of what was started, in order. Commands succeed, and programs
@@ -90,7 +95,7 @@ fn run(cluster: &mut SoloCluster) -> Vec<String> {
 
 /// The outcomes of the app's revisions, oldest first.
 fn outcomes(node: &Node) -> Vec<AppOutcome> {
-    node.engine.view().apps.all[&name("shop")].history.iter().rev().map(|rev| rev.outcome.clone()).collect()
+    node.engine.view().apps.all[&"shop".parse().unwrap()].history.iter().rev().map(|rev| rev.outcome.clone()).collect()
 }
 
 /// The last argument of each service.
@@ -108,7 +113,7 @@ fn shop() -> SoloCluster {
     let mut cluster = SoloCluster::new(Node::founder());
     up(&mut cluster.node, request("v1", SHOP)).unwrap();
     cluster.wait(Duration::from_millis(100));
-    let holds = cluster.node.engine.view().apps.all[&name("shop")].holds.clone();
+    let holds = cluster.node.engine.view().apps.all[&"shop".parse().unwrap()].holds.clone();
     let holds: Vec<String> = holds.iter().map(|(service, hold)| format!("{service} {hold}")).collect();
     assert_eq!(
         holds,
@@ -131,7 +136,7 @@ fn each_revision_of_a_part_waits_until_a_dependency_that_runs_once_has_finished(
         let part = name("shop-setup");
         let reports = cluster.node.engine.cluster.reports.reports(&part).flat_map(|(_, it)| &it.instances);
         let setup = reports.filter_map(|one| one.run).next().unwrap();
-        assert_eq!(view.apps.all[&name("shop")].holds.len(), 1);
+        assert_eq!(view.apps.all[&"shop".parse().unwrap()].holds.len(), 1);
         cluster.end(setup, 0);
         assert_eq!(run(&mut cluster), [tag]);
     }
@@ -164,7 +169,7 @@ fn a_rollback_does_not_run_an_earlier_migration_after_a_later_one() {
         assert_eq!(outcomes(&cluster.node).pop(), Some(AppOutcome::Healthy));
     }
     assert_eq!(deploy(&mut cluster, "v5", 0), ["v5"]);
-    cluster.node.request(Request::DeleteApp { app: name("shop"), keep_data: None }).unwrap();
+    cluster.node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }).unwrap();
     run(&mut cluster);
     roll_back(&mut cluster.node, None, &[]).unwrap();
     assert_eq!(run(&mut cluster), ["v5"]);
@@ -292,7 +297,7 @@ fn parts_are_removed_only_after_a_confirmation_and_come_back_with_a_rollback() {
 #[test]
 fn a_deleted_app_is_restored_by_a_rollback_also_after_a_restart() {
     let mut cluster = shop();
-    let down = Request::DeleteApp { app: name("shop"), keep_data: None };
+    let down = Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None };
     assert_eq!(cluster.node.request(down.clone()), Ok(Response::AppDeleted { existed: true, kept_data: false }));
     assert_eq!(cluster.node.request(down), Ok(Response::AppDeleted { existed: false, kept_data: false }));
     let mut node = Node::start(1, None, cluster.node.stored.clone(), 60_000);
@@ -314,7 +319,8 @@ fn a_volume_that_a_part_no_longer_has_is_named() {
 fn a_part_that_returns_to_the_file_has_its_data_unless_the_app_was_deleted() {
     const BOTH: &str = "services: {web: {args: [web]}, db: {args: [db], volumes: [{name: data, path: data}]}}";
     let origin = |node: &Node| node.engine.view().service("shop-db").unwrap().current.origin;
-    let down = |node: &mut Node| node.request(Request::DeleteApp { app: name("shop"), keep_data: None }).unwrap();
+    let down =
+        |node: &mut Node| node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }).unwrap();
     let mut node = Node::founder();
     up(&mut node, request("v1", BOTH)).unwrap();
     let without_db = request("v1", "services: {web: {args: [web]}}");
@@ -441,7 +447,7 @@ fn a_scope_covers_the_parts_of_its_app_and_nothing_else_with_such_a_name() {
     for parts in ["db: {user: postgres, args: [a]}, web: {}", "web: {}", "db: {user: postgres}, web: {}, prod: {}"] {
         assert!(!is_allowed(with(parts)), "{parts}");
     }
-    assert!(!is_allowed(Request::DeleteApp { app: name("shop"), keep_data: None }));
+    assert!(!is_allowed(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }));
     let seen = node.engine.view().within(&grant);
     assert_eq!(seen.services.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["shop-db", "shop-web"]);
     assert!(node.engine.view().within(&Grant { scope: ["shop-*".into()].into(), ..grant }).apps.all.is_empty());
@@ -490,7 +496,7 @@ fn of_two_concurrent_revisions_one_wins_whole() {
         a.wait(Duration::from_millis(200));
         b.wait(Duration::from_millis(200));
     }
-    let winner = a.engine.view().apps.all[&name("shop")].current.revision.author_name.clone();
+    let winner = a.engine.view().apps.all[&"shop".parse().unwrap()].current.revision.author_name.clone();
     let expected = if winner == "n1" { ["a", "old", "y"] } else { ["old", "b", "x"] };
     assert_eq!([programs(&a), programs(&b)], [expected; 2]);
     assert!(outcomes(&b).contains(&AppOutcome::Superseded));

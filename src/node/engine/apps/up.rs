@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_crdt::app::{Part, Stamp};
@@ -31,7 +31,7 @@ const COMMIT_LEN_MAX: usize = 128;
 /// A request to deploy an app.
 #[derive(Clone, Debug)]
 pub struct Up {
-    pub app: ServiceName,
+    pub app: AppName,
     pub tag: String,
     /// The git commit of the app's folder.
     pub commit: Option<String>,
@@ -220,12 +220,12 @@ impl ClusterState {
         Ok(files)
     }
 
-    fn check_new_app(&self, name: &ServiceName) -> Result<(), Refusal> {
+    fn check_new_app(&self, name: &AppName) -> Result<(), Refusal> {
         if self.apps.view.all.len() >= APPS_MAX {
             return Err(Refusal::limit(format!("too many apps: the limit is {APPS_MAX}")));
         }
         // The tokens of the other app have this name in their scope.
-        match self.apps.part_of(name) {
+        match self.apps.part_of(&name.to_service_name()) {
             Some(of) => Err(Refusal::conflict(format!("`{name}` is a part of the app `{}`", of.app))
                 .hint("give the new app another name")),
             None => Ok(()),
@@ -233,7 +233,7 @@ impl ClusterState {
     }
 
     /// Completes the plan for a part that does not exist. One that has just left the app's file gets its data back.
-    fn plan_addition(&self, app: &ServiceName, mut planned: Planned, mut draft: Draft) -> Planned {
+    fn plan_addition(&self, app: &AppName, mut planned: Planned, mut draft: Draft) -> Planned {
         let name = &planned.part.service;
         let is_last = |removal: &Revision| self.last_of_deleted(name).is_some_and(|last| last.number == removal.number);
         let removal = self.recent_removals(name).pop().filter(|removal| is_last(removal) && !removal.keep_data);

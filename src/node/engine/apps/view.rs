@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_core::reason::Reason;
 use narun_crdt::app::{AppRevision, Failure, PartOf};
 use narun_crdt::document::RevisionId;
@@ -18,14 +18,14 @@ use crate::view::{Problem, ProblemCode};
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct AppsView {
     /// The apps that are not deleted, by name.
-    pub all: BTreeMap<ServiceName, Arc<AppView>>,
+    pub all: BTreeMap<AppName, Arc<AppView>>,
     /// What each service's last revision records about its app, even if the service is deleted.
     pub owners: Arc<BTreeMap<ServiceName, PartOf>>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct AppView {
-    pub name: ServiceName,
+    pub name: AppName,
     pub current: AppRevisionView,
     /// All retained revisions, including the current one, newest first.
     pub history: Vec<AppRevisionView>,

@@ -3,7 +3,7 @@
 //! In a Compose file, a volume outlives the services that mount it. Here it belongs to one service, so a part that runs
 //! a container image keeps its data when it is removed or renamed, until a user deletes the volumes.
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{AppName, ServiceName};
 use narun_spec::ServiceSpec;
 
 use super::plan::Plan;
@@ -22,7 +22,7 @@ impl ClusterState {
     }
 
     /// Whether `down` keeps an app's data by default. Compose users restart a project with `down` and `up`.
-    pub(super) fn has_image_volumes(&self, app: &ServiceName) -> bool {
+    pub(super) fn has_image_volumes(&self, app: &AppName) -> bool {
         // A later version may have written a part's specification.
         let is_unreadable = |name: &ServiceName| self.services.unreadable().contains(name);
         let outlives = |name| self.services.get(name).is_some_and(|service| outlives_part(&service.current.spec));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{InstanceId, NodeName, ServiceName};
+use narun_core::ids::{InstanceId, NodeName, ServiceName, TargetName};
 use narun_core::time::Mono;
 use narun_crdt::snapshot::{Cause, SnapshotId, State};
 use narun_crdt::target::{Backup, Run, RunState, merged, retained};
@@ -32,7 +32,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Attempt {
-    target: ServiceName,
+    target: TargetName,
     backup: Backup,
     stage: Stage,
     /// Why the backup lacks volumes of a service.
@@ -62,7 +62,7 @@ struct Ordered {
 
 impl Attempt {
     /// Starts with the bucket, so that nothing is frozen for one that does not work.
-    pub(super) fn begin(target: &ServiceName, run: &Run, out: &mut Out) -> Self {
+    pub(super) fn begin(target: &TargetName, run: &Run, out: &mut Out) -> Self {
         let backup =
             Backup { id: run.id, at: run.started, snapshots: Vec::new(), incomplete: Vec::new(), omitted: Vec::new() };
         let attempt = Self { target: target.clone(), backup, stage: Stage::Checking, errors: BTreeMap::new() };
@@ -117,7 +117,7 @@ impl Attempt {
             let accept_by = Some(now + ACCEPTED_WITHIN);
             match order_snapshots(cluster, &take, out) {
                 Ok(new) => {
-                    ordered.extend(new.into_iter().map(|it| Ordered { id: it.id, instance: it.instance, accept_by }))
+                    ordered.extend(new.into_iter().map(|it| Ordered { id: it.id, instance: it.instance, accept_by }));
                 }
                 Err(refusal) => fail(&instance, &refusal.message),
             }

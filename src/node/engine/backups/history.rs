@@ -1,6 +1,6 @@
 //! Writes the document with a target's backups and its last run. Pure.
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
@@ -12,7 +12,7 @@ use crate::out::Out;
 
 pub(crate) fn record_backup(
     cluster: &ClusterState,
-    name: &ServiceName,
+    name: &TargetName,
     run: Option<(SnapshotId, RunState)>,
     backups: Option<Vec<Backup>>,
     out: &mut Out,
@@ -30,7 +30,7 @@ pub(crate) fn record_backup(
     Ok(())
 }
 
-pub(crate) fn write_backups(name: &ServiceName, history: History, out: &mut Out) {
+pub(crate) fn write_backups(name: &TargetName, history: History, out: &mut Out) {
     let (key, body) = (DocKey::backups(name), minicbor::to_vec(history).expect("encoding into memory cannot fail"));
     out.put_document(&key, body);
 }

@@ -18,7 +18,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_crdt::catalog::{Catalog, DocKey};
 use narun_crdt::certificate::current;
 use narun_crdt::target::{AREA, History, Target};
@@ -32,7 +32,7 @@ pub(crate) use runs::ClusterBackups;
 /// The backup targets, by name.
 #[derive(Debug, Default)]
 pub(crate) struct TargetTable {
-    all: Arc<BTreeMap<ServiceName, TargetView>>,
+    all: Arc<BTreeMap<TargetName, TargetView>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ impl TargetTable {
     /// Reads all targets with their documents. Returns whether they have changed.
     pub(crate) fn update(&mut self, secrets: &Secrets, catalog: &Catalog) -> bool {
         let targets = secrets.internal(AREA).filter_map(|(secret, stored)| {
-            let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
+            let name = TargetName::new(secret.as_str().split_once('/')?.1).ok()?;
             let document = catalog.get(&DocKey::backups(&name));
             let history = document.and_then(|entry| current(entry.content())).unwrap_or_default();
             Some((name, TargetView { target: Target::of_description(&stored.description)?, history }))
@@ -58,7 +58,7 @@ impl TargetTable {
         is_changed
     }
 
-    pub(crate) fn view(&self) -> Arc<BTreeMap<ServiceName, TargetView>> {
+    pub(crate) fn view(&self) -> Arc<BTreeMap<TargetName, TargetView>> {
         self.all.clone()
     }
 }

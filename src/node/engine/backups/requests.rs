@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{SecretName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
@@ -36,30 +36,30 @@ const KEEP: RangeInclusive<u32> = 1..=100;
 pub enum Request {
     /// Store a target, or its new keys and address. Without `sealed`, only check that the name is acceptable.
     Put {
-        name: ServiceName,
+        name: TargetName,
         may_replace: bool,
         sealed: Option<Box<(Location, String, SealedSecret)>>,
     },
     /// Change when the cluster is backed up. `None` keeps a value, and an empty expression ends the schedule.
     Schedule {
-        name: ServiceName,
+        name: TargetName,
         expression: Option<String>,
         timezone: Option<String>,
         keep: Option<u32>,
     },
     Delete {
-        name: ServiceName,
+        name: TargetName,
         force: bool,
     },
     /// Return the sealed keys of a target.
-    Open(ServiceName),
+    Open(TargetName),
     /// Return the sealed keys of snapshots, oldest first.
     Keys,
     /// Start a backup of the cluster.
-    BackUp(ServiceName),
+    BackUp(TargetName),
     /// Record the backups that the bucket has now.
     Report {
-        name: ServiceName,
+        name: TargetName,
         backups: Vec<Backup>,
     },
 }
@@ -123,7 +123,7 @@ pub(crate) fn backup_target_request(
 
 fn put_backup_target(
     cluster: &ClusterState,
-    name: &ServiceName,
+    name: &TargetName,
     (location, key_name): (Location, String),
     mut sealed: SealedSecret,
     out: &mut Out,
@@ -135,7 +135,7 @@ fn put_backup_target(
         return Err(Refusal::conflict(text).hint("delete the target first, or choose another name"));
     }
     // Each name would apply its own retention to the same backups.
-    let is_twin = |(other, known): &(&ServiceName, &TargetView)| *other != name && known.target.key_name == key_name;
+    let is_twin = |(other, known): &(&TargetName, &TargetView)| *other != name && known.target.key_name == key_name;
     if let Some((other, _)) = cluster.targets.all.iter().find(is_twin) {
         return Err(Refusal::conflict(format!("`{location}` already is the target `{other}`")));
     }
@@ -147,7 +147,7 @@ fn put_backup_target(
 /// Deletes a target and the records of the snapshots that only it has. The bucket keeps its content.
 fn delete_backup_target(
     cluster: &ClusterState,
-    name: &ServiceName,
+    name: &TargetName,
     force: bool,
     out: &mut Out,
 ) -> Result<Response, Refusal> {
@@ -186,14 +186,14 @@ fn delete_backup_target(
 }
 
 impl ClusterState {
-    pub(super) fn backup_target(&self, name: &ServiceName) -> Result<&TargetView, Refusal> {
+    pub(super) fn backup_target(&self, name: &TargetName) -> Result<&TargetView, Refusal> {
         self.targets.all.get(name).ok_or_else(|| {
             Refusal::not_found(format!("no backup target is named `{name}`"))
                 .hint("`narun backup-target list` lists the targets, and `narun backup-target add` adds one")
         })
     }
 
-    fn check_backup_target(&self, name: &ServiceName, may_replace: bool) -> Result<(), Refusal> {
+    fn check_backup_target(&self, name: &TargetName, may_replace: bool) -> Result<(), Refusal> {
         self.all_know("backup targets", Feature::Snapshots)?;
         match self.targets.all.contains_key(name) {
             _ if name.as_str() == NODES => {
@@ -222,7 +222,7 @@ impl ClusterState {
 
     fn timing(
         &self,
-        name: &ServiceName,
+        name: &TargetName,
         old: Option<Timing>,
         expression: Option<String>,
         timezone: Option<String>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{NodeName, SecretName, ServiceName};
+use narun_core::ids::{NodeName, SecretName, TargetName};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::configuration::{Configuration, Entry, Item};
 use narun_crdt::{notification, target};
@@ -47,8 +47,8 @@ pub enum Action {
 #[derive(Clone, Debug)]
 pub enum SealedItem {
     Setting,
-    BackupTarget(ServiceName, target::Target),
-    NotificationTarget(ServiceName, notification::Target),
+    BackupTarget(TargetName, target::Target),
+    NotificationTarget(TargetName, notification::Target),
 }
 
 impl SealedItem {
@@ -142,7 +142,7 @@ impl Planner<'_> {
         step(if is_of_programs { Stage::BeforeStart } else { Stage::BeforeImport }, "setting", shown, action)
     }
 
-    fn backup_target(&self, name: &ServiceName, target: target::Target) -> Vec<Step> {
+    fn backup_target(&self, name: &TargetName, target: target::Target) -> Vec<Step> {
         let known = self.view.backup_targets.iter().find(|(_, known)| known.target.key_name == target.key_name);
         let action = match known {
             Some(_) => Action::Keep,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, TargetName};
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::snapshot::SnapshotId;
@@ -39,7 +39,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(900);
 
 impl TargetView {
     /// The time of the next scheduled attempt, which may have passed, and its number.
-    pub fn next_attempt(&self, name: &ServiceName) -> Option<(Wall, u32)> {
+    pub fn next_attempt(&self, name: &TargetName) -> Option<(Wall, u32)> {
         let (timing, last) = (self.target.schedule.as_ref()?, self.history.last.as_ref());
         let slots = Schedule::parse(&timing.expression, Zone::parse(&timing.timezone).ok()?, name.as_str()).ok()?;
         let slot = slots.next_after(last.map_or(timing.since, |run| run.started.max(timing.since)));
@@ -59,7 +59,7 @@ pub(crate) struct ClusterBackups {
     /// When to look for due and abandoned runs. `None` if there is nothing to look for.
     due: Option<Wall>,
     /// The backups that this node is making, by target.
-    attempts: BTreeMap<ServiceName, Attempt>,
+    attempts: BTreeMap<TargetName, Attempt>,
 }
 
 impl Component for ClusterBackups {
@@ -129,12 +129,12 @@ impl ClusterBackups {
     }
 }
 
-fn fail(cluster: &ClusterState, target: &ServiceName, id: SnapshotId, error: String, out: &mut Out) {
+fn fail(cluster: &ClusterState, target: &TargetName, id: SnapshotId, error: String, out: &mut Out) {
     // Without its target, the run has no record.
     _ = record_backup(cluster, target, Some((id, RunState::Failed(error))), None, out);
 }
 
-pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Result<SnapshotId, Refusal> {
+pub(super) fn back_up_now(cluster: &ClusterState, name: &TargetName, out: &mut Out) -> Result<SnapshotId, Refusal> {
     if let Some(run) = cluster.backup_target(name)?.open_run().filter(|run| cluster.is_up(&run.node)) {
         let text =
             format!("a backup to `{name}` has been running on `{}` since {}", cluster.shown(&run.node), run.started);
@@ -148,7 +148,7 @@ pub(super) fn back_up_now(cluster: &ClusterState, name: &ServiceName, out: &mut 
     Ok(start_backup(cluster, name, node, ATTEMPTS_MAX, out))
 }
 
-fn start_backup(cluster: &ClusterState, name: &ServiceName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
+fn start_backup(cluster: &ClusterState, name: &TargetName, node: NodeKey, attempt: u32, out: &mut Out) -> SnapshotId {
     let id = SnapshotId(out.rng.random());
     let boot = (node == cluster.me).then_some(cluster.boot);
     let run = Run { id, node, started: cluster.now.wall, attempt, state: RunState::Volumes, boot };

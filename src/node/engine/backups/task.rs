@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::shell_error::ShellError;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::configuration::Item;
@@ -11,7 +11,7 @@ use narun_crdt::target::Backup;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {
-    pub target: ServiceName,
+    pub target: TargetName,
     /// The ID of the backup.
     pub id: SnapshotId,
     pub work: Work,
@@ -30,7 +30,7 @@ pub enum Work {
 /// The end of a [`Task`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    pub target: ServiceName,
+    pub target: TargetName,
     pub id: SnapshotId,
     /// After [`Work::Store`], the backups that the bucket has, oldest first.
     pub result: Result<Vec<Backup>, ShellError>,

@@ -9,7 +9,6 @@ use super::runs::RETRY_AFTER;
 use super::task::Outcome;
 use super::{Request, Response};
 use crate::input::{NewSecret, SealedSecret};
-use crate::solo_cluster::name;
 use crate::tests::{Node, exchange, hear_version, two_nodes};
 use crate::{effect, input};
 
@@ -23,23 +22,28 @@ pub(crate) fn ask(node: &mut Node, request: Request) -> Result<Response, Refusal
 }
 
 pub(crate) fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -> Result<Response, Refusal> {
-    let new = NewSecret::unchanged(secret_of(&name(target)));
+    let new = NewSecret::unchanged(secret_of(&target.parse().unwrap()));
     let (version, readers) = node.engine.cluster.next_sealing(&new)?;
     let sealed =
         SealedSecret { new, version, readers: readers.into_iter().map(|(it, _)| it).collect(), sealed: vec![1] };
     let sealed = Some(Box::new((Location::parse("s3://bucket", None, None).unwrap(), key.to_owned(), sealed)));
-    ask(node, Request::Put { name: name(target), may_replace, sealed })
+    ask(node, Request::Put { name: target.parse().unwrap(), may_replace, sealed })
 }
 
 fn schedule(node: &mut Node, expression: &str) -> Result<Response, Refusal> {
     ask(
         node,
-        Request::Schedule { name: name("s3"), expression: Some(expression.to_owned()), timezone: None, keep: None },
+        Request::Schedule {
+            name: "s3".parse().unwrap(),
+            expression: Some(expression.to_owned()),
+            timezone: None,
+            keep: None,
+        },
     )
 }
 
 fn last(node: &Node) -> Option<Run> {
-    node.engine.cluster.targets.all[&name("s3")].history.last.clone()
+    node.engine.cluster.targets.all[&"s3".parse().unwrap()].history.last.clone()
 }
 
 fn finish(node: &mut Node, state: RunState) {
@@ -49,7 +53,7 @@ fn finish(node: &mut Node, state: RunState) {
     };
     // The check, the export and the pruning.
     for _ in 0..3 {
-        let outcome = Outcome { target: name("s3"), id: last(node).unwrap().id, result: result.clone() };
+        let outcome = Outcome { target: "s3".parse().unwrap(), id: last(node).unwrap().id, result: result.clone() };
         node.input(input::Input::Backup(outcome));
     }
 }
@@ -66,12 +70,12 @@ fn a_name_keeps_its_backups_and_backups_have_one_name() {
     }
     put(&mut node, "s3", "key", true).unwrap();
     assert!(
-        node.engine.cluster.targets.all[&name("s3")].target.schedule.is_some()
+        node.engine.cluster.targets.all[&"s3".parse().unwrap()].target.schedule.is_some()
             && schedule(&mut node, "nightly").is_err()
     );
     for existed in [true, false] {
         assert_eq!(
-            ask(&mut node, Request::Delete { name: name("s3"), force: false }),
+            ask(&mut node, Request::Delete { name: "s3".parse().unwrap(), force: false }),
             Ok(Response::Deleted { existed })
         );
     }
@@ -82,12 +86,13 @@ fn a_failed_scheduled_backup_is_a_problem_and_is_retried_twice() {
     let mut node = Node::founder();
     put(&mut node, "s3", "key", false).unwrap();
     schedule(&mut node, "0 3 * * *").unwrap();
-    let (slot, _) = node.engine.cluster.targets.all[&name("s3")].next_attempt(&name("s3")).unwrap();
+    let (slot, _) =
+        node.engine.cluster.targets.all[&"s3".parse().unwrap()].next_attempt(&"s3".parse().unwrap()).unwrap();
     assert_eq!(last(&node), None);
     node.jump(slot.since(node.now.wall));
     for attempt in 1..=3 {
         assert_eq!(last(&node).map(|run| (run.attempt, run.state)), Some((attempt, RunState::Volumes)));
-        assert!(ask(&mut node, Request::BackUp(name("s3"))).is_err(), "one run at a time");
+        assert!(ask(&mut node, Request::BackUp("s3".parse().unwrap())).is_err(), "one run at a time");
         finish(&mut node, RunState::Failed("no space".to_owned()));
         assert!(node.engine.cluster.cluster_backup_problems().any(|problem| problem.message.contains("no space")));
         node.jump(RETRY_AFTER);

@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{BlobHash, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, SecretName, ServiceName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::oci::{Digest, Reference};
 use narun_core::platform::Platform;
@@ -227,7 +227,7 @@ impl ClusterState {
     /// fewer rights.
     fn pinned_images(&self, name: &ServiceName, is_workflow: bool) -> Option<&[Image]> {
         match is_workflow {
-            true => Some(&self.workflows.get(name)?.file.images[..]),
+            true => Some(&self.workflows.get(&WorkflowName::from_service_name(name))?.file.images[..]),
             false => Some(&self.services.get(name)?.current.revision.images[..]),
         }
     }
@@ -289,9 +289,8 @@ impl ClusterState {
             });
             row.since = row.since.min(since);
             match user {
-                references::Reference::Revision(name, ..) | references::Reference::Workflow(name) => {
-                    row.used_by.insert(name);
-                }
+                references::Reference::Revision(name, ..) => _ = row.used_by.insert(name),
+                references::Reference::Workflow(name) => _ = row.used_by.insert(name.to_service_name()),
                 _ => row.is_named = true,
             }
         });
@@ -335,7 +334,10 @@ impl ClusterState {
 
     /// The images of a step, as the current revision of the step's workflow pins them.
     pub(crate) fn images_of_step(&self, spec: &ServiceSpec, reference: &Reference) -> Result<Vec<Image>, Refusal> {
-        let pinned = self.workflows.get(&spec.name).map(|known| named(&known.file.images, reference));
+        let pinned = self
+            .workflows
+            .get(&WorkflowName::from_service_name(&spec.name))
+            .map(|known| named(&known.file.images, reference));
         pinned.filter(|images| !images.is_empty()).ok_or_else(|| {
             let text = format!("the workflow `{}` no longer has the image `{reference}`", spec.name);
             Refusal::conflict(text).hint("start a new run with `narun workflow run`")

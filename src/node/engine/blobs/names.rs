@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::ids::{BlobHash, ServiceName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 
@@ -93,7 +93,7 @@ impl ClusterState {
     }
 
     /// The stored programs that steps name, each with the step's workflow.
-    pub(crate) fn images_of_workflows(&self) -> Vec<(&ServiceName, Image)> {
+    pub(crate) fn images_of_workflows(&self) -> Vec<(&WorkflowName, Image)> {
         let names = self.outlines().flat_map(|(workflow, it)| it.images.iter().map(move |name| (workflow, name)));
         let names: Vec<_> = names.collect();
         let programs = if names.is_empty() { Vec::new() } else { self.stored_programs() };

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use narun_core::ids::{BlobHash, FileName, ServiceName};
+use narun_core::ids::{BlobHash, FileName, ServiceName, StateName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::oci;
 use narun_core::refusal::Refusal;
@@ -35,11 +35,11 @@ pub enum Reference {
     /// The blob is a binary of the latest upgrade.
     Upgrade,
     /// A step of this workflow names the program.
-    Workflow(ServiceName),
+    Workflow(WorkflowName),
     /// The blob belongs to a container image that is stored under this name.
     Image(oci::Reference),
     /// The blob is a version of this Terraform state.
-    State(ServiceName),
+    State(StateName),
 }
 
 /// Why a revision is retained.

@@ -17,7 +17,7 @@ use crate::services::{Rev, Service};
 use crate::{ClusterState, Engine};
 
 /// How often a store over its limit is rechecked. Almost any event can make a blob dispensable.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a store must exceed its limit before that is reported. During an update, both binaries are briefly in use.
 const TELL_AFTER: Duration = Duration::from_secs(6);
@@ -62,7 +62,7 @@ impl Engine {
                 out.act(self.cluster.copies.sweep(hash, what));
             }
             let since = self.overfull.map_or(now, |overfull| overfull.since);
-            self.overfull = Some(Overfull { since, look_at: now + LOOK_EVERY });
+            self.overfull = Some(Overfull { since, look_at: now + POLL_INTERVAL });
         }
         self.overfull.take_if(|_| self.cluster.copies.size() <= limit);
     }

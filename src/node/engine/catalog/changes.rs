@@ -1,6 +1,6 @@
 //! Applies a change of a document to the tables that are derived from it, and marks what depends on them. Pure.
 
-use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName, WorkflowName};
 use narun_crdt::access::{Token, TokenRule};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::{DocKind, SecretKind};
@@ -146,7 +146,7 @@ impl Engine {
     }
 
     /// Handles a change of a workflow's document.
-    pub(crate) fn workflow_changed(&mut self, name: &ServiceName) {
+    pub(crate) fn workflow_changed(&mut self, name: &WorkflowName) {
         let before = self.cluster.workflows.remove(name);
         let entry = self.cluster.catalog.get(&DocKey::workflow(name));
         let workflow = entry.and_then(|entry| documents::read(name, entry.content(), before));

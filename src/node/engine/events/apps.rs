@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use crate::apps::view::{AppOutcome, AppRevisionView, AppView, AppsView};
-use narun_core::ids::ServiceName;
+use narun_core::ids::AppName;
 use narun_crdt::app::AppRevision;
 use narun_ledger_core::event_queue::Event;
 
@@ -23,7 +23,7 @@ pub fn between(before: &AppsView, after: &AppsView) -> Vec<Event> {
     events
 }
 
-fn event(kind: &str, app: &ServiceName, revision: Option<u32>, message: String) -> Event {
+fn event(kind: &str, app: &AppName, revision: Option<u32>, message: String) -> Event {
     Event { kind: kind.to_owned(), subject: app.to_string(), revision, message, ..Event::default() }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
+use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName, WorkflowName};
 use narun_core::refusal::Refusal;
 use narun_crdt::roster::HeldVolume;
 use narun_ledger_core::survey::{Survey, Work};
@@ -20,7 +20,7 @@ use crate::input::WhichVolumes;
 pub(crate) enum User {
     /// A service or a schedule.
     Service(ServiceName),
-    Workflow(ServiceName),
+    Workflow(WorkflowName),
     /// A job or a step that has yet to start.
     Work(Work),
     /// The routes of a host, whose certificate is in the secret.
@@ -155,7 +155,7 @@ impl ClusterState {
         users.chain([Consequence::new(Fate::Lost, Kind::Blob, name, text)]).collect()
     }
 
-    pub(super) fn impact_of_workflow(&self, name: &ServiceName) -> Vec<Consequence> {
+    pub(super) fn impact_of_workflow(&self, name: &WorkflowName) -> Vec<Consequence> {
         if !self.workflows.contains_key(name) {
             return Vec::new();
         }

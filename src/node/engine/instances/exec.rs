@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use narun_core::ids::{RunId, job_digits};
+use narun_core::ids::{RunId, WorkflowName, job_digits};
 use narun_core::plan::{LaunchPlan, Probe, STEP_COMMAND};
 use narun_core::refusal::Refusal;
 
@@ -36,7 +36,7 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
         authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
         // A command beside any step can change what a later step deploys.
         if rev.spec.args.first().is_some_and(|word| word == STEP_COMMAND) {
-            authorize(&grant, cluster.deployers_behind(&rev.spec.name, None))?;
+            authorize(&grant, cluster.deployers_behind(&WorkflowName::from_service_name(&rev.spec.name), None))?;
         }
     }
     let start = rev.and_then(|rev| {

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, SecretName, ServiceName};
+use narun_core::ids::{NodeKey, SecretName, ServiceName, TargetName};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{AREA, Notice, Progress, Target};
 use narun_crdt::roster::Subject;
@@ -42,7 +42,7 @@ const WITHOUT_LEASE_AFTER: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    targets: BTreeMap<ServiceName, Known>,
+    targets: BTreeMap<TargetName, Known>,
     /// Whether a target, a member or a sender's record has changed.
     is_dirty: bool,
     /// From when this node may send without the lease, while the ledger is silent.
@@ -73,7 +73,7 @@ struct Sender {
     is_unpublished: bool,
     watch: watch::Watch,
     runs: runs::Follower,
-    outboxes: BTreeMap<ServiceName, outbox::Outbox>,
+    outboxes: BTreeMap<TargetName, outbox::Outbox>,
 }
 
 impl Component for Notifications {
@@ -137,9 +137,9 @@ impl Notifications {
 
 impl Sender {
     /// Queues a notice for the targets that want it and that `is_for` accepts.
-    fn tell(&mut self, targets: &BTreeMap<ServiceName, Known>, notice: Notice, is_for: impl Fn(&Known) -> bool) {
+    fn tell(&mut self, targets: &BTreeMap<TargetName, Known>, notice: Notice, is_for: impl Fn(&Known) -> bool) {
         let wanting = targets.iter().filter(|(_, known)| known.target.wants(&notice.about) && is_for(known));
-        let names: Vec<&ServiceName> = wanting.map(|(name, _)| name).collect();
+        let names: Vec<&TargetName> = wanting.map(|(name, _)| name).collect();
         // A target needs no report of its own outage.
         let names = names.into_iter().filter(|name| !topics::is_outage_of(&notice.about, name));
         progress::enqueue(&mut self.progress, &notice, names);
@@ -163,7 +163,7 @@ fn digest(parts: &[&[u8]]) -> u64 {
 impl Notifications {
     pub(crate) fn read_targets(&mut self, cluster: &ClusterState) {
         let targets = cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
-            let name = ServiceName::new(secret.as_str().split_once('/')?.1).ok()?;
+            let name = TargetName::new(secret.as_str().split_once('/')?.1).ok()?;
             let target = Target::of_description(&stored.description)?;
             Some((name, Known { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
         });
@@ -212,7 +212,7 @@ impl Notifications {
         for (node, other) in cluster.sender_records() {
             sender.is_unpublished |= progress::merge(&mut sender.progress, &node, other);
         }
-        let is_target = |name: &ServiceName| self.targets.contains_key(name);
+        let is_target = |name: &TargetName| self.targets.contains_key(name);
         sender.is_unpublished |= progress::keep_queues(&mut sender.progress, is_target);
         sender.outboxes.retain(|name, _| is_target(name));
     }

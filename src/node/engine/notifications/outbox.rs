@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use narun_core::backoff::doubled;
-use narun_core::ids::ServiceName;
+use narun_core::ids::TargetName;
 use narun_core::time::Mono;
 use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 
@@ -73,14 +73,14 @@ impl Outbox {
 }
 
 impl Sender {
-    fn set_error(&mut self, target: &ServiceName, error: Option<String>) {
+    fn set_error(&mut self, target: &TargetName, error: Option<String>) {
         let queue = self.progress.queues.entry(target.clone()).or_default();
         self.is_unpublished |= queue.error != error;
         queue.error = error;
     }
 
     /// The notices of the message to send now, or else when to look again.
-    fn next_message(&mut self, name: &ServiceName, now: Mono) -> Result<(Vec<Notice>, u32), Option<Mono>> {
+    fn next_message(&mut self, name: &TargetName, now: Mono) -> Result<(Vec<Notice>, u32), Option<Mono>> {
         let queue = self.progress.queues.get_mut(name).filter(|queue| !queue.notices.is_empty()).ok_or(None)?;
         let outbox = self.outboxes.entry(name.clone()).or_default();
         if queue.in_message == 0 {
@@ -105,7 +105,7 @@ impl Notifications {
         sender: &mut Sender,
         has_lease: bool,
     ) -> Vec<Effect> {
-        let names: Vec<ServiceName> = self.targets.keys().cloned().collect();
+        let names: Vec<TargetName> = self.targets.keys().cloned().collect();
         let mut effects = Vec::new();
         for name in names {
             let id = self.deliveries + 1;
@@ -125,7 +125,7 @@ impl Notifications {
         &self,
         cluster: &ClusterState,
         sender: &mut Sender,
-        name: &ServiceName,
+        name: &TargetName,
         id: u64,
         has_lease: bool,
     ) -> Result<Delivery, Option<Mono>> {
@@ -193,7 +193,7 @@ impl ClusterState {
     /// `None` if this node cannot decrypt the target.
     pub(super) fn delivery(
         &self,
-        name: &ServiceName,
+        name: &TargetName,
         known: &Known,
         notices: Vec<Notice>,
         omitted: u32,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, TargetName};
 use narun_core::time::Wall;
 use narun_crdt::notification::{Closed, Notice, Progress, State};
 
@@ -13,7 +13,7 @@ pub(super) const NOTICES_MAX: usize = 200;
 pub(super) const CLOSED_MAX: usize = 256;
 
 /// Queues a notice. If there is no space, the oldest notice that is not part of a message makes way and is counted.
-pub(super) fn enqueue<'a>(progress: &mut Progress, notice: &Notice, targets: impl Iterator<Item = &'a ServiceName>) {
+pub(super) fn enqueue<'a>(progress: &mut Progress, notice: &Notice, targets: impl Iterator<Item = &'a TargetName>) {
     let id = notice.id();
     for target in targets {
         let queue = progress.queues.entry(target.clone()).or_default();
@@ -50,7 +50,7 @@ pub(super) fn is_closed(progress: &Progress, incident: u64) -> bool {
 }
 
 /// Records that a target has received these notices, and the count of omitted ones.
-pub(super) fn delivered(progress: &mut Progress, target: &ServiceName, (ids, omitted): (&[u64], u32), at: Wall) {
+pub(super) fn delivered(progress: &mut Progress, target: &TargetName, (ids, omitted): (&[u64], u32), at: Wall) {
     let Some(queue) = progress.queues.get_mut(target) else { return };
     queue.notices.retain(|id| !ids.contains(id));
     (queue.in_message, queue.omitted, queue.delivered_at) = (0, queue.omitted.saturating_sub(omitted), Some(at));
@@ -59,7 +59,7 @@ pub(super) fn delivered(progress: &mut Progress, target: &ServiceName, (ids, omi
 }
 
 /// Drops the queues of deleted targets. Returns true if there were any.
-pub(super) fn keep_queues(progress: &mut Progress, is_target: impl Fn(&ServiceName) -> bool) -> bool {
+pub(super) fn keep_queues(progress: &mut Progress, is_target: impl Fn(&TargetName) -> bool) -> bool {
     let before = progress.queues.len();
     progress.queues.retain(|name, _| is_target(name));
     drop_unqueued(progress);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use narun_core::ids::{ServiceName, WorkflowRunId};
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, State};
 use narun_ledger_core::job::{Job, JobQuery};
@@ -33,7 +33,7 @@ pub(crate) enum Query {
     /// The job of this failed run, with the log index and time of its end.
     FailedJob(Box<Run>, u64, Wall),
     /// This failed run of a workflow, with the time of its end.
-    FailedWorkflowRun(WorkflowRunId, ServiceName, Wall),
+    FailedWorkflowRun(WorkflowRunId, WorkflowName, Wall),
 }
 
 #[derive(Debug, Default)]
@@ -166,7 +166,7 @@ impl Notifications {
         &self,
         cluster: &ClusterState,
         sender: &mut Sender,
-        (id, workflow): (WorkflowRunId, &ServiceName),
+        (id, workflow): (WorkflowRunId, &WorkflowName),
         run: Option<&WorkflowRun>,
         at: Wall,
     ) {

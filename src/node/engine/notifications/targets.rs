@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use rand::RngExt;
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target};
 use narun_ledger_core::survey::Survey;
@@ -33,19 +33,19 @@ const HEARTBEAT_SECONDS: RangeInclusive<u64> = 1..=86_400;
 pub enum Request {
     /// Store a target. `sealed` is its encrypted address, for the secret [`Request::secret_of`] its name.
     Put {
-        name: ServiceName,
+        name: TargetName,
         target: Target,
         sealed: Box<SealedSecret>,
         may_replace: bool,
     },
-    Delete(ServiceName),
+    Delete(TargetName),
     /// Return a test message for a target, which the caller sends.
-    Test(ServiceName),
+    Test(TargetName),
 }
 
 impl Request {
     /// The secret that holds a target.
-    pub fn secret_of(name: &ServiceName) -> SecretName {
+    pub fn secret_of(name: &TargetName) -> SecretName {
         SecretName::internal(AREA, name.as_str())
     }
 }
@@ -91,7 +91,7 @@ impl Notifications {
     fn check_target(
         &self,
         cluster: &ClusterState,
-        name: &ServiceName,
+        name: &TargetName,
         target: &Target,
         may_replace: bool,
     ) -> Result<(), Refusal> {
@@ -112,7 +112,7 @@ impl Notifications {
         }
     }
 
-    fn test_message(&mut self, cluster: &ClusterState, name: &ServiceName, out: &mut Out) -> Answer {
+    fn test_message(&mut self, cluster: &ClusterState, name: &TargetName, out: &mut Out) -> Answer {
         let notice = Notice {
             incident: out.rng.random(),
             state: State::Occurred,

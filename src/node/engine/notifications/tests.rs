@@ -1,5 +1,6 @@
 //! One sender with a real ledger. `tests/netsim/` has the changes of senders.
 
+use narun_core::ids::TargetName;
 use narun_crdt::notification::{About, Closed, Delivery, DeliveryError, Format, Kind, Message, Open, State};
 use narun_crdt::roster::{HostProblem, RECORD_LEN_MAX};
 
@@ -28,14 +29,14 @@ impl World {
     }
 
     fn add(&mut self, target: &str, kinds: &[Kind], names: &[&str]) {
-        let new = NewSecret::unchanged(Request::secret_of(&name(target)));
+        let new = NewSecret::unchanged(Request::secret_of(&target.parse().unwrap()));
         let asked = self.solo.node.request(input::Request::SealFor(Box::new(new.clone())));
         let Ok(Response::ToSeal { version, readers, .. }) = asked else { panic!("{asked:?}") };
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         let sealed = Box::new(SealedSecret { new, version, readers, sealed: vec![1] });
         let (kinds, names) = (kinds.iter().copied().collect(), names.iter().map(ToString::to_string).collect());
         let config = Target { format: Format::Webhook, origin: String::new(), kinds, names, every_seconds: None };
-        let put = Request::Put { name: name(target), target: config, sealed, may_replace: true };
+        let put = Request::Put { name: target.parse().unwrap(), target: config, sealed, may_replace: true };
         self.solo.node.request(input::Request::Notify(Box::new(put))).unwrap();
     }
 
@@ -71,7 +72,7 @@ impl World {
 
     /// The names and states in each message that a target has received.
     fn received(&self, target: &str) -> Vec<Vec<(&str, State)>> {
-        let secret = Request::secret_of(&name(target));
+        let secret = Request::secret_of(&target.parse().unwrap());
         let messages = self.attempts.iter().filter(|(to, _, is_delivered)| *to == secret && *is_delivered);
         messages.map(|(_, message, _)| message.notices.iter().map(|it| (it.about.name(), it.state)).collect()).collect()
     }
@@ -182,7 +183,7 @@ fn an_idle_sender_publishes_nothing_and_the_last_target_takes_the_record_with_it
     let before = stamp(&world);
     world.wait(70);
     assert!(before.is_some() && stamp(&world) == before);
-    world.solo.node.request(input::Request::Notify(Box::new(Request::Delete(name("ops"))))).unwrap();
+    world.solo.node.request(input::Request::Notify(Box::new(Request::Delete("ops".parse().unwrap())))).unwrap();
     world.wait(1);
     let engine = &world.solo.node.engine;
     assert!(engine.cluster.sender_records().is_empty() && engine.components.notifications.due.is_none());
@@ -193,7 +194,7 @@ fn an_idle_sender_publishes_nothing_and_the_last_target_takes_the_record_with_it
 fn the_largest_record_fits_the_roster() {
     let about = About { kind: Kind::Data, code: "c".repeat(32), names: vec!["n".repeat(80), "a".repeat(63)] };
     let (text, at, number) = (topics::short(&"x".repeat(999)), Wall(u64::MAX), |n: usize| u64::MAX - n as u64);
-    let targets: Vec<_> = (0..targets::TARGETS_MAX).map(|n| name(&format!("{n:063}"))).collect();
+    let targets: Vec<_> = (0..targets::TARGETS_MAX).map(|n| TargetName::new(&format!("{n:063}")).unwrap()).collect();
     let mut all = Progress::default();
     for n in 0..1_000 {
         let (incident, message, hint) = (number(n), text.clone(), text.clone());

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, ServiceName, TargetName};
 use narun_core::reason::InstanceSubject;
 use narun_crdt::notification::{About, Kind};
 
@@ -62,7 +62,7 @@ fn line_within(text: &str, len_max: usize) -> String {
 }
 
 /// Whether a notice is about the failures of this target.
-pub(super) fn is_outage_of(about: &About, target: &ServiceName) -> bool {
+pub(super) fn is_outage_of(about: &About, target: &TargetName) -> bool {
     about.code == ProblemCode::NotificationFailing.words().0 && about.name() == target.as_str()
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use narun_core::ids::{NodeName, ServiceName};
+use narun_core::ids::{NodeName, TargetName};
 use narun_core::time::Wall;
 use narun_crdt::notification::Target;
 
@@ -21,7 +21,7 @@ pub struct NotificationsView {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TargetView {
-    pub name: ServiceName,
+    pub name: TargetName,
     pub target: Target,
     /// When the target was added or replaced.
     pub since: Wall,

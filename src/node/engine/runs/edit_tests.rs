@@ -239,14 +239,15 @@ fn each_schedule_that_a_workflow_had_during_an_outage_keeps_its_slots() {
         solo.is_dark = is_dark;
         let text = format!("{{name: w, on: {{cron: '*/{every} * * * * *'}}, steps: [{{run: x}}]}}");
         let (by, images) = (String::new(), Vec::new());
-        let put = Request::PutWorkflow { name: name("w"), text, by, images, is_paused: None, imported: None };
+        let put =
+            Request::PutWorkflow { name: "w".parse().unwrap(), text, by, images, is_paused: None, imported: None };
         solo.node.request(put).unwrap();
         let first = Slot::at(solo.node.now.wall).0 + 1;
         due.extend((first..first + 8).filter(|second| second % 60 % every == 0).map(Slot));
         solo.wait(SECOND * 8);
     }
     solo.wait(SECOND / 4);
-    let account = solo.machine.account(&CronKey::of_workflow(&name("w"))).unwrap();
+    let account = solo.machine.account(&CronKey::of_workflow(&"w".parse().unwrap())).unwrap();
     let gaps = account.gaps.iter().flat_map(|gap| [gap.first, gap.last]);
     let runs = account.runs.iter().filter_map(|run| match run.trigger {
         Trigger::Slot(slot) => Some(slot),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, ServiceName, WorkflowName};
 use narun_core::time::Mono;
 use narun_crdt::roster::Facts;
 use narun_ledger_core::command::{CronKey, LeaseKey};
@@ -166,7 +166,7 @@ impl Engine {
     }
 
     /// Recomputes the lease of a workflow's schedule. Its holder only starts the runs, so any member will do.
-    pub(crate) fn settle_workflow_lease(&mut self, name: &ServiceName) {
+    pub(crate) fn settle_workflow_lease(&mut self, name: &WorkflowName) {
         let lease = LeaseKey::Cron(CronKey::of_workflow(name));
         let wanted = self.cluster.workflows.get(name).and_then(|workflow| {
             let since = workflow.scheduled_since();
@@ -181,8 +181,12 @@ impl Engine {
             let members = self.cluster.nodes.members().iter().filter(|(key, member)| {
                 member.role.carries_work() && self.cluster.supports(key, Feature::UpgradedLedger)
             });
-            let nodes =
-                self.cluster.ranked(name, members.map(|(key, _)| (*key, false))).into_iter().take(NODES_MAX).collect();
+            let nodes = self
+                .cluster
+                .ranked(&name.to_service_name(), members.map(|(key, _)| (*key, false)))
+                .into_iter()
+                .take(NODES_MAX)
+                .collect();
             Some(Wanted { nodes, since, slots, earlier, ..Wanted::default() })
         });
         let before = match &wanted {

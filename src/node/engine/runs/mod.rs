@@ -29,7 +29,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, WorkflowName};
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Now, Wall};
 use narun_ledger_core::command::{CronKey, LeaseKey};
@@ -84,7 +84,7 @@ pub(crate) struct Runs {
 #[derive(Debug, Default)]
 struct Table {
     services: BTreeMap<ServiceName, CronPlan>,
-    workflows: BTreeMap<ServiceName, CronPlan>,
+    workflows: BTreeMap<WorkflowName, CronPlan>,
 }
 
 impl Table {
@@ -95,7 +95,11 @@ impl Table {
 
 impl Specs for Table {
     fn cron_job(&self, key: &CronKey) -> Option<&CronPlan> {
-        if key.is_workflow { self.workflows.get(&key.name) } else { self.services.get(&key.name) }
+        if key.is_workflow {
+            self.workflows.get(&WorkflowName::from_service_name(&key.name))
+        } else {
+            self.services.get(&key.name)
+        }
     }
 }
 
@@ -162,7 +166,7 @@ impl Runs {
     }
 
     /// Updates the plan of a workflow. `None` if it was deleted or has no schedule.
-    pub(crate) fn set_workflow(&mut self, name: &ServiceName, plan: Option<CronPlan>) {
+    pub(crate) fn set_workflow(&mut self, name: &WorkflowName, plan: Option<CronPlan>) {
         match plan {
             Some(plan) => drop(self.specs.workflows.insert(name.clone(), plan)),
             None if self.specs.workflows.remove(name).is_none() => return,
@@ -384,7 +388,13 @@ impl Engine {
         match act {
             Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
             Act::Launch { cron_job, attempt, run, .. } if cron_job.is_workflow => {
-                self.components.starts.start_slot(&self.cluster, &cron_job.name, attempt, &run, out);
+                self.components.starts.start_slot(
+                    &self.cluster,
+                    &WorkflowName::from_service_name(&cron_job.name),
+                    attempt,
+                    &run,
+                    out,
+                );
             }
             Act::Launch { cron_job, attempt, run, timeout_seconds } => {
                 self.cluster.runs.own.begun(cron_job.name.clone(), attempt, &run);

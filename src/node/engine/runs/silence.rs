@@ -12,7 +12,7 @@ use narun_ledger_core::time::Slot;
 const AHEAD_MIN: Duration = Duration::from_secs(5);
 
 /// How often to check while the condition holds or may hold.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of the last check.
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub(super) struct Silence {
 impl Silence {
     /// Schedules a first check, because the clock may have been set back while this process was not running.
     pub(super) fn new(now: Mono) -> Self {
-        Self { cron_job: None, due: Some(now + LOOK_EVERY) }
+        Self { cron_job: None, due: Some(now + POLL_INTERVAL) }
     }
 
     /// Schedules a check after a clock step, or after a response that may have given this node a lease.
     pub(super) fn look(&mut self, now: Mono) {
-        self.due.get_or_insert(now + LOOK_EVERY);
+        self.due.get_or_insert(now + POLL_INTERVAL);
     }
 
     /// Returns true if the result changed.
@@ -40,7 +40,7 @@ impl Silence {
         let found = runner.decided_beyond(now.wall.plus(AHEAD_MIN)).map(|(name, until)| (name.clone(), until));
         // The node cannot know until it has a session.
         let looks_on = found.is_some() || !runner.is_present();
-        self.due = looks_on.then(|| now.mono + LOOK_EVERY);
+        self.due = looks_on.then(|| now.mono + POLL_INTERVAL);
         std::mem::replace(&mut self.cron_job, found) != self.cron_job
     }
 

@@ -465,7 +465,7 @@ impl ClusterState {
         // Any node may receive a delivery, and must check its signature.
         let signing = self.outlines().filter_map(|(workflow, outline)| {
             let name = outline.triggers.webhook.as_ref()?.secret.as_ref()?;
-            self.secrets.all().get(name).is_none_or(|secret| secret.is_for(workflow)).then_some(name)
+            self.secrets.all().get(name).is_none_or(|secret| secret.is_for(&workflow.to_service_name())).then_some(name)
         });
         for name in signing.filter(|name| is_relevant(name)) {
             users.entry(name.clone()).or_default().extend(able.keys());

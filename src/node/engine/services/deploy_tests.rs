@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{ServiceName, WorkflowName};
 use narun_core::refusal::RefusalCode;
 use narun_crdt::document::REVISIONS_MAX;
 use narun_spec::inherit::Given;
@@ -86,7 +86,7 @@ fn settings_that_an_older_member_cannot_read_are_refused_in_services_and_steps()
     deploy(&mut a, "tag: v1, env: {A: b}, health: {http: {port: 80}}", false).unwrap();
 
     let mut put = |fields: &str| {
-        let (name, text) = (ServiceName::new("w").unwrap(), format!("{{name: w, steps: [{{run: x, {fields}}}]}}"));
+        let (name, text) = (WorkflowName::new("w").unwrap(), format!("{{name: w, steps: [{{run: x, {fields}}}]}}"));
         a.request(Request::PutWorkflow {
             name,
             text,
@@ -103,7 +103,7 @@ fn settings_that_an_older_member_cannot_read_are_refused_in_services_and_steps()
     for schedule in ["0 0 12 ? * 2 *", "cron(0 12 ? * 2 *)"] {
         assert_refused(deploy(&mut a, &format!("tag: v1, cronSchedule: '{schedule}'"), false), "Quartz and AWS");
         let text = format!("{{name: w, on: {{cron: '{schedule}'}}, steps: [{{run: x}}]}}");
-        let name = ServiceName::new("w").unwrap();
+        let name = WorkflowName::new("w").unwrap();
         let put =
             Request::PutWorkflow { name, text, by: String::new(), images: Vec::new(), is_paused: None, imported: None };
         assert_refused(a.request(put), "Quartz and AWS");

@@ -36,7 +36,7 @@ const KEPT_MAX: usize = 3;
 
 /// How often a node scans for leftover data. A scan lists some directories and writes a row for each service with
 /// leftovers. A restart loses the time counted since the last scan.
-const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// The scan interval while there are workspaces, which may be large.
 const LOOK_FOR_WORKSPACES_EVERY: Duration = Duration::from_secs(60);
@@ -122,7 +122,7 @@ impl Leftovers {
 
     fn look_every(&self) -> Duration {
         let has_workspaces = self.has_workspace || !self.workspaces.is_empty();
-        if has_workspaces { LOOK_FOR_WORKSPACES_EVERY } else { LOOK_EVERY }
+        if has_workspaces { LOOK_FOR_WORKSPACES_EVERY } else { POLL_INTERVAL }
     }
 
     fn is_due(&self, now: Mono) -> bool {
@@ -326,7 +326,7 @@ mod tests {
         while node.now.mono < until {
             answer(node);
             // Jump like a suspended host, because stepping through each second of a day is too slow.
-            node.jump(LOOK_EVERY.min(until.since(node.now.mono)));
+            node.jump(POLL_INTERVAL.min(until.since(node.now.mono)));
         }
         node.take(|effect| match effect {
             Effect::RemoveData(_, data) => Some(*data),
@@ -347,8 +347,8 @@ mod tests {
     #[test]
     fn data_goes_a_day_after_its_service() {
         let mut node = deployed_and_deleted(false);
-        assert!(wait(&mut node, KEPT_FOR - LOOK_EVERY).is_empty());
-        assert_eq!(wait(&mut node, 3 * LOOK_EVERY), [Data::Files(0)]);
+        assert!(wait(&mut node, KEPT_FOR - POLL_INTERVAL).is_empty());
+        assert_eq!(wait(&mut node, 3 * POLL_INTERVAL), [Data::Files(0)]);
         // Nothing of that name is started until the data is removed.
         node.deploy("{name: web, tag: v2}").unwrap();
         assert_eq!(settle(&mut node), 0);

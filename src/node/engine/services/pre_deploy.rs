@@ -33,7 +33,7 @@ use crate::{ClusterState, Engine};
 use permits::Permits;
 
 /// The polling interval while the command runs. An update is waiting for it.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The polling interval after the command has failed.
 const FAILED_EVERY: Duration = Duration::from_secs(5);
@@ -140,7 +140,7 @@ impl PreDeploys {
         known.due = match &known.state {
             State::Done => None,
             State::Waits(_) if known.missing.is_some() => Some(now),
-            State::Waits(_) => Some(now + LOOK_EVERY),
+            State::Waits(_) => Some(now + POLL_INTERVAL),
             State::Failed(_) => Some(now + FAILED_EVERY),
         };
         Some(name.clone())

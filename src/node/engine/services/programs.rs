@@ -13,7 +13,7 @@ use narun_spec::ServiceSpec;
 
 /// How often a node checks. A user who has installed a program is waiting, and a check costs one system call per
 /// program.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of host programs in a cluster. Each node reports all of them in one record.
 pub(crate) const PROGRAMS_MAX: usize = 256;
@@ -75,7 +75,7 @@ impl Programs {
         runs: impl Fn(&ServiceName) -> bool,
     ) -> bool {
         self.is_asked = false;
-        self.next = self.next.map(|_| now + LOOK_EVERY);
+        self.next = self.next.map(|_| now + POLL_INTERVAL);
         for (_, program) in self.named.iter().filter(|(service, _)| runs(service)) {
             if let Some(is_there) = found.get_mut(program) {
                 *is_there = true;
@@ -94,7 +94,7 @@ impl Programs {
         }
         self.is_asked = true;
         // Deploys on both sides of a partition can exceed the limit; then only the first programs are checked.
-        self.next = Some(now + LOOK_EVERY);
+        self.next = Some(now + POLL_INTERVAL);
         let distinct: BTreeSet<&String> = self.named.values().collect();
         Some(distinct.into_iter().take(PROGRAMS_MAX).cloned().collect())
     }
@@ -160,14 +160,14 @@ mod tests {
         let problem = view.problems.iter().find(|problem| problem.subject == "db").unwrap();
         assert!(problem.message.contains(&format!("1 does not have `{POSTGRES}`")), "{problem:?}");
         // The program is installed.
-        node.wait(LOOK_EVERY);
+        node.wait(POLL_INTERVAL);
         let [plan] = &answer(&mut node, true)[..] else { panic!("not started") };
         assert_eq!((plan.binary.to_str(), plan.called.as_deref()), (Some(POSTGRES), Some(POSTGRES)));
         assert!(plan.is_of_host() && plan.interpreter.is_none());
         assert_eq!(plan.args, ["-D", "data"]);
         // An upgrade removes the program for a while.
         for has in [false, false, true] {
-            node.wait(LOOK_EVERY);
+            node.wait(POLL_INTERVAL);
             answer(&mut node, has);
         }
         assert_eq!(node.states(), [("db-0".to_owned(), InstanceState::Running)]);
@@ -202,7 +202,7 @@ mod tests {
         let view = node.engine.view();
         assert_eq!(view.instances[0].state, InstanceState::Fetching);
         assert_eq!(view.instances[0].error, Some(format!("this host does not have `{POSTGRES}`")));
-        node.wait(LOOK_EVERY);
+        node.wait(POLL_INTERVAL);
         assert_eq!(answer(&mut node, true).len(), 1);
     }
 

@@ -121,7 +121,7 @@ fn root_is_forbidden_only_once_no_service_needs_it() {
 fn root_is_forbidden_only_once_no_triggered_workflow_needs_it() {
     let mut node = Node::founder();
     let put = input::Request::PutWorkflow {
-        name: crate::solo_cluster::name("nightly"),
+        name: "nightly".parse().unwrap(),
         text: "{name: nightly, on: {cron: '@every 1h'}, steps: [{run: id}]}".to_owned(),
         by: String::new(),
         images: Vec::new(),

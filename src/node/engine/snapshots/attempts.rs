@@ -15,7 +15,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_blobs_core::plan::Sweep;
-use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
+use narun_core::ids::{InstanceId, RunId, ServiceName, TargetName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::plan::{Probe, ProcessEvent};
 use narun_core::release::Blob;
@@ -291,7 +291,7 @@ impl Snapshots {
             (Event::Progress(_, read), _) => run.report.read = read,
             _ if run.error.is_some() => {}
             (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => {
-                fail(cluster, &mut run, &error.to_string(), out)
+                fail(cluster, &mut run, &error.to_string(), out);
             }
             (Event::Read(..), Stage::FirstPass) => pause(cluster, &mut run, out),
             (Event::Read(..), Stage::LastPass) if run.consistency == Consistency::Stop => {
@@ -581,7 +581,7 @@ impl ClusterState {
     }
 
     /// The newest snapshot of a volume that is stored in `bucket`, or without one on a node that is up.
-    fn parent(&self, volume: &VolumeId, bucket: Option<&ServiceName>) -> Option<Source> {
+    fn parent(&self, volume: &VolumeId, bucket: Option<&TargetName>) -> Option<Source> {
         let is_per_node = self.is_per_node(&volume.instance.service);
         let own = self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.me));
         let stored = |snapshot: &Arc<Snapshot>| {

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, ServiceName, VolumeId};
+use narun_core::ids::{NodeKey, ServiceName, TargetName, VolumeId};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
@@ -39,7 +39,7 @@ use crate::out::Out;
 pub use requests::{Ordered, Request, Take};
 
 /// How often the rules that depend on ages and on other parts of the engine are applied, while there are snapshots.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Where a snapshot can be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ pub struct Source {
     /// The holders that are up.
     pub holders: Vec<NodeKey>,
     /// The backup targets that have the snapshot and still exist.
-    pub buckets: Vec<ServiceName>,
+    pub buckets: Vec<TargetName>,
 }
 
 impl Source {
@@ -160,7 +160,7 @@ impl Component for Snapshots {
             if out.is_state_outdated() || !std::mem::take(&mut self.is_dirty) {
                 return;
             }
-            self.due = (!cluster.snapshots.documents.is_empty()).then(|| cluster.now.mono + LOOK_EVERY);
+            self.due = (!cluster.snapshots.documents.is_empty()).then(|| cluster.now.mono + POLL_INTERVAL);
             self.accept_orders(cluster);
             self.settle_backup_schedules(cluster, out);
             self.tidy_snapshots(cluster, out);

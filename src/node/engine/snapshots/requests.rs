@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeId, VolumeName};
+use narun_core::ids::{InstanceId, NodeKey, NodeName, TargetName, VolumeId, VolumeName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::snapshot::{Cause, Order, Snapshot, SnapshotId};
@@ -48,7 +48,7 @@ pub enum Request {
 pub struct Take {
     pub which: WhichVolumes,
     /// The words of `to`. Empty means those of the specification.
-    pub to: Vec<ServiceName>,
+    pub to: Vec<TargetName>,
     /// `None` means that of the specification.
     pub consistency: Option<Consistency>,
     /// Whether to share nothing with earlier snapshots.

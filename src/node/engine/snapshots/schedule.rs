@@ -15,7 +15,7 @@ use narun_ledger_core::command::{Command, CommandError, Reply};
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::time::Slot;
 
-use super::{LOOK_EVERY, Stage};
+use super::{POLL_INTERVAL, Stage};
 use crate::ClusterState;
 use crate::ledger_calls::Call;
 use crate::out::Out;
@@ -75,7 +75,7 @@ impl Snapshots {
                     due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
                     progress.next = Next::Asked;
                 } else {
-                    self.wake_at(if at > now.mono { at } else { now.mono + LOOK_EVERY });
+                    self.wake_at(if at > now.mono { at } else { now.mono + POLL_INTERVAL });
                 }
             }
             self.schedule.slots.insert(volume, progress);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
+use narun_core::ids::{InstanceId, RunId, TargetName, VolumeId};
 use narun_core::release::Blob;
 use narun_core::shell_error::ShellError;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
@@ -23,7 +23,7 @@ pub enum Task {
     /// Answered like `Freeze`, with an error if the freeze has not lasted.
     Thaw { name: RunId, instance: InstanceId },
     /// Remove a snapshot from its buckets. Answered by [`Event::Forgotten`].
-    Forget { id: SnapshotId, volume: VolumeId, buckets: Vec<ServiceName> },
+    Forget { id: SnapshotId, volume: VolumeId, buckets: Vec<TargetName> },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ pub struct Part {
     pub volume: VolumeId,
     pub folder: PathBuf,
     /// The bucket to write to. `None` means this node's blob store.
-    pub bucket: Option<ServiceName>,
+    pub bucket: Option<TargetName>,
     /// The snapshot with which data is shared. It is stored where this one is written.
     pub parent: Option<Source>,
 }
@@ -64,6 +64,6 @@ pub enum Event {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailedUpload {
     pub volume: VolumeId,
-    pub bucket: ServiceName,
+    pub bucket: TargetName,
     pub error: String,
 }

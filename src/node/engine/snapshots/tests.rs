@@ -232,7 +232,7 @@ fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
         at: node.now.wall,
         cause,
         on_nodes: false,
-        buckets: vec![name("s3")],
+        buckets: vec!["s3".parse().unwrap()],
         content: Content { root: PACK.hash, blobs: vec![PACK], files: 1, size: 1, added: 10 },
         paused_ms: 0,
         is_unpaused: false,
@@ -322,7 +322,7 @@ fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it()
     for (snapshots, kept) in [(vec![id], 1), (Vec::new(), 0)] {
         let (at, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new());
         let backups = vec![narun_crdt::target::Backup { id, at, snapshots, incomplete, omitted }];
-        ask(&mut node, crate::backups::Request::Report { name: name("s3"), backups }).unwrap();
+        ask(&mut node, crate::backups::Request::Report { name: "s3".parse().unwrap(), backups }).unwrap();
         node.wait(Duration::from_secs(1));
         assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), kept);
     }

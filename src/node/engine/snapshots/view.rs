@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::{NodeName, ServiceName};
+use narun_core::ids::{NodeName, TargetName};
 use narun_crdt::access::Grant;
 use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
 
@@ -43,7 +43,7 @@ impl SnapshotsView {
     }
 
     /// The IDs of the snapshots that a backup target must have, by series.
-    pub fn kept_in(&self, target: &ServiceName) -> BTreeMap<String, BTreeSet<String>> {
+    pub fn kept_in(&self, target: &TargetName) -> BTreeMap<String, BTreeSet<String>> {
         let mut kept = BTreeMap::<_, BTreeSet<_>>::new();
         for snapshot in self.in_buckets.iter().filter(|it| it.buckets.contains(target)) {
             kept.entry(series(&snapshot.volume)).or_default().insert(snapshot.id.to_string());

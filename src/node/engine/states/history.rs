@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::ids::{BlobHash, StateName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
@@ -70,7 +70,7 @@ impl History {
     /// deletion. Imports and tools also write without a lock, so losing an unsaved version needs `force`.
     pub(super) fn discarded_by_push(
         &self,
-        name: &ServiceName,
+        name: &StateName,
         file: Option<BlobHash>,
         force: bool,
     ) -> Result<BTreeSet<BlobHash>, Refusal> {
@@ -94,7 +94,7 @@ impl History {
 
 impl StateTable {
     /// Reads a state's document. Returns the blobs that it refers to.
-    pub(crate) fn update(&mut self, name: &ServiceName, document: Option<&Content>) -> Vec<Use> {
+    pub(crate) fn update(&mut self, name: &StateName, document: Option<&Content>) -> Vec<Use> {
         let history = document.map(History::of);
         let uses = history.iter().flat_map(History::all).map(|Version { content, author, .. }| Use {
             hash: content.blob,
@@ -112,13 +112,13 @@ impl StateTable {
         uses
     }
 
-    pub(crate) fn refers_to(&self, name: &ServiceName, blob: &BlobHash) -> bool {
+    pub(crate) fn refers_to(&self, name: &StateName, blob: &BlobHash) -> bool {
         self.of.get(name).into_iter().flat_map(History::all).any(|version| version.content.blob == *blob)
     }
 }
 
 /// Records in the catalog what the ledger has decided, unless the catalog knows that or something later.
-pub(super) fn learn_of_state(cluster: &ClusterState, name: &ServiceName, row: &StateRow, out: &mut Out) {
+pub(super) fn learn_of_state(cluster: &ClusterState, name: &StateName, row: &StateRow, out: &mut Out) {
     let history = cluster.states.of.get(name);
     if row.number <= history.map_or(0, |history| history.number) {
         return;
@@ -139,7 +139,7 @@ pub(super) fn learn_of_state(cluster: &ClusterState, name: &ServiceName, row: &S
 
 pub(super) fn record_version(
     cluster: &ClusterState,
-    name: &ServiceName,
+    name: &StateName,
     version: Version,
     standing: Standing,
     out: &mut Out,
@@ -158,7 +158,7 @@ pub(super) fn record_version(
 /// Discards the unsaved versions that `is_settled` selects.
 pub(super) fn discard_unsaved(
     cluster: &ClusterState,
-    name: &ServiceName,
+    name: &StateName,
     is_settled: impl Fn(&Version) -> bool,
     out: &mut Out,
 ) {
@@ -168,13 +168,13 @@ pub(super) fn discard_unsaved(
 }
 
 /// Discards a version that can no longer become current, unless it is committed or kept as unsaved.
-pub(super) fn unstage(cluster: &ClusterState, name: &ServiceName, blob: BlobHash, out: &mut Out) {
+pub(super) fn unstage(cluster: &ClusterState, name: &StateName, blob: BlobHash, out: &mut Out) {
     if cluster.states.of.get(name).is_some_and(|history| history.staged.iter().any(|one| one.content.blob == blob)) {
         release_versions(cluster, name, &BTreeSet::from([blob]), out);
     }
 }
 
-fn release_versions(cluster: &ClusterState, name: &ServiceName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
+fn release_versions(cluster: &ClusterState, name: &StateName, blobs: &BTreeSet<BlobHash>, out: &mut Out) {
     let key = DocKey::state(name);
     let revisions = cluster.revisions_of_state(&key, |record| blobs.contains(&record.version.content.blob));
     if !revisions.is_empty() {
@@ -189,13 +189,13 @@ impl ClusterState {
     }
 
     /// The blobs of all states, each with its size.
-    pub(crate) fn state_blobs(&self) -> impl Iterator<Item = (&ServiceName, BlobHash, u64)> {
+    pub(crate) fn state_blobs(&self) -> impl Iterator<Item = (&StateName, BlobHash, u64)> {
         let all = self.states.of.iter().flat_map(|(name, history)| history.all().map(move |one| (name, &one.content)));
         all.map(|(name, content)| (name, content.blob, content.blob_size))
     }
 
     /// Refuses to let a tool work with a state that lacks the changes of a step. It would create them again.
-    pub(super) fn check_saved(&self, name: &ServiceName) -> Result<(), Refusal> {
+    pub(super) fn check_saved(&self, name: &StateName) -> Result<(), Refusal> {
         let newest = self.states.of.get(name).and_then(|history| history.unsaved.first());
         newest.map_or(Ok(()), |version| Err(out_of_date(name, version)))
     }
@@ -217,7 +217,7 @@ impl ClusterState {
     }
 }
 
-fn out_of_date(name: &ServiceName, unsaved: &Version) -> Refusal {
+fn out_of_date(name: &StateName, unsaved: &Version) -> Refusal {
     let text = format!("the state `{name}` is out of date: {}", unsaved_message(unsaved));
     Refusal::conflict(text).hint(unsaved_hint(name))
 }
@@ -226,7 +226,7 @@ fn unsaved_message(version: &Version) -> String {
     format!("{} could not save its changes at {}", version.by, version.at)
 }
 
-fn unsaved_hint(name: &ServiceName) -> String {
+fn unsaved_hint(name: &StateName) -> String {
     format!(
         "compare `narun state pull {name}` with `--unsaved`, and store the right one with `narun state push`; any \
          file but the unsaved version needs `--force`"
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_write_without_a_lock_loses_unsaved_versions_only_by_force() {
-        let (name, history) = (ServiceName::new("prod").unwrap(), with_two_unsaved("current"));
+        let (name, history) = (StateName::new("prod").unwrap(), with_two_unsaved("current"));
         let push = |file, force| history.discarded_by_push(&name, Some(hash(file)), force).map_err(|it| it.code);
         for file in ["current", "other"] {
             assert_eq!(push(file, false), Err(RefusalCode::Conflict));

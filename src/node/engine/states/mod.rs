@@ -16,7 +16,7 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, StateName};
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::certificate::task::Sealed;
@@ -54,21 +54,21 @@ const TRY_BEFORE_UPGRADE_EVERY: Duration = Duration::from_millis(250);
 #[derive(Clone, PartialEq, Debug)]
 pub enum StateRequest {
     /// Describes one state, or all.
-    List(Option<ServiceName>),
-    Read(ServiceName, Which),
+    List(Option<StateName>),
+    Read(StateName, Which),
     /// Asks for the key with which to encrypt a new version of this state.
-    Key(ServiceName),
+    Key(StateName),
     /// Stores the key that [`StateResponse::NewKey`] asked for.
-    PutKey(ServiceName, SealedSecret),
-    Write(ServiceName, Write),
+    PutKey(StateName, SealedSecret),
+    Write(StateName, Write),
     Lock {
-        name: ServiceName,
+        name: StateName,
         id: String,
         operation: String,
         by: String,
     },
     /// Releases the lock with this ID, or else any lock. A step releases only its own.
-    Unlock(ServiceName, Option<String>),
+    Unlock(StateName, Option<String>),
 }
 
 /// A version of a state.
@@ -95,7 +95,7 @@ pub struct Write {
 impl Write {
     /// Removes the write's blob if it leaves no version. The store would keep it for hours, as it keeps an upload whose
     /// deploy may follow. No other write can have this blob, because encryption is randomized.
-    fn cleanup(&self, name: &ServiceName) -> Option<Mutation> {
+    fn cleanup(&self, name: &StateName) -> Option<Mutation> {
         self.content.as_ref().map(|content| Mutation::DiscardUpload(name.clone(), content.blob))
     }
 }
@@ -131,7 +131,7 @@ pub enum StateResponse {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct StateView {
-    pub name: ServiceName,
+    pub name: StateName,
     /// Newest first. The first is current.
     pub versions: Vec<Version>,
     /// Newest first.
@@ -149,7 +149,7 @@ impl StateRequest {
     }
 
     /// The state that the request is about.
-    pub(crate) fn name(&self) -> Option<&ServiceName> {
+    pub(crate) fn name(&self) -> Option<&StateName> {
         match self {
             Self::List(name) => name.as_ref(),
             Self::Read(name, _)
@@ -165,7 +165,7 @@ impl StateRequest {
 /// The versions of all states.
 #[derive(Debug, Default)]
 pub(crate) struct StateTable {
-    of: BTreeMap<ServiceName, History>,
+    of: BTreeMap<StateName, History>,
     /// The blobs of which every node keeps a copy, so that the backup of any node has all states.
     everywhere: BTreeSet<BlobHash>,
 }
@@ -186,13 +186,13 @@ pub(crate) struct StateRequests {
 
 #[derive(Debug)]
 enum Asking {
-    List(Option<ServiceName>),
-    Read(ServiceName),
+    List(Option<StateName>),
+    Read(StateName),
     /// A write that needs the current version and the lock.
-    Write(ServiceName, Write, Option<StepAttempt>),
+    Write(StateName, Write, Option<StepAttempt>),
     /// A change that was sent `tries` times.
     Change {
-        name: ServiceName,
+        name: StateName,
         change: StateChange,
         tries: u32,
         /// The blobs of the unsaved versions that a write discards if it succeeds.
@@ -201,7 +201,7 @@ enum Asking {
 }
 
 impl Asking {
-    fn change(name: ServiceName, change: StateChange, discards: BTreeSet<BlobHash>) -> Self {
+    fn change(name: StateName, change: StateChange, discards: BTreeSet<BlobHash>) -> Self {
         Self::Change { name, change, tries: 1, discards }
     }
 }
@@ -226,7 +226,7 @@ fn unavailable() -> Refusal {
         .hint("`narun status` shows the voters and which of them are down")
 }
 
-fn no_such_state(name: &ServiceName) -> Refusal {
+fn no_such_state(name: &StateName) -> Refusal {
     Refusal::not_found(format!("there is no state `{name}`")).hint("see `narun state list`")
 }
 
@@ -363,7 +363,7 @@ impl StateRequests {
         &mut self,
         cluster: &ClusterState,
         id: u64,
-        name: &ServiceName,
+        name: &StateName,
         (change, discards): (StateChange, BTreeSet<BlobHash>),
         answer: Answer,
         out: &mut Out,
@@ -394,11 +394,11 @@ impl ClusterState {
     /// `rows` is `None` if the ledger did not respond.
     fn list_states(
         &self,
-        name: Option<&ServiceName>,
-        rows: Option<&BTreeMap<ServiceName, StateRow>>,
+        name: Option<&StateName>,
+        rows: Option<&BTreeMap<StateName, StateRow>>,
     ) -> Result<StateResponse, Refusal> {
         let names: BTreeSet<_> = self.states.of.keys().chain(rows.into_iter().flat_map(BTreeMap::keys)).collect();
-        let view = |name: &ServiceName| {
+        let view = |name: &StateName| {
             let History { versions, unsaved, .. } = self.states.of.get(name).cloned().unwrap_or_default();
             let lock = rows.and_then(|rows| rows.get(name)?.lock.clone());
             let interrupted = rows.and_then(|rows| rows.get(name)?.interrupted.clone());
@@ -414,7 +414,7 @@ impl ClusterState {
         }
     }
 
-    fn find_version(&self, name: &ServiceName, which: Which) -> Result<StateResponse, Refusal> {
+    fn find_version(&self, name: &StateName, which: Which) -> Result<StateResponse, Refusal> {
         let history = self.states.of.get(name).ok_or_else(|| no_such_state(name))?;
         let missing = |what: &str| {
             Refusal::not_found(format!("the state `{name}` has no {what}"))
@@ -443,7 +443,7 @@ impl ClusterState {
     }
 }
 
-fn in_conflict(name: &ServiceName, conflict: StateConflict, row: StateRow) -> Result<StateResponse, Refusal> {
+fn in_conflict(name: &StateName, conflict: StateConflict, row: StateRow) -> Result<StateResponse, Refusal> {
     let text = match (conflict, row.lock) {
         (StateConflict::Locked, Some(lock)) => return Ok(StateResponse::Locked(lock)),
         (StateConflict::Locked | StateConflict::LockLost, _) => {

@@ -9,7 +9,7 @@ use narun_ledger_core::command::Command;
 
 use super::{StateRequest, Write};
 use crate::input::{Input, Request};
-use crate::solo_cluster::{SoloCluster, name};
+use crate::solo_cluster::SoloCluster;
 use crate::tests::Node;
 
 pub(crate) fn content(serial: u8) -> StateContent {
@@ -22,7 +22,7 @@ fn write(solo: &mut SoloCluster, content: StateContent, lock: Option<&str>) -> b
     let id = (1 << 32) + u64::from(content.blob.0[0]);
     solo.node.input(Input::Blob(BlobEvent::Uploaded(content.blob, content.blob_size)));
     let write = Write { content: Some(content), lock: lock.map(str::to_owned), force: false, by: String::new() };
-    let request = Request::States(Box::new(StateRequest::Write(name("prod"), write)));
+    let request = Request::States(Box::new(StateRequest::Write("prod".parse().unwrap(), write)));
     solo.node.input(Input::Request { id, request });
     solo.wait(Duration::from_secs(1));
     solo.answers_to(id).pop().expect("the write is answered").is_ok()

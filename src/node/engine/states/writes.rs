@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::ids::{BlobHash, StateName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
@@ -37,7 +37,7 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(15);
 /// A write that waits for other nodes to fetch its blob.
 #[derive(Debug)]
 pub(super) struct Copying {
-    name: ServiceName,
+    name: StateName,
     version: Version,
     lock: Option<String>,
     step: Option<StepAttempt>,
@@ -46,7 +46,7 @@ pub(super) struct Copying {
 }
 
 /// Checks that `new` continues `current`. The tools check this too, but not if they have read an outdated version.
-fn check_successor(name: &ServiceName, current: &StateContent, new: Option<&StateContent>) -> Result<(), Refusal> {
+fn check_successor(name: &StateName, current: &StateContent, new: Option<&StateContent>) -> Result<(), Refusal> {
     let (text, verb) = match new {
         None if current.resources == Some(0) => return Ok(()),
         None => (format!("the state `{name}` may still describe resources, which would be left unmanaged"), "delete"),
@@ -67,7 +67,7 @@ impl StateRequests {
         &mut self,
         cluster: &ClusterState,
         id: u64,
-        name: ServiceName,
+        name: StateName,
         (write, step): (Write, Option<StepAttempt>),
         row: Option<&StateRow>,
         out: &mut Out,
@@ -155,7 +155,7 @@ impl StateRequests {
         &mut self,
         cluster: &ClusterState,
         id: u64,
-        name: &ServiceName,
+        name: &StateName,
         (number, changed): (u64, bool),
         (mut discards, step): (BTreeSet<BlobHash>, Option<StepAttempt>),
         out: &mut Out,
@@ -170,7 +170,7 @@ impl StateRequests {
     pub(super) fn fail_write(
         &mut self,
         cluster: &ClusterState,
-        name: &ServiceName,
+        name: &StateName,
         version: Version,
         step: Option<StepAttempt>,
         objection: Result<StateResponse, Refusal>,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use narun_core::ids::{InstanceId, ServiceName};
+use narun_core::ids::{AppName, InstanceId, ServiceName};
 use narun_core::network::{Directory, Names, OwnNetwork, virtual_addresses};
 use narun_core::ports::{GivenPort, Published};
 use narun_spec::container::HostAddress;
@@ -67,14 +67,13 @@ fn with_own_network(service: &Service) -> impl Iterator<Item = &Rev> {
     service.history.iter().filter(|rev| rev.spec.wants_own_network())
 }
 
-fn app_of(rev: &Rev) -> Option<&ServiceName> {
+fn app_of(rev: &Rev) -> Option<&AppName> {
     rev.revision.app.as_ref().map(|part| &part.app)
 }
 
 fn directory(services: &Services, callers: &BTreeSet<ServiceName>, proxy_port: u16) -> Directory {
     let revs = || callers.iter().filter_map(|name| services.get(name)).flat_map(with_own_network);
-    let mut parts: BTreeMap<&ServiceName, Vec<&Service>> =
-        revs().filter_map(app_of).map(|app| (app, Vec::new())).collect();
+    let mut parts: BTreeMap<&AppName, Vec<&Service>> = revs().filter_map(app_of).map(|app| (app, Vec::new())).collect();
     for service in services.iter() {
         if let Some(parts) = app_of(&service.current).and_then(|app| parts.get_mut(app)) {
             parts.push(service);
@@ -89,7 +88,7 @@ fn directory(services: &Services, callers: &BTreeSet<ServiceName>, proxy_port: u
 }
 
 /// The parts of an app by name. A key of the app's file overrides a full name, and that overrides an alias.
-fn names_in_app(app: &ServiceName, parts: &[&Service]) -> BTreeMap<String, ServiceName> {
+fn names_in_app(app: &AppName, parts: &[&Service]) -> BTreeMap<String, ServiceName> {
     let prefix = format!("{app}-");
     let aliases = parts
         .iter()

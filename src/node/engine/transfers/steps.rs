@@ -32,7 +32,7 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// How soon the source looks at its snapshot again. Snapshots advance later in a turn, and the instance may be stopped.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum length of a recorded reason, in bytes. Every node stores it.
 const REASON_LEN_MAX: usize = 500;
@@ -200,7 +200,7 @@ impl Transfers {
         id: SnapshotId,
         out: &mut Out,
     ) -> Result<bool, String> {
-        self.wake_at(cluster.now.mono + LOOK_EVERY);
+        self.wake_at(cluster.now.mono + POLL_INTERVAL);
         match cluster.snapshot_state(&cluster.me, id) {
             Some(State::Complete) => Ok(true),
             Some(State::Failed(error)) => Err(error.clone()),

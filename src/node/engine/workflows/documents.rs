@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
@@ -29,10 +29,10 @@ use crate::{ClusterState, Engine};
 const WORKFLOWS_MAX: usize = 1_000;
 
 /// All workflows, by name.
-pub(crate) type Workflows = BTreeMap<ServiceName, WorkflowView>;
+pub(crate) type Workflows = BTreeMap<WorkflowName, WorkflowView>;
 
 /// Reads a workflow's document. An unchanged text is not parsed again.
-pub(crate) fn read(name: &ServiceName, document: &Content, before: Option<WorkflowView>) -> Option<WorkflowView> {
+pub(crate) fn read(name: &WorkflowName, document: &Content, before: Option<WorkflowView>) -> Option<WorkflowView> {
     let file = WorkflowFile::of(document)?;
     let outline = match before.filter(|before| before.file.text == file.text) {
         Some(before) => before.outline,
@@ -45,7 +45,7 @@ impl Engine {
     /// Stores a validated workflow file.
     pub(crate) fn put_workflow(
         &mut self,
-        name: &ServiceName,
+        name: &WorkflowName,
         (text, images, is_paused): (String, Vec<Image>, Option<bool>),
         (by, deployer): (String, Option<Deployer>),
         out: &mut Out,
@@ -135,14 +135,14 @@ impl Engine {
     }
 
     /// The workflow keeps its deployer, and with that its rights.
-    pub(crate) fn pause_workflow(&mut self, name: &ServiceName, is_paused: bool, out: &mut Out) -> Answer {
+    pub(crate) fn pause_workflow(&mut self, name: &WorkflowName, is_paused: bool, out: &mut Out) -> Answer {
         let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let WorkflowFile { text, by, deployer, images, .. } =
             (*self.cluster.workflows.get(name).ok_or_else(missing)?.file).clone();
         self.put_workflow(name, (text, images, Some(is_paused)), (by, deployer), out)
     }
 
-    pub(crate) fn delete_workflow(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
+    pub(crate) fn delete_workflow(&mut self, name: &WorkflowName, out: &mut Out) -> Answer {
         let key = DocKey::workflow(name);
         Ok(Response::Deleted { existed: self.cluster.delete_document(&key, out) })
     }
@@ -154,7 +154,7 @@ impl ClusterState {
     }
 
     /// The outlines of all workflows that this version can read.
-    pub(crate) fn outlines(&self) -> impl Iterator<Item = (&ServiceName, &Outline)> {
+    pub(crate) fn outlines(&self) -> impl Iterator<Item = (&WorkflowName, &Outline)> {
         self.workflows.iter().filter_map(|(name, workflow)| Some((name, workflow.outline.as_deref()?)))
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::{RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{RunId, WorkflowName, WorkflowRunId};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
@@ -167,7 +167,7 @@ impl Starts {
             Cause::User => {}
             Cause::Webhook(commit) => new.commit = commit,
             Cause::Event(causes) => {
-                (new.causes, new.causers, new.origins) = (causes.workflows, causes.persons, causes.origins)
+                (new.causes, new.causers, new.origins) = (causes.workflows, causes.persons, causes.origins);
             }
             Cause::Slot(slot, overlap) => (new.slot, new.overlap) = (Some(slot), overlap),
         }
@@ -177,7 +177,7 @@ impl Starts {
                 self.queue_start(Start { new: NewWorkflowRun { inputs, ..new }, before: None, client, grant }, out);
             }
             Err(error) => {
-                self.cannot_start(cluster, Start { new, before: None, client, grant }, Refusal::invalid(error), out)
+                self.cannot_start(cluster, Start { new, before: None, client, grant }, Refusal::invalid(error), out);
             }
         }
     }
@@ -207,7 +207,7 @@ impl Starts {
         deployer: Option<Deployer>,
         out: &mut Out,
     ) {
-        let (at, by, name) = (cluster.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
+        let (at, by, name) = (cluster.now.wall, String::new(), WorkflowName::new("check").expect("it is a name"));
         let file = WorkflowFile {
             number: 0,
             text,
@@ -229,7 +229,7 @@ impl Starts {
     pub(crate) fn start_slot(
         &mut self,
         cluster: &ClusterState,
-        name: &ServiceName,
+        name: &WorkflowName,
         attempt: RunId,
         run: &Run,
         out: &mut Out,
@@ -415,7 +415,7 @@ fn prepare_steps(
                 let job = prepare_job(cluster, submission, true, out).map_err(in_step)?;
                 prepared = assembly::new_step(&step, scope, None, Some(job));
                 let is_included_apply = is_upgraded && scope > 0 && step.applies.is_some();
-                prepared.defined_in = ServiceName::new(&recipe.workflow).ok().filter(|_| is_included_apply);
+                prepared.defined_in = WorkflowName::new(&recipe.workflow).ok().filter(|_| is_included_apply);
             }
             Work::Job { .. } | Work::Approval(_) => {}
             Work::Uses { workflow, .. } => {
@@ -476,10 +476,10 @@ impl ClusterState {
 
     /// The permissions with which a workflow was deployed; `None` means all rights.
     fn grant_of(&self, workflow: &str) -> Option<&Grant> {
-        Some(&self.workflows.get(&ServiceName::new(workflow).ok()?)?.file.deployer.as_ref()?.grant)
+        Some(&self.workflows.get(&WorkflowName::new(workflow).ok()?)?.file.deployer.as_ref()?.grant)
     }
 
-    fn new_run(&self, id: WorkflowRunId, name: &ServiceName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
+    fn new_run(&self, id: WorkflowRunId, name: &WorkflowName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
         let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let file = &self.workflows.get(name).ok_or_else(missing)?.file;
         Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })

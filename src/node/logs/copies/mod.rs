@@ -7,7 +7,7 @@
 //! The holder's disk is the only record of what was copied: each exchange starts by asking where the copies end.
 
 mod older;
-mod rules;
+pub mod rules;
 pub mod wire;
 
 mod send;
@@ -77,10 +77,10 @@ impl Copies {
     }
 
     /// Keeps the copies of this node's logs current, and maintains those that it holds, until the node stops.
-    pub async fn keep(self, problems: Problems) {
+    pub async fn run(self, problems: Problems) {
         let (mut views, mut tasks) = (self.0.views.clone(), JoinSet::new());
         let mut senders: BTreeMap<NodeKey, AbortHandle> = BTreeMap::new();
-        tasks.spawn(self.clone().keep_up());
+        tasks.spawn(self.clone().maintain_all());
         if views.wait_for(|view| !view.nodes.is_empty()).await.is_err() {
             return;
         }

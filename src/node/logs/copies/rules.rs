@@ -1,9 +1,11 @@
 //! Which nodes hold the copies of a node's logs, how large the copies may be, and what is removed first. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
+use narun_core::time::Mono;
 use narun_engine::compat::Feature;
 use narun_engine::settings::Setting;
 use narun_engine::view::{NodeStatus, NodeView, View};
@@ -87,7 +89,7 @@ pub(super) fn servers(view: &View) -> impl Iterator<Item = &NodeView> {
 
 /// The nodes that should hold the copies of the logs of `source`: the next ones in the order of keys. Every node thus
 /// holds as many copies as it makes, and a change of the members affects only their neighbors.
-pub(super) fn holders(view: &View, source: NodeKey) -> Vec<NodeKey> {
+pub fn holders(view: &View, source: NodeKey) -> Vec<NodeKey> {
     next_after(source, servers(view).map(|node| node.key).collect())
 }
 
@@ -100,7 +102,7 @@ fn next_after(source: NodeKey, mut nodes: Vec<NodeKey>) -> Vec<NodeKey> {
 
 /// What a node that has copies is to their source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+enum Standing {
     /// The source may send more.
     Holder,
     /// The source has other holders, has only just joined, or belongs to a cluster that this node has left.
@@ -112,7 +114,7 @@ pub(super) enum Standing {
 
 /// What a node does with the copies from one source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Duty {
+pub enum Duty {
     Keep,
     /// Keep them, and send them to the source's holders.
     PassOn,
@@ -121,7 +123,7 @@ pub(super) enum Duty {
 
 impl Standing {
     /// `status` is `None` if the source is not a member.
-    pub(super) fn of(status: Option<NodeStatus>, is_former: bool, is_holder: bool) -> Self {
+    fn of(status: Option<NodeStatus>, is_former: bool, is_holder: bool) -> Self {
         match status {
             None if is_former => Self::Gone,
             None => Self::Surplus,
@@ -132,7 +134,7 @@ impl Standing {
     }
 
     /// The duty once the standing has lasted for `span`.
-    pub(super) fn duty(self, span: Duration) -> Duty {
+    fn duty(self, span: Duration) -> Duty {
         match self {
             Self::Surplus if span >= SURPLUS_KEPT_FOR => Duty::Remove,
             Self::Gone if span >= GONE_KEPT_FOR => Duty::Remove,
@@ -140,6 +142,54 @@ impl Standing {
             Self::Down | Self::Gone => Duty::PassOn,
         }
     }
+}
+
+/// What a node remembers about the copies that it holds.
+#[derive(Debug, Default)]
+pub struct Upkeep {
+    /// For each source that is down or gone, the holders that have received this node's copies.
+    passed_on: BTreeMap<NodeKey, BTreeSet<NodeKey>>,
+    /// Since when this node has not been a holder for each source.
+    surplus_since: BTreeMap<NodeKey, Mono>,
+}
+
+impl Upkeep {
+    /// Forgets the sources of which this node has no copies.
+    pub fn retain(&mut self, has_copies: impl Fn(&NodeKey) -> bool) {
+        self.passed_on.retain(|source, _| has_copies(source));
+        self.surplus_since.retain(|source, _| has_copies(source));
+    }
+
+    /// What to do with the copies from `source`. `gone_for` counts only if it [`is_gone`].
+    pub fn duty(&mut self, view: &View, source: NodeKey, now: Mono, gone_for: Duration) -> Duty {
+        let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
+        let standing = Standing::of(status, is_gone(view, source), holders(view, source).contains(&view.me.key));
+        let duty = if standing == Standing::Surplus {
+            standing.duty(now.since(*self.surplus_since.entry(source).or_insert(now)))
+        } else {
+            self.surplus_since.remove(&source);
+            standing.duty(gone_for)
+        };
+        if duty != Duty::PassOn {
+            self.passed_on.remove(&source);
+        }
+        duty
+    }
+
+    /// The holders to which this node has yet to pass on its copies from `source`.
+    pub fn recipients(&self, view: &View, source: NodeKey) -> Vec<NodeKey> {
+        let has_them = |holder: &NodeKey| self.passed_on.get(&source).is_some_and(|holders| holders.contains(holder));
+        holders(view, source).into_iter().filter(|holder| *holder != view.me.key && !has_them(holder)).collect()
+    }
+
+    pub fn mark_passed_on(&mut self, source: NodeKey, holder: NodeKey) {
+        self.passed_on.entry(source).or_default().insert(holder);
+    }
+}
+
+/// Whether a node is a former member.
+pub fn is_gone(view: &View, source: NodeKey) -> bool {
+    view.former.contains_key(&source) && view.nodes.iter().all(|node| node.key != source)
 }
 
 /// Selects the oldest of some files, so that the others fit in `budget`. Each file is its time, its size and its name.

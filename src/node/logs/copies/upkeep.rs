@@ -3,13 +3,12 @@
 //! A node that is down or gone cannot send its logs to a new holder, so the holders pass their copies on. The copies
 //! then survive the replacement of every node in turn.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::time::Wall;
@@ -19,31 +18,24 @@ use narun_exec::logs::blocks::Block;
 use narun_exec::logs::tail::Position;
 use narun_exec::logs::{segment_name, segments};
 use narun_sys::blocking;
-use narun_sys::clock;
 
 use super::Copies;
-use super::rules::{Duty, Policy, Standing, holders, policy};
+use super::rules::{Duty, Policy, Upkeep, is_gone, policy};
 use super::send::Upload;
 use super::store::{FIRST_BLOCK, dir_of, sources};
 use super::wire::{Append, LOGS_PER_FRAME, Step};
+use crate::clock::SystemClock;
+use crate::shells::Clock;
 
 /// How often copies are checked for their age, and a failure is retried.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// The shortest pause between two passes. The members' records change with every start of an instance.
 const PAUSE: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-struct Upkeep {
-    /// For each source that is down or gone, the holders that have received this node's copies.
-    passed_on: BTreeMap<NodeKey, BTreeSet<NodeKey>>,
-    /// Since when this node has not been a holder for each source.
-    surplus_since: BTreeMap<NodeKey, Instant>,
-}
-
 impl Copies {
     /// Runs until the node stops.
-    pub(super) async fn keep_up(self) {
+    pub(super) async fn maintain_all(self) {
         let (mut views, mut upkeep) = (self.0.views.clone(), Upkeep::default());
         let members =
             |view: &View| view.nodes.iter().map(|node| (node.key, node.status, node.version.clone())).collect();
@@ -61,7 +53,7 @@ impl Copies {
             };
             tokio::select! {
                 changed = views.wait_for(has_changed) => if changed.is_err() { return },
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(CHECK_EVERY) => {}
             }
         }
     }
@@ -69,8 +61,7 @@ impl Copies {
     async fn pass(&self, view: &Arc<View>, upkeep: &mut Upkeep) {
         let root = self.0.layout.log_copies();
         let sources = blocking(move || sources(&root)).await;
-        upkeep.passed_on.retain(|source, _| sources.contains(source));
-        upkeep.surplus_since.retain(|source, _| sources.contains(source));
+        upkeep.retain(|source| sources.contains(source));
         if let Some(age) = view.settings.own.duration(Setting::LogRetention).filter(|_| !sources.is_empty())
             && let Err(error) = self.with_store(move |store| store.expire(age)).await
         {
@@ -84,26 +75,14 @@ impl Copies {
     }
 
     async fn maintain(&self, view: &Arc<View>, source: NodeKey, upkeep: &mut Upkeep) -> io::Result<()> {
-        let status = view.nodes.iter().find(|node| node.key == source).map(|node| node.status);
-        let (me, holders, now) = (view.me.key, holders(view, source), clock::now());
-        let standing = Standing::of(status, view.former.contains_key(&source), holders.contains(&me));
-        let (span, gone_at) = match standing {
-            Standing::Surplus => (upkeep.surplus_since.entry(source).or_insert_with(Instant::now).elapsed(), None),
-            Standing::Gone => {
-                let at = self.with_store(move |store| store.mark_gone(source, now)).await?;
-                (now.since(at), Some(at))
-            }
-            Standing::Holder | Standing::Down => (Duration::ZERO, None),
+        let now = SystemClock.now();
+        let gone_at = match is_gone(view, source) {
+            true => Some(self.with_store(move |store| store.mark_gone(source, now.wall)).await?),
+            false => None,
         };
-        if standing != Standing::Surplus {
-            upkeep.surplus_since.remove(&source);
-        }
-        match standing.duty(span) {
+        match upkeep.duty(view, source, now.mono, gone_at.map_or(Duration::ZERO, |at| now.wall.since(at))) {
             Duty::Remove => return self.with_store(move |store| store.remove_source(source)).await,
-            Duty::Keep => {
-                upkeep.passed_on.remove(&source);
-                return Ok(());
-            }
+            Duty::Keep => return Ok(()),
             Duty::PassOn => {}
         }
         let policies = view.clone();
@@ -112,13 +91,10 @@ impl Copies {
             off.into_iter().try_for_each(|copy| store.remove(source, copy.instance))
         })
         .await?;
-        let (passed_on, mut result) = (upkeep.passed_on.entry(source).or_default(), Ok(()));
-        for holder in holders {
-            if holder != me && !passed_on.contains(&holder) {
-                let passed = self.pass_on(view, source, gone_at, holder).await;
-                passed_on.extend(passed.is_ok().then_some(holder));
-                result = result.and(passed);
-            }
+        let mut result = Ok(());
+        for holder in upkeep.recipients(view, source) {
+            let passed = self.pass_on(view, source, gone_at, holder).await;
+            result = result.and(passed.map(|()| upkeep.mark_passed_on(source, holder)));
         }
         result
     }

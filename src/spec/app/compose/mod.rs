@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::{AppName, SecretName};
 use narun_core::secret_value::SecretValue;
 
 use crate::mistake::{Mistake, Mistakes};
@@ -80,7 +80,7 @@ pub struct Options {
 /// The result of a conversion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Converted {
-    pub name: ServiceName,
+    pub name: AppName,
     /// The app file. It lacks whatever `refused` names, and is not validated yet.
     pub yaml: String,
     /// The values of the secrets that the app file mounts.
@@ -95,7 +95,7 @@ pub struct Converted {
 
 /// What the services of a project share.
 struct Project<'a> {
-    name: ServiceName,
+    name: AppName,
     host: &'a dyn Host,
     variables: &'a Variables<'a>,
     report: &'a Report,
@@ -116,7 +116,7 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     let written = given.or_else(|| files.iter().rev().find_map(|file| file.name(&variables)));
     let written = written.unwrap_or_else(|| options.folder.clone());
     variables.set("COMPOSE_PROJECT_NAME", &project_name(&written));
-    let name = ServiceName::new(project_name(&written).trim_end_matches(['-', '_'])).map_err(|error| {
+    let name = AppName::new(project_name(&written).trim_end_matches(['-', '_'])).map_err(|error| {
         Mistake::new("name", format!("cannot name the app after `{}`: {error}; set `name`", shortened(&written)))
     })?;
 

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use narun_core::ids::{SecretName, ServiceName, WorkflowRunId};
+use narun_core::ids::{SecretName, WorkflowName, WorkflowRunId};
 
 /// The state of a run, as far as forges distinguish it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -81,7 +81,7 @@ impl StatusTarget {
     /// The URL and the body of the `POST` request for a run.
     pub fn request(
         &self,
-        workflow: &ServiceName,
+        workflow: &WorkflowName,
         run: WorkflowRunId,
         sha: &str,
         state: CommitState,

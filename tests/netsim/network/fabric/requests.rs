@@ -15,7 +15,7 @@ use narun_ledger::raft::network::Broken;
 use super::{Fabric, Mode, Weather};
 
 /// Polling interval for a request that is blocked by a cut.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long the sender of a dropped request gets no response: longer than any request timeout.
 const DARK_FOR: Duration = Duration::from_secs(10);
@@ -113,7 +113,7 @@ impl Fabric {
                     return true;
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Rollouts of apps whose nodes die or are cut off.
 
+use narun_core::ids::AppName;
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::apps::{NewPart, Up};
 use narun_engine::input::Request;
@@ -34,7 +35,7 @@ async fn up(world: &mut World, host: usize, tag: &str, worker: Program, has_extr
             given: Given { place: false, replicas: true, mode: true, by_file: true },
         });
     }
-    let (app, tag, remove) = (service_name("shop"), tag.to_owned(), [service_name("shop-extra")].into());
+    let (app, tag, remove) = (AppName::new("shop").unwrap(), tag.to_owned(), [service_name("shop-extra")].into());
     let up = Up { app, tag, commit: None, parts, secrets: Default::default(), remove, dry_run: false };
     world.ask(host, Request::Up(Box::new(up))).await.expect("a response").expect("the app is valid");
 }
@@ -42,7 +43,7 @@ async fn up(world: &mut World, host: usize, tag: &str, worker: Program, has_extr
 /// The outcome of the newest revision with this tag.
 fn outcome(world: &World, host: usize, tag: &str) -> Option<AppOutcome> {
     let view = world.view(host);
-    let mut history = view.apps.all.get(&service_name("shop"))?.history.iter();
+    let mut history = view.apps.all.get(&"shop".parse().unwrap())?.history.iter();
     history.find(|one| one.revision.tag == tag).map(|one| one.outcome.clone())
 }
 

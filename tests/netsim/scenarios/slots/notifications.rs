@@ -1,5 +1,6 @@
 //! Notifications: each problem has one start and one end, whatever happens to the sender.
 
+use narun_core::ids::TargetName;
 use narun_crdt::notification::{Format, Message, State, Target};
 use narun_engine::input::{NewSecret, Request, SealedSecret};
 use narun_engine::{notifications, settings};
@@ -14,7 +15,7 @@ const QUIET: Duration = Duration::from_secs(100);
 
 /// Adds a target the way a node's API does, and waits for a sender.
 async fn add(world: &mut World, format: Format) {
-    let name = service_name(format.word());
+    let name = TargetName::new(format.word()).unwrap();
     let secret = notifications::Request::secret_of(&name);
     let new = NewSecret::unchanged(secret);
     let asked = world.ask(0, Request::SealFor(Box::new(new.clone()))).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use narun_core::ids::{ServiceName, VolumeId};
+use narun_core::ids::{TargetName, VolumeId};
 use narun_crdt::snapshot::{Cause, Snapshot};
 use narun_engine::view::ServiceView;
 use narun_spec::backup::Backup;
@@ -11,7 +11,6 @@ use super::services::works;
 use super::{Scene, Verdicts, verdict};
 use crate::invariants::Check;
 use crate::invariants::snapshots::is_whole_on;
-use crate::operations::service_name;
 use crate::search::faults::Fault;
 use crate::search::names::BUCKETS;
 use crate::search::operations::Kind;
@@ -53,7 +52,7 @@ fn judge_targets(
     let (world, now) = (scene.world, scene.world.hosts[host].clock.wall());
     let fresh = listed(scene, id).filter(|snapshot| now.since(snapshot.at) < AGE_MAX);
     let is_up =
-        |bucket: &ServiceName| world.buckets.reach(bucket).is_ok() && scene.view.backup_targets.contains_key(bucket);
+        |bucket: &TargetName| world.buckets.reach(bucket).is_ok() && scene.view.backup_targets.contains_key(bucket);
     let has_commands = !(backup.before.is_empty() && backup.after.is_empty());
     let do_commands_hang = world.hosts[host].keeper.do_commands_hang();
     let can_read = scene.is_whole
@@ -76,7 +75,7 @@ fn judge_targets(
                 () if do_commands_hang => "commands hang on its host",
                 () if others.any(|bucket| world.buckets.reach(bucket).is_err()) => "another of its buckets is down",
                 () if !scene.has_majority => "the ledger has no majority",
-                () if BUCKETS.iter().any(|it| world.buckets.reach(&service_name(it)).is_err()) => "a bucket is down",
+                () if BUCKETS.iter().any(|it| world.buckets.reach(&it.parse().unwrap()).is_err()) => "a bucket is down",
                 () => "all is well",
             };
             format!("{id} has no new snapshot in `{target}` while {cause}; open are {open:?}; {}", scene.status())

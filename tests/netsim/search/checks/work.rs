@@ -1,5 +1,6 @@
 //! Jobs and workflow runs end, and their records match what ran.
 
+use narun_core::ids::WorkflowName;
 use narun_ledger::command::CronKey;
 use narun_ledger::job::{JobQuery, JobState};
 use narun_ledger::question::{Answer, Question};
@@ -8,7 +9,6 @@ use narun_ledger::time::Slot;
 
 use super::{Verdicts, verdict};
 use crate::invariants::{Check, work};
-use crate::operations::service_name;
 use crate::operator::in_states;
 use crate::search::history::History;
 use crate::search::operations::Kind;
@@ -24,7 +24,7 @@ const WIDE_STEPS: usize = 5;
 
 /// Records the ledger's runs of the scheduled workflow, which a restore erases, and checks that each slot has a record.
 pub(in crate::search) async fn note_slots(user: User) -> Option<()> {
-    let name = service_name(TIMER);
+    let name = WorkflowName::new(TIMER).unwrap();
     let Answer::History(account) = user.node().ask(Question::History { cron_job: CronKey::of_workflow(&name) }).await
     else {
         return None;
@@ -35,7 +35,7 @@ pub(in crate::search) async fn note_slots(user: User) -> Option<()> {
         history.slot_runs.entry(slot).or_default().extend(run.workflow_run.map(|id| id.to_string()));
         slots.push(slot);
     }
-    let oldest = slots.iter().min().filter(|_| !history.has(&name, &[Kind::DeleteWorkflow]))?;
+    let oldest = slots.iter().min().filter(|_| !history.has(&name.to_service_name(), &[Kind::DeleteWorkflow]))?;
     for slot in (oldest.0..=account.cursor.0).step_by(EVERY).map(Slot) {
         let is_gap = account.gaps.iter().any(|gap| (gap.first..=gap.last).contains(&slot));
         let what = || format!("the slot {slot} of {name} has no record, or two: {:?}", account.gaps);

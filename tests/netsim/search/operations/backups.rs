@@ -1,5 +1,6 @@
 //! Operations on snapshots and backup targets.
 
+use narun_core::ids::TargetName;
 use narun_crdt::snapshot::Cause;
 use narun_crdt::target::{Location, secret_of};
 use narun_engine::backups;
@@ -9,14 +10,13 @@ use narun_spec::backup::Consistency;
 
 use super::secrets::seal;
 use super::volumes::any_volumes;
-use crate::operations::service_name;
 use crate::search::names::BUCKETS;
 use crate::search::script::Area;
 use crate::search::user::User;
 
 pub(super) async fn take_snapshot(mut user: User) -> Option<()> {
     let which = any_volumes(&mut user)?;
-    let to = (user.setup.has(Area::Buckets) && user.dares(0.5)).then(|| service_name(user.pick(&BUCKETS)));
+    let to = (user.setup.has(Area::Buckets) && user.dares(0.5)).then(|| TargetName::new(user.pick(&BUCKETS)).unwrap());
     let consistency = user.pick(&[None, None, Some(Consistency::None), Some(Consistency::Stop)]);
     let take =
         Take { which, to: to.into_iter().collect(), consistency, is_full: user.dares(0.2), cause: Cause::Request };
@@ -31,7 +31,8 @@ pub(super) async fn delete_snapshot(mut user: User) -> Option<()> {
 
 pub(in crate::search) async fn add_bucket(mut user: User) -> Option<()> {
     let bucket = user.careful.map_or_else(|| user.pick(&BUCKETS), |number| BUCKETS[number]);
-    let (name, location) = (service_name(bucket), Location::parse(&format!("s3://{bucket}"), None, None).ok()?);
+    let (name, location) =
+        (TargetName::new(bucket).unwrap(), Location::parse(&format!("s3://{bucket}"), None, None).ok()?);
     let sealed = Some(Box::new((location, bucket.to_owned(), seal(&user, secret_of(&name), "keys").await?)));
     user.ask(Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: true, sealed }))).await
 }
@@ -39,5 +40,5 @@ pub(in crate::search) async fn add_bucket(mut user: User) -> Option<()> {
 pub(super) async fn delete_bucket(mut user: User) -> Option<()> {
     let (bucket, force) = (user.pick(&BUCKETS), user.dares(0.3));
     user.disturb(bucket);
-    user.ask(Request::BackupTargets(Box::new(backups::Request::Delete { name: service_name(bucket), force }))).await
+    user.ask(Request::BackupTargets(Box::new(backups::Request::Delete { name: bucket.parse().unwrap(), force }))).await
 }

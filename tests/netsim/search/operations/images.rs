@@ -17,7 +17,7 @@ pub(super) async fn load(mut user: User) -> Option<()> {
     file.fields.insert("image".to_owned(), json!(format!("registry.test/{}:1", user.team)));
     let mark = format!("loaded{}", user.with_history(|history| history.next()));
     user.author().release(&mut file, mark);
-    let (_, images) = release_of(&user, &user.app(), &file);
+    let (_, images) = release_of(&user, &user.app().to_service_name(), &file);
     upload(&user, &images).await;
     user.send(Request::Images(Box::new(ImageRequest::Name { images, is_loaded: true }))).await?;
     user.ask(Request::Images(Box::new(ImageRequest::List))).await

@@ -185,8 +185,8 @@ pub(super) fn subject_of(request: &Request) -> String {
         Request::PrepareJob(job) => job.spec.name.to_string(),
         Request::Up(up) => up.app.to_string(),
         Request::RollBackApp(rollback) => rollback.app.to_string(),
-        Request::DeleteApp { app: name, .. }
-        | Request::Delete { service: name, .. }
+        Request::DeleteApp { app, .. } => app.to_string(),
+        Request::Delete { service: name, .. }
         | Request::Restore { service: name, .. }
         | Request::RollBack { service: name, .. }
         | Request::Scale { service: name, .. }
@@ -196,10 +196,10 @@ pub(super) fn subject_of(request: &Request) -> String {
         | Request::Restart { service: name }
         | Request::Reload { service: name }
         | Request::Suspend { service: name, .. }
-        | Request::SetMaintenance { service: name, .. }
-        | Request::PutWorkflow { name, .. }
-        | Request::PauseWorkflow { name, .. }
-        | Request::DeleteWorkflow { name } => name.to_string(),
+        | Request::SetMaintenance { service: name, .. } => name.to_string(),
+        Request::PutWorkflow { name, .. } | Request::PauseWorkflow { name, .. } | Request::DeleteWorkflow { name } => {
+            name.to_string()
+        }
         Request::RestartInstance(instance) => instance.service.to_string(),
         Request::StartWorkflow(start) => start.name.to_string(),
         Request::DeleteVolumes { which, .. } | Request::UndeleteVolumes(which) => which.service.to_string(),

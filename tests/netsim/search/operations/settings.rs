@@ -1,5 +1,6 @@
 //! Operations on settings, the targets of notifications and the audit log.
 
+use narun_core::ids::TargetName;
 use narun_crdt::notification::{Format, Target};
 use narun_crdt::roster::AuditEntry;
 use narun_engine::input::Request;
@@ -7,7 +8,6 @@ use narun_engine::notifications;
 use narun_engine::settings::{self, Setting};
 
 use super::secrets::seal;
-use crate::operations::service_name;
 use crate::search::user::User;
 
 /// Most settings accept one of these.
@@ -23,7 +23,7 @@ pub(super) async fn change(mut user: User) -> Option<()> {
 }
 
 pub(super) async fn add_target(user: User) -> Option<()> {
-    let (name, origin) = (service_name("ops"), "https://hooks.test".to_owned());
+    let (name, origin) = (TargetName::new("ops").unwrap(), "https://hooks.test".to_owned());
     let target = Target { format: Format::Webhook, origin, kinds: [].into(), names: [].into(), every_seconds: None };
     let sealed = Box::new(seal(&user, notifications::Request::secret_of(&name), "https://hooks.test/1").await?);
     user.ask(Request::Notify(Box::new(notifications::Request::Put { name, target, sealed, may_replace: true }))).await

@@ -1,6 +1,6 @@
 //! Operations on one Terraform state.
 
-use narun_core::ids::{BlobHash, SecretName, ServiceName};
+use narun_core::ids::{BlobHash, SecretName, StateName};
 use narun_core::refusal::RefusalCode;
 use narun_crdt::state::StateContent;
 use narun_engine::effect::Response;
@@ -9,7 +9,6 @@ use narun_engine::states::{StateRequest, StateResponse, Which, Write};
 
 use crate::files::sealed_for;
 use crate::invariants::Check;
-use crate::operations::service_name;
 use crate::search::script::Area;
 use crate::search::user::User;
 
@@ -18,8 +17,8 @@ pub(super) use super::images::clean_store;
 /// Large enough that a transfer takes longer than a round trip.
 const BLOB_SIZE: u64 = 4 << 20;
 
-fn name() -> ServiceName {
-    service_name("shop-prod")
+fn name() -> StateName {
+    "shop-prod".parse().expect("it is a name")
 }
 
 async fn ask(user: &User, request: StateRequest) -> Result<StateResponse, RefusalCode> {

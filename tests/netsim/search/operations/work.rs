@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_engine::effect::Response;
 use narun_engine::input::{Cause, Request, StartWorkflow, Starter, Submission};
 use narun_ledger::command::Command;
@@ -42,15 +42,15 @@ const WORKFLOWS: [(&str, &str); 4] = [
     ),
 ];
 
-fn any_workflow(user: &mut User) -> ServiceName {
-    service_name(user.pick(&WORKFLOWS).0)
+fn any_workflow(user: &mut User) -> WorkflowName {
+    WorkflowName::new(user.pick(&WORKFLOWS).0).unwrap()
 }
 
 pub(super) async fn deploy_workflow(mut user: User) -> Option<()> {
     let (name, steps) = user.careful.map_or_else(|| user.pick(&WORKFLOWS), |number| WORKFLOWS[number]);
     let secret = if user.setup.has(Area::Secrets) { ", env: [{name: KEY, valueFromSecret: shop.key}]" } else { "" };
     let text = format!("name: {name}\n{}", steps.replace("FIELDS", &format!("user: shop{secret}")));
-    let (name, by, images) = (service_name(name), user.team.to_owned(), Vec::new());
+    let (name, by, images) = (WorkflowName::new(name).unwrap(), user.team.to_owned(), Vec::new());
     user.send(Request::PutWorkflow { name, text: text.clone(), by, images, is_paused: None, imported: None }).await?;
     user.ask(Request::CheckWorkflow { text }).await
 }
@@ -66,7 +66,7 @@ pub(super) async fn delete_workflow(mut user: User) -> Option<()> {
 }
 
 pub(super) async fn start(mut user: User) -> Option<()> {
-    let name = service_name(user.pick(&["shop-flaky", "shop-infra", "shop-infra", WIDE]));
+    let name = WorkflowName::new(user.pick(&["shop-flaky", "shop-infra", "shop-infra", WIDE])).unwrap();
     let start = StartWorkflow { name, inputs: Ok(BTreeMap::new()), key: None, by: starter(&user), cause: Cause::User };
     let Response::WorkflowStarted(id) = user.send(Request::StartWorkflow(Box::new(start))).await? else { return None };
     user.say(&format!("started {id}"));

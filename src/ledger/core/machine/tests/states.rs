@@ -1,6 +1,6 @@
 //! The locks and versions of Terraform states.
 
-use narun_core::ids::{BlobHash, SecretName};
+use narun_core::ids::{BlobHash, SecretName, StateName};
 use narun_crdt::state::{StateContent, Version};
 
 use super::*;
@@ -23,7 +23,7 @@ fn write(number: u64, lock: Option<&str>, step: Option<StepAttempt>) -> StateCha
 
 impl Log {
     fn change_state(&mut self, name: &str, change: StateChange) -> Reply {
-        self.give(Command::ChangeState { name: ServiceName::new(name).unwrap(), change: Box::new(change) })
+        self.give(Command::ChangeState { name: StateName::new(name).unwrap(), change: Box::new(change) })
     }
 
     fn conflict(&mut self, change: StateChange) -> Option<StateConflict> {

@@ -1,5 +1,6 @@
 //! Concurrency groups, `fail-fast`, and the prompts of approvals.
 
+use narun_core::ids::WorkflowName;
 use narun_spec::workflow::concurrency::Group;
 use narun_spec::workflow::graph::{Facts, Link, Outcome};
 
@@ -9,7 +10,7 @@ use crate::job::{JobGrant, JobReport};
 use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, WorkflowRun, WorkflowRunStep, assembly};
 
 fn new(number: u8, workflow: &str, group: &str, cancels: bool) -> Box<NewWorkflowRun> {
-    let (workflow, group) = (ServiceName::new(workflow).unwrap(), Some(Group { name: group.to_owned(), cancels }));
+    let (workflow, group) = (WorkflowName::new(workflow).unwrap(), Some(Group { name: group.to_owned(), cancels }));
     Box::new(NewWorkflowRun { workflow, group, ..*workflow_run(number, number, None, Overlap::Allow) })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::WorkflowRunId;
+use narun_core::ids::{WorkflowName, WorkflowRunId};
 use narun_spec::workflow::graph::Link;
 
 use super::*;
@@ -22,7 +22,7 @@ pub(super) fn workflow_run(number: u8, request: u8, slot: Option<u64>, overlap: 
         commit: None,
         id: workflow_run_id(number),
         request: [request; 16],
-        workflow: ServiceName::new("w").unwrap(),
+        workflow: WorkflowName::new("w").unwrap(),
         revision: 1,
         text: String::new(),
         inputs: BTreeMap::new(),
@@ -116,11 +116,11 @@ fn a_restored_run_keeps_waiting_for_an_approval_that_was_already_requested() {
     let runs: Vec<_> = known(&log).iter().map(|run| (run.brief().state, run.is_restored)).collect();
     assert_eq!(runs, [("failed".to_owned(), false), ("waiting".to_owned(), true)]);
     let restored = log.machine.survey(Default::default(), log.machine.time()).restored;
-    assert_eq!(restored, [(ServiceName::new("w").unwrap(), workflow_run_id(1))]);
+    assert_eq!(restored, [(WorkflowName::new("w").unwrap(), workflow_run_id(1))]);
 }
 
 fn schedule() -> CronKey {
-    CronKey::of_workflow(&ServiceName::new("w").unwrap())
+    CronKey::of_workflow(&WorkflowName::new("w").unwrap())
 }
 
 /// Claims a slot of the workflow for the run `number`.

@@ -141,7 +141,7 @@ fn a_workflow_keeps_the_images_of_its_steps() {
     let mut put = |images| {
         let text = "{name: ci, steps: [{image: 'docker://app:1', run: make}]}".to_owned();
         node.request(Request::PutWorkflow {
-            name: name("ci"),
+            name: "ci".parse().unwrap(),
             text,
             by: String::new(),
             images,
@@ -153,9 +153,9 @@ fn a_workflow_keeps_the_images_of_its_steps() {
     put(vec![image.clone()]).unwrap();
     let pinned = |is_workflow| node.engine.cluster.pinned_images(&name("ci"), is_workflow);
     assert_eq!((pinned(true), pinned(false)), (Some(&[image][..]), None), "a service `ci` has its own digests");
-    node.request(Request::PauseWorkflow { name: name("ci"), is_paused: true }).unwrap();
+    node.request(Request::PauseWorkflow { name: "ci".parse().unwrap(), is_paused: true }).unwrap();
     assert!(needed(&node, 10));
-    node.request(Request::DeleteWorkflow { name: name("ci") }).unwrap();
+    node.request(Request::DeleteWorkflow { name: "ci".parse().unwrap() }).unwrap();
     assert!(!needed(&node, 10));
 }
 

@@ -85,7 +85,7 @@ fn the_names_precede_the_first_launch_and_a_new_one_replaces_no_instance() {
     assert_eq!(emitted(&mut node).last().unwrap().addresses.len(), 2);
     assert_eq!(node.obey().iter().filter(|plan| plan.network.is_some()).count(), 2);
     up(&mut node, "shop", &[("web", ""), ("db", "aliases: [postgres]")]);
-    assert!(emitted(&mut node).last().unwrap().apps[&name("shop")].contains_key("postgres"));
+    assert!(emitted(&mut node).last().unwrap().apps[&"shop".parse().unwrap()].contains_key("postgres"));
     assert!(node.obey().is_empty());
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_core::time::Wall;
 use narun_ledger_core::event_queue::{Event, QueuedEvent, Source};
 use narun_ledger_core::job::Job;
@@ -17,7 +17,7 @@ use crate::view::WorkflowView;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Causes {
     /// See [`NewWorkflowRun::causes`].
-    pub(crate) workflows: Vec<ServiceName>,
+    pub(crate) workflows: Vec<WorkflowName>,
     /// See [`NewWorkflowRun::causers`].
     pub(crate) persons: BTreeSet<String>,
     /// See [`NewWorkflowRun::origins`].
@@ -41,7 +41,7 @@ impl WorkflowView {
 
 impl ClusterState {
     /// The workflows that an event triggers. An event from before a workflow's deploy does not trigger it.
-    pub(super) fn triggered_by(&self, event: &Event) -> Vec<ServiceName> {
+    pub(super) fn triggered_by(&self, event: &Event) -> Vec<WorkflowName> {
         let is_triggered =
             |it: &&WorkflowView| it.listens_to(&event.kind) && !it.file.is_paused && event.at >= it.file.at;
         self.workflows.values().filter(is_triggered).map(|it| it.name.clone()).collect()
@@ -51,7 +51,7 @@ impl ClusterState {
     pub(super) fn start_for(
         &self,
         queued: &QueuedEvent,
-        name: &ServiceName,
+        name: &WorkflowName,
         records: &Records,
     ) -> Option<StartWorkflow> {
         let QueuedEvent { id, source, event, .. } = queued;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::WorkflowName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::{Mono, Wall};
 use narun_ledger_core::command::{Command, Reply};
@@ -42,7 +42,7 @@ pub(super) struct Leading {
     cursor: Option<EventCursor>,
     /// Events of the ledger that the queue has yet to accept.
     unqueued: VecDeque<QueuedEvent>,
-    done: Vec<(u64, ServiceName)>,
+    done: Vec<(u64, WorkflowName)>,
     /// The change whose response is outstanding.
     sent: Option<QueueChange>,
     send_at: Mono,
@@ -57,7 +57,7 @@ pub(super) struct Leading {
 
 struct Attempt {
     queued: QueuedEvent,
-    workflow: ServiceName,
+    workflow: WorkflowName,
     records: Records,
     /// Whether the run was refused, and its failure is being recorded.
     is_refused: bool,

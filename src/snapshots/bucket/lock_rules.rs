@@ -1,0 +1,77 @@
+//! The rules that keep uploads and pruning of one series apart. Pure.
+//!
+//! Each side writes its lock, and then lists the locks. So of two that overlap, at least one sees the other. Pruning
+//! then gives up, and an upload waits. This needs no conditional writes, which some servers ignore.
+//!
+//! A holder rewrites its lock regularly. Ages are measured by the server's clock, so nodes need not agree on the time.
+
+use std::time::Duration;
+
+use narun_core::time::Wall;
+
+/// How often a holder rewrites its lock.
+pub const RENEW_EVERY: Duration = Duration::from_secs(30);
+
+/// A holder gives up if it has not renewed its lock for this long. With the longest request that it may have started
+/// by then, it stays below [`ABANDONED_AFTER`].
+pub const HELD_FOR: Duration = Duration::from_secs(5 * 60);
+
+/// The age from which a lock belongs to a node that died.
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    Upload,
+    Prune,
+}
+
+impl Side {
+    /// The end of the name of a lock.
+    pub fn suffix(self) -> &'static str {
+        match self {
+            Self::Upload => ".upload",
+            Self::Prune => ".prune",
+        }
+    }
+}
+
+/// When a holder last wrote its lock, by its wall clock, which also advances while the host is suspended.
+#[derive(Clone, Copy, Debug)]
+pub struct Tenure(Wall);
+
+impl Tenure {
+    /// `started` is the time before the first write.
+    pub fn since(started: Wall) -> Self {
+        Self(started)
+    }
+
+    /// Records a write that began at `started`. It does not revive a lock that has lapsed in the meantime.
+    pub fn renew(&mut self, started: Wall, now: Wall) {
+        if self.is_valid(now) {
+            self.0 = started;
+        }
+    }
+
+    /// False once others may have taken the lock for abandoned at any time.
+    pub fn is_valid(self, now: Wall) -> bool {
+        now.since(self.0) < HELD_FOR
+    }
+}
+
+/// What a listing of the locks shows.
+#[derive(Debug)]
+pub struct Inspection<'a> {
+    pub has_other_side: bool,
+    /// The locks to remove.
+    pub abandoned: Vec<&'a str>,
+}
+
+/// Inspects the locks, each a name and the server's time of its last write in seconds. `None` if `own` is missing.
+pub fn inspect<'a>(own: &str, locks: &[(&'a str, i64)], other: Side) -> Option<Inspection<'a>> {
+    let (_, written) = locks.iter().find(|(name, _)| *name == own)?;
+    let oldest = written - ABANDONED_AFTER.as_secs().cast_signed();
+    Some(Inspection {
+        has_other_side: locks.iter().any(|(name, written)| *written >= oldest && name.ends_with(other.suffix())),
+        abandoned: locks.iter().filter(|(_, written)| *written < oldest).map(|(name, _)| *name).collect(),
+    })
+}
