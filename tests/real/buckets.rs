@@ -180,7 +180,7 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
             [(json!("token"), json!("ci"))]
         );
         let settings = new[0].json(&["settings", "list"]);
-        assert!(settings.as_array().unwrap().iter().any(|it| it["cluster"] == "shop"), "{settings}");
+        assert!(settings.as_array().unwrap().iter().any(|it| it["cluster"]["value"] == "shop"), "{settings}");
         assert_eq!(new[0].json(&["backup-target", "list"])[0]["keep"], 1);
         eventually("the label", || (new[0].json(&["node", "list"])[0]["labels"]["zone"] == "a").then_some(()));
         new[0].running("db", 1);

@@ -85,6 +85,9 @@ pub struct QueuedEvent {
     pub event: Event,
     #[n(3)]
     pub workflows: Vec<WorkflowName>,
+    /// Whether its observer was catching up after a start, so that the event may be much older than its time.
+    #[n(4)]
+    pub is_late: bool,
 }
 
 /// A change of the queue. An empty change reads it.
@@ -186,7 +189,9 @@ impl EventQueue {
         let within = if event.revision.is_some() || event.run.is_some() { NAMED_SAME_WITHIN } else { SAME_WITHIN };
         let is_same = |known: &&mut Recent| {
             let distance = Duration::from_millis(known.at.0.abs_diff(report.at.0));
-            known.source != report.source && known.fingerprint == report.fingerprint && distance <= within
+            known.source != report.source
+                && known.fingerprint == report.fingerprint
+                && (distance <= within || added.is_late)
         };
         // The report replaces the earlier one, so that the same observer's next such event counts as new.
         if let Some(known) = self.recent.iter_mut().find(is_same) {
@@ -207,7 +212,7 @@ mod tests {
 
     fn event(id: u64, source: Source, seconds: u64) -> QueuedEvent {
         let event = Event { at: Wall(seconds * 1_000), kind: "node-down".into(), ..Event::default() };
-        QueuedEvent { id, source, event, workflows: vec!["a".parse().unwrap(), "b".parse().unwrap()] }
+        QueuedEvent { id, source, event, workflows: vec!["a".parse().unwrap(), "b".parse().unwrap()], is_late: false }
     }
 
     fn add(queue: &mut EventQueue, added: impl IntoIterator<Item = QueuedEvent>) -> Vec<u64> {
@@ -232,6 +237,7 @@ mod tests {
         assert_eq!(add(&mut queue, later.clone()), [1, 2, 5]);
         assert_eq!(add(&mut queue, later), [1, 2, 5]);
         assert_eq!(add(&mut queue, [seen(6, 3, 100)]), [1, 2, 5, 6]);
+        assert_eq!(add(&mut queue, [QueuedEvent { is_late: true, ..seen(7, 4, 9_000) }]), [1, 2, 5, 6]);
     }
 
     #[test]

@@ -107,7 +107,7 @@ def check_configuration(world: World, messages: str) -> None:
     is_restored = {
         "notification": bool(world.query("notify", "list")),
         "schedule": any(target["schedule"] == BACKUP_SCHEDULE for target in targets),
-        "setting": any(setting["cluster"] == CLUSTER_TITLE for setting in settings),
+        "setting": any(setting["cluster"] and setting["cluster"]["value"] == CLUSTER_TITLE for setting in settings),
     }
     omitted = [kind for kind in is_restored if not is_restored[kind] and kind not in messages]
     world.check("rebuild", f"neither restored nor named: {', '.join(omitted)}" if omitted else None)

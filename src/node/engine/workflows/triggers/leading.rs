@@ -219,7 +219,13 @@ impl Leading {
                     cluster.workflows.values().any(|it| it.listens_to(&event.kind) && event.at >= it.file.at);
                 if is_wanted && Some(cursor) > self.cursor && Some(event.at) >= since {
                     let (source, workflows) = (Source::Ledger(cursor), cluster.triggered_by(&event));
-                    self.unqueued.push_back(QueuedEvent { id: out.rng.random(), source, event, workflows });
+                    self.unqueued.push_back(QueuedEvent {
+                        id: out.rng.random(),
+                        source,
+                        event,
+                        workflows,
+                        is_late: false,
+                    });
                 }
             }
         }

@@ -72,7 +72,7 @@ impl Component for Triggers {
             out.call(Call::Triggers(query), Question::WorkflowRuns(legacy_slots::open_runs()));
         }
         let has_triggers = cluster.has_event_triggers();
-        if has_triggers && cluster.caught_up && cluster.runs.voters().contains(&cluster.me) {
+        if has_triggers && cluster.runs.voters().contains(&cluster.me) {
             self.observer.observe(cluster, out);
         } else {
             self.observer = Observer::default();
@@ -89,7 +89,7 @@ impl Component for Triggers {
         let leading = self.leading.get_or_insert_with(|| {
             self.periods += 1;
             if is_local {
-                self.observer.forget_covered();
+                self.observer.forget_uncertain();
             }
             Leading::new(self.periods, is_local.then(|| self.followed_at.unwrap_or(cluster.started_at)))
         });

@@ -31,6 +31,8 @@ pub(super) struct Observer {
     /// The view of the last comparison. `None` while this node does not observe.
     compared: Option<(Arc<View>, Changes)>,
     compare_at: Mono,
+    /// Whether the node had caught up with the cluster at the time of that view.
+    was_caught_up: bool,
     waiting: VecDeque<Observed>,
 }
 
@@ -45,18 +47,22 @@ struct Observed {
 impl Observer {
     pub(super) fn observe(&mut self, cluster: &ClusterState, out: &mut Out) {
         let (now, view, leader) = (cluster.now, cluster.view(), cluster.runs.leader());
+        self.was_caught_up |=
+            cluster.caught_up && self.compared.as_ref().is_none_or(|(before, _)| Arc::ptr_eq(before, &view));
         let (before, changes) = self.compared.get_or_insert_with(|| (view.clone(), Changes::since(&view)));
         if !Arc::ptr_eq(before, &view) && self.compare_at <= now.mono {
             let events = changes.between(before, &view, now.wall);
+            let is_late = !std::mem::replace(&mut self.was_caught_up, cluster.caught_up);
             (*before, self.compare_at) = (view, now.mono + COMPARE_EVERY);
             for event in events {
-                if self.ends_doubtful_outage(&event) {
+                // A node that has just started sees every member come up.
+                if (is_late && event.kind == "node-up") || self.ends_doubtful_outage(&event) {
                     continue;
                 }
                 let (workflows, source) = (cluster.triggered_by(&event), Source::View(cluster.me, cluster.boot));
                 // An outage without workflows is kept too, because it shows whether the next `node-up` is news.
                 if !workflows.is_empty() || (is_outage(&event) && leader.is_none()) {
-                    let queued = QueuedEvent { id: out.rng.random(), source, event, workflows };
+                    let queued = QueuedEvent { id: out.rng.random(), source, event, workflows, is_late };
                     self.waiting.push_back(Observed { queued, covered_since: None, was_leaderless: leader.is_none() });
                 }
             }
@@ -94,9 +100,9 @@ impl Observer {
         self.waiting.retain(|it| it.queued.id != id);
     }
 
-    /// Forgets the events that another leader was in charge of, for a queue that cannot tell which it has handled.
-    pub(super) fn forget_covered(&mut self) {
-        self.waiting.retain(|it| it.covered_since.is_none());
+    /// Forgets the events that another leader may have handled, for a queue that cannot tell.
+    pub(super) fn forget_uncertain(&mut self) {
+        self.waiting.retain(|it| it.covered_since.is_none() && !it.queued.is_late);
     }
 }
 
