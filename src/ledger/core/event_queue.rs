@@ -141,7 +141,7 @@ struct Recent {
 }
 
 impl Event {
-    /// A hash that is the same for all nodes that observe the event.
+    /// A hash of the event that does not depend on its observer.
     fn fingerprint(&self) -> u64 {
         let encoded = minicbor::to_vec(Self { at: Wall(0), ..self.clone() }).expect("encoding into memory cannot fail");
         u64::from_le_bytes(*blake3::hash(&encoded).as_bytes().first_chunk().expect("a hash has 32 bytes"))

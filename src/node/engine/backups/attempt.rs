@@ -79,7 +79,7 @@ impl Attempt {
     }
 
     fn start(&self, work: Work, out: &mut Out) {
-        // After a restart, the node must know that the run has begun.
+        // After a restart, the node must know that the run had started.
         out.act_when_durable(Effect::Backup(Box::new(Task { target: self.target.clone(), id: self.backup.id, work })));
     }
 

@@ -53,7 +53,7 @@ enum Purpose {
 pub(crate) struct Triggers {
     observer: Observer,
     leading: Option<Leading>,
-    /// How often this node has begun to lead.
+    /// How often this node has become the leader.
     periods: u64,
     /// When another node was last known to lead.
     followed_at: Option<Wall>,
