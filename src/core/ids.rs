@@ -222,12 +222,12 @@ impl AppName {
 }
 
 impl WorkflowName {
-    /// The workflow that [stands in a service's place](Self::to_service_name) under this name.
+    /// The inverse of [`Self::to_service_name`].
     pub fn from_service_name(name: &ServiceName) -> Self {
         Self(name.0.clone())
     }
 
-    /// The name where a workflow stands in a service's place: in the key of a cron job, and among a secret's users.
+    /// The name where a workflow is treated as a service: in the key of a cron job, and among a secret's users.
     pub fn to_service_name(&self) -> ServiceName {
         ServiceName(self.0.clone())
     }

@@ -40,7 +40,7 @@ const WAITING_MAX: usize = 256;
 /// How many pieces of one upload are verified and written while the next one is read.
 const PIECES_AT_ONCE: usize = 4;
 
-/// The incremental uploads that this node has begun.
+/// The incremental uploads in progress on this node.
 #[derive(Default)]
 pub(crate) struct Uploads {
     /// Uploads between their two requests, by blob hash and a random number.

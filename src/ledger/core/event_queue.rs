@@ -21,7 +21,7 @@ const RECENT_MAX: usize = 2_000;
 /// How far apart the times may be at which two nodes observe the same event.
 pub const SAME_WITHIN: Duration = Duration::from_secs(60);
 
-/// The same for an event that names its revision or run, and so cannot be mistaken for a later one.
+/// That limit for an event that names its revision or run, and so cannot be mistaken for a later one.
 const NAMED_SAME_WITHIN: Duration = Duration::from_secs(3_600);
 
 /// An event of the cluster. The API's type of the same name describes the fields.
