@@ -311,15 +311,6 @@ export const told = (text) =>
       .map((piece, at) => (at % 2 === 1 ? h("time", { title: exact(piece) }, clock(piece)) : piece));
   });
 
-/** What to do, without what the page itself shows or does. @param {string | null} hint */
-export const advice = (hint) =>
-  (hint ?? "")
-    .split("; ")
-    .filter(
-      (part) => !/^`narun (logs|service (start|restart|info)|why|node uncordon|cron (run|resume|history))/.test(part),
-    )
-    .join("; ");
-
 /** What is shown while an answer is on its way, or in its place. @param {{ value: any, error: import("./api.js").Refused | null }} live */
 export function waiting(live) {
   if (live.error)

@@ -6,7 +6,7 @@ import { button } from "./dialogs.js";
 import { h } from "./dom.js";
 import { history, lastLines } from "./failure.js";
 import { redraw } from "./live.js";
-import { advice, linkTo, mark, may, told } from "./parts.js";
+import { linkTo, mark, may, told } from "./parts.js";
 
 /**
  * @typedef {import("./types").Status} Status
@@ -150,7 +150,7 @@ function shown({ problem, details }, all) {
     remedy() || h("span"),
     lastLines(linesFor(problem, name, instance, on)?.slice(-LINES_SHOWN)),
     details.map((one) => h("small", null, ...told(one.message))),
-    advice(hint) && h("small", null, ...told(advice(hint))),
+    hint && h("small", null, ...told(hint)),
   );
 }
 

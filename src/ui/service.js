@@ -10,7 +10,7 @@ import { lastLines } from "./failure.js";
 import { choice, field, form, line } from "./forms.js";
 import { look, lookIf } from "./live.js";
 import { output } from "./output.js";
-import { advice, condition, fact, health, linkTo, mark, may, mayAffect, table, told, waiting } from "./parts.js";
+import { condition, fact, health, linkTo, mark, may, mayAffect, table, told, waiting } from "./parts.js";
 import { revisions, shortCommit } from "./revisions.js";
 import { routes } from "./routes.js";
 import { CHANGES, percent, usage } from "./services.js";
@@ -222,7 +222,7 @@ export function why(name, when, isFailing = false) {
       h("span", null, one.subject !== name && h("b", null, `${one.subject}: `), ...told(one.message)),
       lastLines(one.lines),
       one === down && details.map((other) => h("small", null, ...told(other.message))),
-      isWrong && advice(one.hint) && h("small", null, ...told(advice(one.hint))),
+      isWrong && one.hint && h("small", null, ...told(one.hint)),
     );
   return h(
     "ul.panel",
