@@ -125,6 +125,9 @@ pub struct EventQueue {
     queued: VecDeque<QueuedEvent>,
     #[n(2)]
     recent: VecDeque<Recent>,
+    /// Whether a leader has used the queue, which shows that workflows have event triggers.
+    #[cbor(n(3), default)]
+    is_used: bool,
 }
 
 /// The last report of an event of views.
@@ -154,7 +157,13 @@ impl EventQueue {
         Self { cursor: EventCursor { index, count: u32::MAX }, ..Self::default() }
     }
 
+    /// The first log index whose events a leader may have yet to add.
+    pub fn needs_events_from(&self) -> Option<u64> {
+        self.is_used.then_some(self.cursor.index)
+    }
+
     pub fn change(&mut self, change: &QueueChange) -> QueuePage {
+        self.is_used = true;
         for (id, workflow) in &change.done {
             if let Some(queued) = self.queued.iter_mut().find(|queued| queued.id == *id) {
                 queued.workflows.retain(|name| name != workflow);

@@ -1,6 +1,6 @@
 //! Recent events about slots, runs and jobs, for clients that follow them. Pure.
 //!
-//! Events are not part of the state: a restarted voter knows only those of the entries applied since its snapshot.
+//! Events are not part of the state. A snapshot has only those that may have yet to trigger workflows.
 
 use std::collections::VecDeque;
 
@@ -25,8 +25,14 @@ pub(super) struct RecentEvents {
 }
 
 impl RecentEvents {
-    pub(super) fn since(floor: u64) -> Self {
-        Self { all: VecDeque::new(), floor }
+    /// The events of a snapshot at the log index `applied`.
+    pub(super) fn restored(events: Vec<Happening>, applied: u64) -> Self {
+        Self { floor: events.first().map_or(applied, |first| first.index), all: events.into() }
+    }
+
+    /// The events of the log entry `index` and of later ones.
+    pub(super) fn starting_at(&self, index: u64) -> Vec<Happening> {
+        self.all.range(self.all.partition_point(|one| one.index < index)..).cloned().collect()
     }
 
     pub(super) fn tell(&mut self, entry: Entry, what: Happened) {

@@ -36,7 +36,8 @@ pub enum SnapshotError {
 impl Machine {
     /// Copies the state for a snapshot.
     pub fn freeze(&self) -> Frozen {
-        Frozen { state: self.state.clone() }
+        let unqueued = self.state.event_queue.needs_events_from().map(|index| self.news.starting_at(index));
+        Frozen { state: State { unqueued_events: unqueued.unwrap_or_default(), ..self.state.clone() } }
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
@@ -44,12 +45,12 @@ impl Machine {
         if *version != VERSION {
             return Err(SnapshotError::Version(*version));
         }
-        let state: State = minicbor::decode(body).map_err(SnapshotError::Damaged)?;
+        let mut state: State = minicbor::decode(body).map_err(SnapshotError::Damaged)?;
+        let news = RecentEvents::restored(std::mem::take(&mut state.unqueued_events), state.applied);
         #[cfg(any(test, feature = "testing"))]
         let state = with_bugs(state);
         check(&state).map_err(SnapshotError::Contradiction)?;
         let index = Index::build(&state);
-        let news = RecentEvents::since(state.applied);
         Ok(Self { state, index, news })
     }
 }

@@ -72,6 +72,9 @@ pub(super) struct State {
     pub(super) grace_seconds: Option<u64>,
     #[cbor(n(102), skip_if = "crate::is_default")]
     pub(super) event_queue: EventQueue,
+    /// Only in a snapshot: the events that the queue may still need.
+    #[cbor(n(103), skip_if = "crate::is_default")]
+    pub(super) unqueued_events: Vec<crate::question::Happening>,
 }
 
 /// The workflow runs, including finished runs that are still kept.

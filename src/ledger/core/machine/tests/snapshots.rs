@@ -26,6 +26,22 @@ fn a_snapshot_reads_as_it_was() {
 }
 
 #[test]
+fn a_snapshot_keeps_the_events_that_may_have_yet_to_trigger_workflows() {
+    let mut log = full();
+    let events = |machine: &Machine, since| machine.happened(since).told;
+    let restored = |log: &Log| Machine::decode(&log.machine.freeze().encode()).unwrap();
+    log.give(Command::UpgradeTo(Rules::V0_14));
+    let since = log.machine.applied();
+    let other = cron_job("other");
+    let session = log.holder(3, &other);
+    log.start(&other, session, claim(101, 3));
+    assert_eq!(events(&restored(&log), 0), [], "no workflow has triggers");
+    log.give(Command::QueueEvents(Box::default()));
+    assert_eq!(events(&log.machine, since).len(), 1);
+    assert_eq!(events(&restored(&log), 0), events(&log.machine, since));
+}
+
+#[test]
 fn a_snapshot_is_of_the_moment_at_which_it_was_frozen() {
     let mut log = full();
     let (frozen, before) = (log.machine.freeze(), log.machine.clone());
