@@ -66,7 +66,7 @@ pub struct Part {
 
 /// The result of accepting a portion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum PortionOutcome {
     /// The piece is stored.
     Stored,
     /// The piece does not match its hash, but some of it came from the local disk. The entire piece must be requested.
@@ -156,7 +156,7 @@ impl Part {
         self: &Arc<Self>,
         portion: Portion,
         bytes: Vec<u8>,
-    ) -> impl Future<Output = Result<Verdict, BlobError>> + use<> {
+    ) -> impl Future<Output = Result<PortionOutcome, BlobError>> + use<> {
         let part = self.clone();
         blocking(move || part.complete_piece(&portion, &bytes))
     }
@@ -242,17 +242,17 @@ impl Part {
         Ok(part)
     }
 
-    fn complete_piece(&self, portion: &Portion, mut bytes: &[u8]) -> Result<Verdict, BlobError> {
+    fn complete_piece(&self, portion: &Portion, mut bytes: &[u8]) -> Result<PortionOutcome, BlobError> {
         let piece = portion.piece;
         if portion.checked_len(self.manifest.size()) != Some(bytes.len()) {
-            return Ok(Verdict::Wrong);
+            return Ok(PortionOutcome::Wrong);
         }
         if self.has(piece) {
-            return Ok(Verdict::Stored);
+            return Ok(PortionOutcome::Stored);
         }
         let range = self.range(piece);
         if bytes.len() as u64 == range.end - range.start {
-            return Ok(if self.store_piece(piece, bytes)? { Verdict::Stored } else { Verdict::Wrong });
+            return Ok(if self.store_piece(piece, bytes)? { PortionOutcome::Stored } else { PortionOutcome::Wrong });
         }
         let mut whole = self.read(piece)?;
         for gap in &portion.ranges {
@@ -265,12 +265,12 @@ impl Part {
     }
 
     /// Stores a piece that contains data from other blobs.
-    fn store_reused(&self, piece: u32, bytes: &[u8]) -> Result<Verdict, BlobError> {
+    fn store_reused(&self, piece: u32, bytes: &[u8]) -> Result<PortionOutcome, BlobError> {
         if self.store_piece(piece, bytes)? {
-            return Ok(Verdict::Stored);
+            return Ok(PortionOutcome::Stored);
         }
         self.store.suspects().extend(&self.bases);
-        Ok(Verdict::Unclear)
+        Ok(PortionOutcome::Unclear)
     }
 
     /// Returns false if `bytes` does not match the piece's hash.

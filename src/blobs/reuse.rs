@@ -25,12 +25,12 @@ const BASES_MAX: usize = 32;
 pub(crate) struct Reusable {
     bases: Vec<(BlobHash, File)>,
     /// In the order of the new blob.
-    runs: Vec<Run>,
+    runs: Vec<SharedChunks>,
 }
 
 /// Chunks that are consecutive in both blobs.
 #[derive(Debug)]
-struct Run {
+struct SharedChunks {
     target: Range<u64>,
     base: usize,
     offset: u64,
@@ -47,7 +47,7 @@ impl Reusable {
                 Some(run) if (run.base, run.target.end, run.offset_of(start)) == (base, start, offset) => {
                     run.target.end = end;
                 }
-                _ => this.runs.push(Run { target: start..end, base, offset }),
+                _ => this.runs.push(SharedChunks { target: start..end, base, offset }),
             }
         }
         this
@@ -105,7 +105,7 @@ impl Reusable {
     }
 }
 
-impl Run {
+impl SharedChunks {
     /// Maps an offset in the new blob to an offset in the base.
     fn offset_of(&self, target: u64) -> u64 {
         self.offset + (target - self.target.start)

@@ -26,7 +26,7 @@ use crate::console::table::table;
 use crate::console::{impact, words};
 use crate::deploy::send::check_size;
 use crate::deploy::upload::{Content, pieces};
-use crate::local::output_file::Target;
+use crate::local::output_file::OutputFile;
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::Operation;
 
@@ -211,7 +211,7 @@ impl Get {
         let failed = |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", path.display()));
         let answer = json!({ "name": file.name, "path": path });
         if !file.directory {
-            let mut target = Target::open(&path, if file.executable { 0o755 } else { 0o644 }).map_err(failed)?;
+            let mut target = OutputFile::open(&path, if file.executable { 0o755 } else { 0o644 }).map_err(failed)?;
             download(client, &file, |piece| target.write_all(piece).map_err(failed)).await?;
             target.finish().map_err(failed)?;
             return output.answer(&answer, || format!("{}\n", path.display()));

@@ -123,6 +123,7 @@ endpoints! {
     RESTORE_CONFIGURATION "restore-configuration" POST "/v1/backup-targets/{name}/snapshots/{id}/configuration"
         takes<ConfigurationRestore> gives<Vec<ConfigurationItem>>;
     ADOPT_SNAPSHOT "adopt-snapshot" POST "/v1/backup-targets/{name}/snapshots/{id}/adopt" gives<Vec<StoredSnapshot>>;
+    LIST_EXPORT_OMISSIONS "list-export-omissions" GET "/v1/export/omissions" gives<Vec<ExportOmission>>;
     LIST_NODES "list-nodes" GET "/v1/nodes" query<Part> gives<Vec<Node>>;
     SHOW_NODE "show-node" GET "/v1/nodes/{name}" gives<Node>;
     REMOVE_NODE "remove-node" DELETE "/v1/nodes/{name}" query<Departure> gives<RemovedNode>;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 
 use crate::endpoints::*;
+use crate::wire::export::ExportOmission;
 use crate::wire::targets::{
     BackupSchedule, BackupStarted, BackupTarget, BackupTargetAdded, BackupTargetDeleted, BackupTargetDeletion,
     ConfigurationItem, ConfigurationRestore, NewBackupTarget, StoredSnapshot, TargetCheckEvent, TargetPruned,
@@ -31,6 +32,8 @@ methods! {
     /// Lists or restores the settings and targets of a backup.
     restore_configuration(name: &str, id: &str, restore: &ConfigurationRestore) -> Vec<ConfigurationItem> =
         RESTORE_CONFIGURATION.at([name, id]).body(restore).held(BUCKET_WITHIN_MS);
+    /// The settings, targets and other objects that an export does not contain.
+    export_omissions() -> Vec<ExportOmission> = LIST_EXPORT_OMISSIONS.at([]);
     /// Deletes a backup or snapshot from a target.
     forget_snapshot(name: &str, id: &str) -> TargetPruned = FORGET_SNAPSHOT.at([name, id]).held(BUCKET_WITHIN_MS);
     prune_backup_target(name: &str) -> TargetPruned = PRUNE_BACKUP_TARGET.at([name]).held(BUCKET_WITHIN_MS);

@@ -390,6 +390,51 @@ pub struct Refresh {
 }
 
 impl LaunchPlan {
+    /// A plan that starts a binary without arguments, confinement or any other option.
+    pub fn new(instance: InstanceId, run: RunId, binary: PathBuf, (work_dir, log_dir): (PathBuf, PathBuf)) -> Self {
+        Self {
+            instance,
+            run,
+            binary,
+            work_dir,
+            log_dir,
+            revision: 0,
+            launch_hash: BlobHash([0; 32]),
+            interpreter: None,
+            args: Vec::new(),
+            env: Vec::new(),
+            replaceable: false,
+            confinement: Confinement::default(),
+            identity: None,
+            stop: Stop::default(),
+            is_ledger_run: false,
+            lease_until: None,
+            check: None,
+            called: None,
+            files: Vec::new(),
+            secrets: Vec::new(),
+            shows_secrets: false,
+            volumes: Vec::new(),
+            ports: Vec::new(),
+            directory: None,
+            reloads: 0,
+            before: Vec::new(),
+            sockets: Vec::new(),
+            notify: None,
+            instead: Vec::new(),
+            terminal: None,
+            starts: Vec::new(),
+            slot: 0,
+            overlaps: false,
+            release: None,
+            may_deploy: false,
+            root: None,
+            network: None,
+            timeout_seconds: None,
+            start_by: None,
+        }
+    }
+
     /// Whether the plan runs a program installed on the host rather than a deployed one.
     pub fn is_of_host(&self) -> bool {
         self.interpreter.is_none() && self.called.as_deref().is_some_and(|called| Path::new(called) == self.binary)

@@ -107,8 +107,42 @@ pub enum Reason {
         node: String,
         detail: String,
     },
-    /// Any other text, including the wording of other versions. The methods of `Reason` still classify it.
+    /// A probe command with an absolute path has failed.
+    CommandProbeFailed {
+        path: String,
+        detail: String,
+    },
+    /// A sentence of the keeper or of another version that names a secret, a shared file or a command.
+    About {
+        topic: Topic,
+        before: String,
+        after: String,
+    },
+    /// Any other text.
     Other(String),
+}
+
+/// What a [`Reason::About`] names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topic {
+    Secret,
+    SharedFile,
+    PreDeploy,
+    PreStart,
+}
+
+impl Topic {
+    /// In order of precedence: a `preDeploy` command that cannot read a secret waits for the secret.
+    const ALL: [Self; 4] = [Self::Secret, Self::SharedFile, Self::PreDeploy, Self::PreStart];
+
+    fn wording(self) -> &'static str {
+        match self {
+            Self::Secret => "{}secret `{}",
+            Self::SharedFile => "{}the shared file `{}",
+            Self::PreDeploy => "{}`preDeploy`{}",
+            Self::PreStart => "{}`preStart`{}",
+        }
+    }
 }
 
 // The wording of each variant. `{}` stands for a field; a `{}` directly before another stands for a number.
@@ -118,6 +152,7 @@ const NOT_HEALTHY: &str = "not healthy within {} s: {}";
 const PORT_IN_USE: &str = "port {} (`{}`) is in use on this node";
 const PORT_PROBE_FAILED: &str = "port {}{}";
 const HTTP_PROBE_FAILED: &str = "`{}` on port {}{}";
+const COMMAND_PROBE_FAILED: &str = "`/{}`{}";
 const NOTIFIED: &str = "it says {}";
 const NOT_NOTIFIED: &str = "it has not said {}";
 const PRE_START_FAILED: &str = "`preStart` failed: `{}` {}";
@@ -139,11 +174,6 @@ const OUT_OF_REACH: &str = "out of reach since {}";
 const LOGS_OF_DOWN_NODE: &str = "node `{}` is down{}";
 const LOGS_UNREACHABLE: &str = "node `{}` cannot be queried{}";
 const LAST_RUN_FAILED: &str = "the last run, due at {}, ended with {}";
-
-/// How the reasons about a started program begin, in every version. A backtick and a slash begin the failure of an HTTP
-/// probe, or of a probe command with an absolute path.
-const OF_PROGRAM: [&str; 8] =
-    ["exited with code", "ended by signal", "not healthy", "port ", "`/", "it has not said", "`preStart`", "it says"];
 
 /// SIGKILL; see signal(7). The OOM killer also sends it.
 const SIGKILL: i32 = 9;
@@ -211,9 +241,14 @@ impl Reason {
             Self::LogsUnreachable { node, detail }
         } else if let Some([node, detail]) = fields(LOGS_OF_DOWN_NODE, text) {
             Self::LogsOfDownNode { node, detail }
-        } else {
-            let [due, outcome] = fields(LAST_RUN_FAILED, text)?;
+        } else if let Some([due, outcome]) = fields(LAST_RUN_FAILED, text) {
             Self::LastRunFailed { due, outcome }
+        } else if let Some([path, detail]) = fields(COMMAND_PROBE_FAILED, text) {
+            Self::CommandProbeFailed { path, detail }
+        } else {
+            let about = |topic: Topic| Some((topic, fields(topic.wording(), text)?));
+            let (topic, [before, after]) = Topic::ALL.into_iter().find_map(about)?;
+            Self::About { topic, before, after }
         };
         Some(reason)
     }
@@ -243,25 +278,50 @@ impl Reason {
         }
     }
 
-    /// What an instance with this reason is waiting for. A nested cause takes precedence over the variant: a
-    /// `preDeploy` command that cannot read a secret waits for the secret.
+    /// What an instance with this reason is waiting for.
     pub fn awaited(&self) -> Awaited {
-        match self.to_string() {
-            _ if matches!(self, Self::AppPending | Self::AppPreDeploy { .. } | Self::PartNotReady { .. }) => {
-                Awaited::App
-            }
-            text if text.contains("secret `") => Awaited::Secrets,
-            text if text.contains("the shared file `") => Awaited::Files,
-            text if text.contains("`preDeploy`") => Awaited::PreDeploy,
-            text if OF_PROGRAM.iter().any(|start| text.starts_with(start)) => Awaited::Program,
-            _ => Awaited::Binary,
+        // A secret or a file in the cause takes precedence.
+        let caused = |cause: &str, own| match Self::parse(cause).awaited() {
+            nested @ (Awaited::Secrets | Awaited::Files) => nested,
+            _ => own,
+        };
+        match self {
+            Self::AppPending | Self::AppPreDeploy { .. } | Self::PartNotReady { .. } => Awaited::App,
+            Self::SecretMissing { .. }
+            | Self::SecretRestricted { .. }
+            | Self::SecretUndecryptable { .. }
+            | Self::About { topic: Topic::Secret, .. } => Awaited::Secrets,
+            Self::About { topic: Topic::SharedFile, .. } => Awaited::Files,
+            Self::PreDeployPending
+            | Self::PreDeployRunning
+            | Self::PreDeployUnknown
+            | Self::About { topic: Topic::PreDeploy, .. } => Awaited::PreDeploy,
+            Self::PreDeployFailed { how } => caused(how, Awaited::PreDeploy),
+            Self::NotHealthy { cause, .. } | Self::PreStartFailed { how: cause, .. } => caused(cause, Awaited::Program),
+            Self::RefreshFailed { cause } => caused(cause, Awaited::Binary),
+            Self::Exited { .. }
+            | Self::Signalled { .. }
+            | Self::PortInUse { .. }
+            | Self::PortProbeFailed { .. }
+            | Self::HttpProbeFailed { .. }
+            | Self::CommandProbeFailed { .. }
+            | Self::Notified { .. }
+            | Self::NotNotified { .. }
+            | Self::About { topic: Topic::PreStart, .. } => Awaited::Program,
+            Self::Draining
+            | Self::ClockSkew { .. }
+            | Self::OutOfReach { .. }
+            | Self::LastRunFailed { .. }
+            | Self::LogsOfDownNode { .. }
+            | Self::LogsUnreachable { .. }
+            | Self::Other(_) => Awaited::Binary,
         }
     }
 
     /// Whether this is a normal stage of an update, as opposed to a problem.
     pub fn is_routine_wait(&self) -> bool {
-        let text = self.to_string();
-        text.contains(PRE_DEPLOY_RUNNING) || text.starts_with("waits for")
+        matches!(self, Self::PreDeployPending | Self::PreDeployRunning | Self::Draining)
+            || self.awaited() == Awaited::App
     }
 }
 
@@ -294,6 +354,8 @@ impl Display for Reason {
             Self::LastRunFailed { due, outcome } => fill(f, LAST_RUN_FAILED, &[due, outcome]),
             Self::LogsOfDownNode { node, detail } => fill(f, LOGS_OF_DOWN_NODE, &[node, detail]),
             Self::LogsUnreachable { node, detail } => fill(f, LOGS_UNREACHABLE, &[node, detail]),
+            Self::CommandProbeFailed { path, detail } => fill(f, COMMAND_PROBE_FAILED, &[path, detail]),
+            Self::About { topic, before, after } => fill(f, topic.wording(), &[before, after]),
             Self::Other(text) => f.write_str(text),
         }
     }

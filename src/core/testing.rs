@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use crate::capacity::{Capacity, CgroupLayout};
-use crate::confinement::Confinement;
-use crate::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
-use crate::plan::{LaunchPlan, Stop};
+use crate::ids::{InstanceId, NodeKey, RunId, ServiceName};
+use crate::plan::LaunchPlan;
 
 /// An ordinary host, for tests.
 pub fn some_capacity() -> Capacity {
@@ -24,45 +23,13 @@ pub fn some_capacity() -> Capacity {
 /// A plan that starts a program without confinement.
 pub fn plan(binary: &Path) -> LaunchPlan {
     LaunchPlan {
-        instance: InstanceId { service: ServiceName::new("web").unwrap(), index: 0 },
-        run: RunId([1; 16]),
-        launch_hash: BlobHash([0; 32]),
-        binary: binary.to_owned(),
-        interpreter: None,
-        args: Vec::new(),
-        env: Vec::new(),
-        work_dir: "/data/instances/web-0".into(),
-        log_dir: "/data/logs/web-0".into(),
-        replaceable: false,
         revision: 1,
-        confinement: Confinement::default(),
-        identity: None,
-        stop: Stop::default(),
-        is_ledger_run: false,
-        lease_until: None,
-        check: None,
-        called: None,
-        files: Vec::new(),
-        secrets: Vec::new(),
-        shows_secrets: false,
-        volumes: Vec::new(),
-        ports: Vec::new(),
-        directory: None,
-        reloads: 0,
-        before: Vec::new(),
-        sockets: Vec::new(),
-        notify: None,
-        instead: Vec::new(),
-        terminal: None,
-        starts: Vec::new(),
-        slot: 0,
-        overlaps: false,
-        release: None,
-        may_deploy: false,
-        root: None,
-        network: None,
-        timeout_seconds: None,
-        start_by: None,
+        ..LaunchPlan::new(
+            InstanceId { service: ServiceName::new("web").unwrap(), index: 0 },
+            RunId([1; 16]),
+            binary.to_owned(),
+            ("/data/instances/web-0".into(), "/data/logs/web-0".into()),
+        )
     }
 }
 

@@ -54,6 +54,22 @@ pub enum Item {
     Omitted(#[n(0)] String, #[n(1)] String, #[n(2)] String),
 }
 
+impl Item {
+    /// The kind and the name under which users see the item.
+    pub fn title(&self) -> (&str, String) {
+        match self {
+            Self::Setting { name, node: None, .. } => ("setting", name.clone()),
+            Self::Setting { name, node: Some(node), .. } => ("setting", format!("{name} on {node}")),
+            Self::Labels(node, _) => ("labels", node.to_string()),
+            Self::BackupTarget(name, _) => ("backup target", name.to_string()),
+            Self::NotificationTarget(name, _) => ("notification target", name.to_string()),
+            Self::Maintenance(service, _) => ("maintenance page", service.to_string()),
+            Self::ApiRoute(route) => ("API route", route.host.clone()),
+            Self::Omitted(kind, name, _) => (kind, name.clone()),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

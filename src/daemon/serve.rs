@@ -28,7 +28,7 @@ use narun_node::proxy_shell::ProxyShell;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Clock;
 use narun_node::stores::Stores;
-use narun_node::usage::Known;
+use narun_node::usage::KnownUsage;
 use narun_node::usage::disk::DiskUse;
 use narun_node::usage::gather::UsageGather;
 use narun_node::usage::past::Past;
@@ -75,7 +75,7 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
     let log_copies = Copies::new(node.views(), layout.clone(), members.clone());
     let gather = Gather::new(node.clone(), logs.clone(), members.clone(), log_copies.clone());
     let meter = narun_node::usage::host::HostMeter::new(layout.root().to_owned());
-    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default(), host: meter.clone(), proxy };
+    let known = KnownUsage { disk: DiskUse::new(layout.clone()), past: Past::default(), host: meter.clone(), proxy };
     let growth = Growth::start();
     let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
     let journal = Journal::at(&layout.journal(), growth);

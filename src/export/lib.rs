@@ -1,6 +1,7 @@
 //! The archive that `narun export` writes, and that every backup of a cluster has. A shell over the API's client.
 
 pub mod archive;
+pub mod choice;
 pub mod contents;
 pub mod format;
 

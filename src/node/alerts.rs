@@ -11,19 +11,10 @@ use std::time::Duration;
 use narun_core::ids::NodeName;
 use narun_core::reason::InstanceSubject;
 use narun_core::time::Mono;
+use narun_engine::notifications::presence::Presence;
 use narun_engine::view::{Problem, ProblemCode, View};
 
 use crate::handle::NodeHandle;
-
-/// How long a problem must last before it is logged. Instances wait briefly during every deploy.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
-
-/// How long a problem must be absent to count as resolved.
-const OVER_AFTER: Duration = Duration::from_secs(5);
-
-/// Like `OVER_AFTER`, for an instance, which may run for a while before it fails again: the longest backoff plus a
-/// margin.
-const INSTANCE_OVER_AFTER: Duration = Duration::from_secs(90);
 
 /// How often to check whether a problem has persisted or is resolved.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The state that has been logged.
 #[derive(Debug, Default)]
 struct Alerts {
-    problems: BTreeMap<Key, Known>,
+    problems: BTreeMap<Key, TrackedProblem>,
     members: Option<BTreeSet<NodeName>>,
 }
 
@@ -39,11 +30,10 @@ struct Alerts {
 type Key = (String, ProblemCode);
 
 #[derive(Debug)]
-struct Known {
+struct TrackedProblem {
     /// The message when the problem first appeared.
     message: String,
-    began: Mono,
-    seen: Mono,
+    presence: Presence,
     is_reported: bool,
 }
 
@@ -60,22 +50,22 @@ impl Alerts {
     fn look(&mut self, now: Mono, view: &View) -> Vec<Alert> {
         let mut alerts = self.look_at_members(view);
         let me = view.me.name.as_ref();
-        for problem in view.problems.iter().filter(|problem| is_logged_here(problem, me)) {
-            let known = self.problems.entry((problem.subject.clone(), problem.code.clone()));
-            let new = || Known { message: problem.message.clone(), began: now, seen: now, is_reported: false };
-            let known = known.or_insert_with(new);
-            known.seen = now;
-            if !known.is_reported && now.since(known.began) >= TOLD_AFTER {
+        let current = view.problems.iter().filter(|problem| is_logged_here(problem, me));
+        let current: BTreeMap<Key, &Problem> = current.map(|it| ((it.subject.clone(), it.code.clone()), it)).collect();
+        for (key, Problem { subject, message, .. }) in &current {
+            let presence = Presence::new(now, node_of(subject).is_some());
+            let new = || TrackedProblem { message: message.clone(), presence, is_reported: false };
+            let known = self.problems.entry(key.clone()).or_insert_with(new);
+            if !known.is_reported && now >= known.presence.starts_at() {
                 known.is_reported = true;
-                let Problem { subject, message, .. } = problem.clone();
-                alerts.push(Alert::Wrong { subject, message });
+                alerts.push(Alert::Wrong { subject: subject.clone(), message: message.clone() });
             }
         }
-        let is_over = |(subject, _): &Key, known: &mut Known| {
-            let over_after = if node_of(subject).is_some() { INSTANCE_OVER_AFTER } else { OVER_AFTER };
-            now.since(known.seen) >= over_after
+        let is_over = |key: &Key, known: &mut TrackedProblem| {
+            known.presence.observe(now, current.contains_key(key));
+            now >= known.presence.ends_at()
         };
-        let over: Vec<(Key, Known)> = self.problems.extract_if(.., is_over).collect();
+        let over: Vec<(Key, TrackedProblem)> = self.problems.extract_if(.., is_over).collect();
         for ((subject, _), known) in over {
             // A subject whose problem has turned into another, such as a crash loop, has not recovered.
             let is_well = self.problems.keys().all(|(other, _)| *other != subject);

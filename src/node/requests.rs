@@ -22,6 +22,7 @@ use narun_crdt::access::{Token, TokenRule};
 use narun_crdt::admission::{Role, Signed, Welcome};
 use narun_crdt::certificate::Settings;
 use narun_crdt::certificate::task::Sealed;
+use narun_crdt::configuration::Item;
 use narun_crdt::notification::{Delivery, Target};
 use narun_crdt::roster::AuditEntry;
 use narun_crdt::secret::Reader;
@@ -339,6 +340,9 @@ requests! {
             target(backups::Request::Schedule { name, expression, timezone, keep });
         report_backups(name: TargetName, backups: Vec<Backup>) =
             target(backups::Request::Report { name, backups });
+    }
+    Vec<Item>: Response::BackupTargets(backups::Response::Configuration(items)) => items; {
+        configuration() = target(backups::Request::Configuration);
     }
     SnapshotId: Response::BackupTargets(backups::Response::Started(id)) => id; {
         back_up(name: TargetName) = target(backups::Request::BackUp(name));

@@ -15,7 +15,7 @@ use crate::rules::retry::{Attempts, Outcome};
 use crate::runs::{Lease, Run, Usage};
 use crate::shared::{Shared, Snapshot};
 use crate::stream::Stream;
-use crate::tunnel::{OpenError, Target, Tunnels};
+use crate::tunnel::{OpenError, TunnelTarget, Tunnels};
 
 /// A local connection takes microseconds unless the backlog is full. This allows for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ pub(crate) async fn open(tunnels: &Tunnels, lease: &Lease, port: &Port, is_http:
     let run = &lease.run;
     let opened = match (&run.node, lease.address) {
         (Some(node), _) => {
-            let target = Target { instance: run.instance.clone(), run: run.id, port: port.clone(), is_http };
+            let target = TunnelTarget { instance: run.instance.clone(), run: run.id, port: port.clone(), is_http };
             Box::pin(tunnels.open(node, target)).await.map(Stream::new).map_err(|error| match error {
                 OpenError::Refused(detail) => Failed::new(FailureCause::Refused, detail),
                 OpenError::Unreachable(detail) => Failed::new(FailureCause::Unreachable, detail),

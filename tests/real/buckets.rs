@@ -194,6 +194,11 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         fs::write(volume.join("orders"), "third").unwrap();
         new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
         assert_eq!(fs::read_to_string(volume.join("orders")).unwrap(), "third");
+        // The restored schedule would compete with the backups below.
+        new[0].ok(&["backup", "--target", "offsite", "--schedule", ""]);
+        let is_open = |state: &Value| state == "volumes" || state == "exporting";
+        let state = || new[0].json(&["backup-target", "list"])[0]["last_run"]["state"].clone();
+        eventually("the last scheduled run", || (!is_open(&state())).then_some(()));
         new[0].ok(&["backup", "--target", "offsite", "--keep", "1"]);
         new[0].ok(&["backup", "--target", "offsite"]);
         let stored = new[0].json(&["backup-target", "snapshots", "offsite"]);

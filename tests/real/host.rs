@@ -13,10 +13,10 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use narun_core::confinement::{Confinement, Enforced};
+use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
-use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent, Stop};
+use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
 use narun_engine::input::Input;
 use narun_exec::keeper;
 use narun_exec::keeper::client::KeeperClient;
@@ -184,45 +184,15 @@ impl Host {
         self.next_run = self.next_run.wrapping_add(1);
         let instance = InstanceId { service: ServiceName::new(service).expect("a good name"), index: 0 };
         LaunchPlan {
-            work_dir: self.layout.work_dir(&instance, 0),
-            log_dir: self.layout.log_dir(&instance),
-            instance,
-            run: RunId(std::array::from_fn(|at| self.next_run.to_be_bytes()[at % 2])),
             launch_hash: BlobHash::of(b"plan"),
-            binary: binary.into(),
-            interpreter: None,
-            args: Vec::new(),
             env: vec![("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())],
-            replaceable: false,
             revision: 1,
-            confinement: Confinement::default(),
-            identity: None,
-            stop: Stop::default(),
-            is_ledger_run: false,
-            lease_until: None,
-            check: None,
-            called: None,
-            files: Vec::new(),
-            secrets: Vec::new(),
-            shows_secrets: false,
-            volumes: Vec::new(),
-            ports: Vec::new(),
-            directory: None,
-            reloads: 0,
-            before: Vec::new(),
-            sockets: Vec::new(),
-            notify: None,
-            instead: Vec::new(),
-            terminal: None,
-            starts: Vec::new(),
-            release: None,
-            slot: 0,
-            overlaps: false,
-            may_deploy: false,
-            root: None,
-            network: None,
-            start_by: None,
-            timeout_seconds: None,
+            ..LaunchPlan::new(
+                instance.clone(),
+                RunId(std::array::from_fn(|at| self.next_run.to_be_bytes()[at % 2])),
+                binary.into(),
+                (self.layout.work_dir(&instance, 0), self.layout.log_dir(&instance)),
+            )
         }
     }
 

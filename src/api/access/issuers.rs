@@ -29,10 +29,10 @@ const DOCUMENT_LEN_MAX: usize = 512 << 10;
 
 /// The issuers that rules name, by URL. Each is locked while its keys are fetched.
 #[derive(Default)]
-pub struct Issuers(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Known>>>>);
+pub struct Issuers(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<CachedKeys>>>>);
 
 #[derive(Default)]
-struct Known {
+struct CachedKeys {
     /// The keys, and when they were fetched.
     keys: Option<(Vec<Key>, Instant)>,
     /// The end of the last attempt, and its error.
@@ -44,7 +44,7 @@ impl Issuers {
     pub(super) async fn has_signed(&self, issuer: &str, token: &Jwt<'_>) -> Result<bool, ShellError> {
         let known = self.0.lock().entry(issuer.to_owned()).or_default().clone();
         let mut known = known.lock().await;
-        let verifies = |known: &Known| {
+        let verifies = |known: &CachedKeys| {
             known.keys.as_ref().is_some_and(|(keys, at)| at.elapsed() < FRESH_FOR && token.is_signed_by(keys))
         };
         if verifies(&known) {

@@ -1,10 +1,11 @@
-//! Restores the configuration of a backup. Wiring; the engine plans the steps.
+//! What a backup has beside the export: lists it, and restores it. Wiring; the engine plans the steps.
 
 use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::Path;
 
+use narun_client::wire::export::ExportOmission;
 use narun_client::wire::targets::{ConfigurationItem, ConfigurationRestore, RestoreStage};
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -17,6 +18,12 @@ use narun_sys::blocking;
 use super::lookup::open_backup;
 use crate::server::error::{ApiError, Body};
 use crate::state::{ApiState, State};
+
+/// `GET /v1/export/omissions`: lists what an export does not contain
+pub(crate) async fn export_omissions(State(state): State<ApiState>) -> Result<Json<Vec<ExportOmission>>, ApiError> {
+    let items = state.node.configuration().await?;
+    Ok(Json(items.iter().map(Item::title).map(|(kind, name)| ExportOmission { kind: kind.to_owned(), name }).collect()))
+}
 
 /// `POST /v1/backup-targets/{name}/snapshots/{id}/configuration`: lists or restores settings and targets
 pub(crate) async fn restore(

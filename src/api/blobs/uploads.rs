@@ -18,7 +18,7 @@ use tokio_util::io::StreamReader;
 
 use narun_blobs::frames;
 use narun_blobs::manifest::{MANIFEST_LEN_MAX, Manifest};
-use narun_blobs::part::{Part, Verdict};
+use narun_blobs::part::{Part, PortionOutcome};
 use narun_blobs::store::BlobError;
 use narun_blobs::swarm::Portion;
 use narun_client::wire::stores::{Missing, Upload};
@@ -112,10 +112,10 @@ async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Res
     ended
 }
 
-fn check(accepted: Result<Verdict, BlobError>) -> Result<(), Refusal> {
+fn check(accepted: Result<PortionOutcome, BlobError>) -> Result<(), Refusal> {
     match accepted.map_err(Refusal::unavailable)? {
-        Verdict::Stored | Verdict::Unclear => Ok(()),
-        Verdict::Wrong => Err(Refusal::conflict("the file changed while it was being uploaded")
+        PortionOutcome::Stored | PortionOutcome::Unclear => Ok(()),
+        PortionOutcome::Wrong => Err(Refusal::conflict("the file changed while it was being uploaded")
             .hint("try again when the file is completely written")),
     }
 }

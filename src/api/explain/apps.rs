@@ -6,7 +6,7 @@ use narun_crdt::app::{Failure, Part};
 use narun_engine::apps::view::{AppOutcome, AppRevisionView, AppView};
 use narun_engine::view::View;
 
-use super::wait::{Progress, Verdict, progress};
+use super::wait::{Progress, WaitState, progress};
 use crate::explain::words::mode_word;
 
 /// An app with its current parts, and one of its revisions.
@@ -68,9 +68,9 @@ fn part_of(view: &View, app: &AppView, part: &Part) -> AppPart {
     let (state, reasons) = match (app.holds.get(&part.service), verdict) {
         _ if current.stopped => (PartState::Stopped, reasons),
         (Some(hold), _) => (PartState::Waiting, vec![hold.to_string()]),
-        (None, Verdict::Done) => (PartState::Ready, reasons),
-        (None, Verdict::Waiting) => (PartState::RollingOut, reasons),
-        (None, Verdict::Failed) => (PartState::Failed, reasons),
+        (None, WaitState::Done) => (PartState::Ready, reasons),
+        (None, WaitState::Waiting) => (PartState::RollingOut, reasons),
+        (None, WaitState::Failed) => (PartState::Failed, reasons),
     };
     AppPart {
         mode: Some(mode_word(&current.spec.mode).into()),

@@ -20,13 +20,13 @@ const OWN_FOR: Duration = Duration::from_secs(60);
 
 /// The state of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum WaitState {
     Done,
     Waiting,
     Failed,
 }
 
-impl Verdict {
+impl WaitState {
     /// The word in JSON.
     pub fn word(&self) -> &'static str {
         match self {
@@ -40,7 +40,7 @@ impl Verdict {
 /// The progress of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    pub verdict: Verdict,
+    pub verdict: WaitState,
     /// Number of desired instances.
     pub desired: u32,
     /// Number of desired instances that are ready.
@@ -53,7 +53,7 @@ pub struct Progress {
 
 impl Progress {
     fn failed(reason: String) -> Self {
-        Self { verdict: Verdict::Failed, desired: 0, ready: 0, running: None, reasons: vec![reason] }
+        Self { verdict: WaitState::Failed, desired: 0, ready: 0, running: None, reasons: vec![reason] }
     }
 }
 
@@ -156,9 +156,9 @@ fn lost_to(name: &ServiceName, lost: &RevisionView, winner: &RevisionView) -> St
 
 fn finish(desired: u32, ready: u32, missing: Vec<String>, failed: Vec<String>) -> Progress {
     let (verdict, reasons) = match (missing.is_empty(), failed.is_empty()) {
-        (_, false) => (Verdict::Failed, failed),
-        (false, true) => (Verdict::Waiting, missing),
-        (true, true) => (Verdict::Done, Vec::new()),
+        (_, false) => (WaitState::Failed, failed),
+        (false, true) => (WaitState::Waiting, missing),
+        (true, true) => (WaitState::Done, Vec::new()),
     };
     Progress { verdict, desired, ready, running: None, reasons }
 }
@@ -292,13 +292,13 @@ mod tests {
             let view = conflict(number, "{name: web, tag: mine}");
             let id = id_of(&view, &web, number, true);
             let Progress { verdict, reasons, .. } = progress(&view, &web, number, id.as_deref());
-            assert_eq!(verdict, Verdict::Failed);
+            assert_eq!(verdict, WaitState::Failed);
             assert!(reasons[0].ends_with("revision 2 (tag `v1`, deploy via `n2`) is current"), "{reasons:?}");
             assert_eq!(recent_id(&view, &web, number, Wall(3_000)), id);
             assert_eq!(recent_id(&view, &web, number, Wall(3_000).plus(OWN_FOR)), None);
             let winner = id_of(&view, &web, 2, false);
-            assert_eq!(progress(&view, &web, 2, winner.as_deref()).verdict, Verdict::Done);
+            assert_eq!(progress(&view, &web, 2, winner.as_deref()).verdict, WaitState::Done);
         }
-        assert_eq!(progress(&conflict(2, WEB), &web, 2, Some("lost")).verdict, Verdict::Done, "it is the same");
+        assert_eq!(progress(&conflict(2, WEB), &web, 2, Some("lost")).verdict, WaitState::Done, "it is the same");
     }
 }

@@ -113,6 +113,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(FORGET_SNAPSHOT, &[BackupManage], backups::forget),
         route(RESTORE_CONFIGURATION, &[BackupManage], backups::configuration::restore),
         route(ADOPT_SNAPSHOT, &[BackupManage], backups::adopt),
+        route(LIST_EXPORT_OMISSIONS, &[BackupManage], backups::configuration::export_omissions),
         route(LIST_NODES, &[ClusterRead], nodes::list),
         route(SHOW_NODE, &[ClusterRead, NodeControl, NodeManage], nodes::info),
         route(REMOVE_NODE, &[NodeManage], nodes::remove),

@@ -8,7 +8,7 @@ use narun_crdt::access::Action;
 use narun_engine::view::{RevisionStatus, RevisionView, View};
 
 use crate::access::caller::Access;
-use crate::explain::wait::Verdict;
+use crate::explain::wait::WaitState;
 use crate::state::ApiState;
 
 /// How long a failed wait waits for the lines. The node of the process reads and reports them just after the failure.
@@ -44,7 +44,7 @@ pub(super) async fn of_wait(
     state: &ApiState,
     service: &ServiceName,
     (number, id): (u32, Option<&str>),
-    verdict: &Verdict,
+    verdict: &WaitState,
 ) -> Option<RevisionFailure> {
     let is_it = |revision: &&RevisionView| match id {
         Some(id) => revision.id == id,
@@ -55,8 +55,8 @@ pub(super) async fn of_wait(
         failure_of(revision, Lines::for_caller(&state.access))
     };
     match verdict {
-        Verdict::Done => None,
-        Verdict::Waiting => look(&state.node.view()),
-        Verdict::Failed => tokio::time::timeout(REPORTED_WITHIN, state.node.when(look)).await.ok().flatten(),
+        WaitState::Done => None,
+        WaitState::Waiting => look(&state.node.view()),
+        WaitState::Failed => tokio::time::timeout(REPORTED_WITHIN, state.node.when(look)).await.ok().flatten(),
     }
 }

@@ -283,7 +283,7 @@ pub(crate) async fn wait(
     let service = service_name(&name)?;
     let id = asked.id.or_else(|| wait::recent_id(&state.node.view(), &service, asked.revision, clock::now()));
     let look = |view: &View| wait::progress(view, &service, asked.revision, id.as_deref());
-    let settled = state.node.when(|view| Some(look(view)).filter(|found| found.verdict != wait::Verdict::Waiting));
+    let settled = state.node.when(|view| Some(look(view)).filter(|found| found.verdict != wait::WaitState::Waiting));
     let timeout = Duration::from_millis(asked.timeout_ms).min(WAIT_MAX);
     let progress = match tokio::time::timeout(timeout, settled).await {
         Ok(Some(progress)) => progress,

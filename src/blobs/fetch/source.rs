@@ -18,7 +18,7 @@ use narun_gossip::transport::{OpenError, Protocol, Stream};
 use crate::exchange::Exchange;
 use crate::frames::{self, frame};
 use crate::manifest::{MANIFEST_LEN_MAX, Manifest};
-use crate::part::{Part, Verdict};
+use crate::part::{Part, PortionOutcome};
 use crate::store::BlobError;
 use crate::swarm::{Event, Fault, Reply, Request, STALL_MAX};
 
@@ -177,9 +177,9 @@ async fn next_event(
         Some(Reply::Bytes(portion)) => {
             let (piece, bytes) = (portion.piece, frames::read_portion(reader, &portion, part.manifest().size()).await?);
             let event = part.accept(portion, bytes).map(move |verdict| match verdict {
-                Ok(Verdict::Stored) => Ok(Event::Delivered(piece)),
-                Ok(Verdict::Unclear) => Ok(Event::Declined(piece)),
-                Ok(Verdict::Wrong) => Err(End::WrongPiece(piece)),
+                Ok(PortionOutcome::Stored) => Ok(Event::Delivered(piece)),
+                Ok(PortionOutcome::Unclear) => Ok(Event::Declined(piece)),
+                Ok(PortionOutcome::Wrong) => Err(End::WrongPiece(piece)),
                 Err(error) => Err(End::Here(error)),
             });
             return Ok(event.boxed());

@@ -13,12 +13,12 @@ use serde::Serialize;
 use tempfile::NamedTempFile;
 
 use narun_client::Client;
-use narun_client::wire::targets::{ClusterBackup, RestoreStage, StoredSnapshot};
+use narun_client::wire::targets::{BackupTarget, ClusterBackup, RestoreStage, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
 use narun_describe::backups::{EXPORT, IDENTITY};
+use narun_export::choice::{PlannedRestore, choose, is_per_node, plan_volumes};
 use narun_export::format::Catalog;
 
-use super::choice::{Volumes, choose, is_per_node, plan_volumes};
 use super::configuration::Configuration;
 use super::import::{Change, Import, failed, text};
 use crate::connection::Connection;
@@ -30,7 +30,7 @@ use crate::console::words;
 use crate::transfers::finished;
 
 /// The polling interval while a backup runs.
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a running backup is reported.
 const REPEAT_EVERY: Duration = Duration::from_secs(15);
@@ -44,16 +44,12 @@ pub(super) async fn back_up(
 ) -> Result<(), Failure> {
     let (id, started) = (client.back_up_cluster(name).await?.id, std::time::Instant::now());
     let mut reported = 0;
-    let (run, backups) = loop {
+    let (backup, error) = loop {
         let target = client.backup_targets().await?.into_iter().find(|target| target.name == name);
-        let found = target.and_then(|target| Some((target.last_run.filter(|run| run.id == id)?, target.backups)));
-        let (run, backups) =
-            found.ok_or_else(|| Failure::failed("another backup has started, or the target was deleted"))?;
-        if run.error.is_some() || run.state == "complete" {
-            break (run, backups);
-        }
-        let doing =
-            if run.state == "volumes" { "taking snapshots of the volumes" } else { "storing the configuration" };
+        let doing = match state_of(&id, target.ok_or_else(|| Failure::failed(format!("`{name}` was deleted")))?) {
+            BackupState::Ended { backup, error } => break (backup, error),
+            BackupState::Running(doing) => doing,
+        };
         if within.is_some_and(|within| started.elapsed() > within) {
             return Err(Failure::failed(format!("the backup is still {doing}")).hint("see `narun backup-target list`"));
         }
@@ -61,9 +57,8 @@ pub(super) async fn back_up(
             reported += 1;
             note(format!("{doing} (after {})", words::age(started.elapsed())));
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let backup = backups.into_iter().find(|backup| backup.id == id);
     if let Some(backup) = &backup {
         warn_of_omissions(backup);
         match Configuration::list(client, name, &id, &[]).await {
@@ -71,7 +66,7 @@ pub(super) async fn back_up(
             Err(failure) => note(format!("warning: cannot list what the backup omits: {}", failure.message())),
         }
     }
-    match (backup, run.error) {
+    match (backup, error) {
         (Some(backup), None) => output.answer(&backup, || {
             let instances = words::count(backup.snapshots.len(), "instance");
             format!("backed up the cluster and the volumes of {instances} to `{name}` as {id}\n")
@@ -79,6 +74,26 @@ pub(super) async fn back_up(
         (Some(_), Some(error)) => Err(Failure::failed(format!("backup {id} was stored, but {error}"))),
         (None, error) => Err(Failure::failed(format!("the backup failed: {}", error.unwrap_or_default()))),
     }
+}
+
+#[derive(PartialEq, Debug)]
+enum BackupState {
+    Running(&'static str),
+    Ended { backup: Option<ClusterBackup>, error: Option<String> },
+}
+
+/// The state of a backup. A schedule can start the next run the moment this one ends, and replace its record.
+fn state_of(id: &str, target: BackupTarget) -> BackupState {
+    let backup = target.backups.into_iter().find(|backup| backup.id == id);
+    let error = match (target.last_run.filter(|run| run.id == id), &backup) {
+        (Some(run), _) if run.error.is_some() || run.state == "complete" => run.error,
+        (Some(run), _) if run.state == "volumes" => return BackupState::Running("taking snapshots of the volumes"),
+        (Some(_), _) => return BackupState::Running("storing the configuration"),
+        (None, Some(backup)) if backup.incomplete.is_empty() => None,
+        (None, Some(backup)) => Some(format!("it lacks volumes of `{}`", backup.incomplete.join("`, `"))),
+        (None, None) => Some("a later backup has taken its place; see `narun backup-target list`".to_owned()),
+    };
+    BackupState::Ended { backup, error }
 }
 
 fn warn_of_omissions(backup: &ClusterBackup) {
@@ -120,7 +135,11 @@ impl Rebuild {
     pub(super) async fn run(self, name: &str, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let stored = client.stored_snapshots(name).await?;
-        let (label, backup) = choose(name, self.backup.as_deref(), &stored)?;
+        let (label, backup) = choose(self.backup.as_deref(), &stored).ok_or_else(|| {
+            let such = if self.backup.is_some() { "such " } else { "" };
+            Failure::failed(format!("`{name}` has no {such}backup of a cluster"))
+                .hint(format!("`narun backup-target snapshots {name}` lists its content"))
+        })?;
         note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
         let export = download(&client, name, label, EXPORT).await?;
@@ -190,7 +209,7 @@ impl Rebuild {
         failed(&changes, if self.dry_run { "would not be restored" } else { "could not be restored" })
     }
 
-    async fn restore(&self, client: &Client, target: &str, one: &Volumes<'_>) -> Result<(), Failure> {
+    async fn restore(&self, client: &Client, target: &str, one: &PlannedRestore<'_>) -> Result<(), Failure> {
         client.adopt_snapshot(target, &one.snapshot.id).await?;
         let old = one.snapshot.node.as_deref().unwrap_or_default();
         let mapped = self.nodes.iter().filter_map(|pair| pair.split_once('=')).find(|(from, _)| *from == old);
@@ -246,4 +265,27 @@ async fn download(client: &Client, target: &str, label: &StoredSnapshot, name: &
     }
     progress.done();
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_has_its_outcome_after_the_next_one_has_started() {
+        let backup = |id, incomplete: &[&str]| json!({ "id": id, "taken_at": "", "snapshots": [], "incomplete": incomplete, "omitted_secrets": [] });
+        let target = json!({
+            "name": "s3", "url": "", "region": "", "keep": 7,
+            "backups": [backup("whole", &[]), backup("partial", &["db"])],
+            "last_run": { "id": "next", "started_at": "", "state": "volumes" },
+        });
+        let outcome = |id| match state_of(id, serde_json::from_value(target.clone()).unwrap()) {
+            BackupState::Running(_) => None,
+            BackupState::Ended { backup, error } => Some((backup.is_some(), error.is_some())),
+        };
+        let expected = [Some((true, false)), Some((true, true)), Some((false, true)), None];
+        assert_eq!(["whole", "partial", "failed", "next"].map(outcome), expected);
+    }
 }

@@ -11,8 +11,6 @@ use zeroize::Zeroizing;
 use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;
-use narun_client::wire::operations::Setting;
-use narun_client::wire::routes::Route;
 use narun_export::archive::{Sink, write};
 use narun_export::format::Catalog;
 use narun_export::{Error, contents};
@@ -22,7 +20,7 @@ use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
 use crate::console::words;
-use crate::local::output_file::Target;
+use crate::local::output_file::OutputFile;
 use crate::states::exported as states;
 
 /// Export the cluster's configuration to a file
@@ -82,7 +80,7 @@ impl Export {
             size.and_then(|size| output.flush().map(|()| size)).map_err(whole)?
         } else {
             // Readable only by the owner, because specifications may contain passwords.
-            let mut file = Target::open(&self.to, 0o600).map_err(failed)?;
+            let mut file = OutputFile::open(&self.to, 0o600).map_err(failed)?;
             let size =
                 write(&client, &catalog, &sealed, &mut Shown::new(|bytes| file.write_all(bytes).map_err(failed)))
                     .await?;
@@ -124,24 +122,15 @@ impl Export {
     }
 }
 
-/// Warnings about the settings, targets and states that an export does not contain. Earlier versions have none.
+/// Warnings about what the cluster has and an export does not contain.
 async fn omitted(client: &Client, catalog: &Catalog) -> BTreeSet<String> {
-    let setting = |route: Route| match route.service {
-        None => Some(format!("the API's route `{}`; set it again with `narun route api`", route.host)),
-        Some(service) => (route.state == "maintenance").then(|| format!("the maintenance mode of `{service}`")),
+    let mut omitted = match client.export_omissions().await {
+        Ok(items) => items.iter().map(|item| format!("the {} `{}`", item.kind, item.name)).collect(),
+        // The node runs an earlier version, or the token may not list them.
+        Err(_) => vec!["settings, labels, tokens, and the targets of notifications and backups".to_owned()],
     };
-    let settings = client.routes().await.into_iter().flatten().filter_map(setting);
-    let is_set = |setting: &Setting| setting.cluster.is_some() || !setting.nodes.is_empty();
-    let values = client.settings().await.into_iter().flatten().filter(is_set);
-    let values = values.map(|it| format!("the setting `{}`; set it again with `narun settings set`", it.name));
-    let notified = client.notification_targets().await.into_iter().flatten();
-    let notified =
-        notified.map(|it| format!("the notification target `{}`; add it again with `narun notify add`", it.name));
-    let buckets = client.backup_targets().await.into_iter().flatten();
-    let buckets = buckets.map(|it| format!("the backup target `{}`", it.name));
-    let settings = settings.chain(values).chain(notified).chain(buckets);
-    let settings = settings.chain(states::omitted(client, &catalog.states).await);
-    settings.map(|setting| format!("warning: the export does not contain {setting}")).collect()
+    omitted.extend(states::omitted(client, &catalog.states).await);
+    omitted.iter().map(|what| format!("warning: the export does not contain {what}")).collect()
 }
 
 /// Reads a file that contains a passphrase or age keys.

@@ -1,7 +1,6 @@
 //! `narun backup` and `narun restore`: of the local node here, and of the cluster in `cluster_backup`. Wiring.
 
 mod bucket;
-mod choice;
 mod cluster;
 mod configuration;
 pub(crate) mod export;

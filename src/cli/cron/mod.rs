@@ -26,7 +26,7 @@ use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
 use crate::console::words;
-use run::Run;
+use run::RunSchedule;
 
 /// The number of slots shown by default.
 pub(crate) const NEXT: usize = 5;
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Cron {
     List(List),
     Next(Next),
-    Run(Run),
+    Run(RunSchedule),
     Pause(Pause),
     Resume(Resume),
     History(History),

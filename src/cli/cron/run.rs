@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// history`; null without --wait).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron run nightly\n  narun cron run nightly --wait --timeout 10m")]
-pub(crate) struct Run {
+pub(crate) struct RunSchedule {
     /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
@@ -44,7 +44,7 @@ pub(crate) struct Run {
     exit_code: bool,
 }
 
-impl Run {
+impl RunSchedule {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let asked = client.cron_run(&self.cron, &RunNow { node: self.node }).await?;

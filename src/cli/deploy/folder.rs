@@ -55,7 +55,7 @@ impl Folder {
         let listed = Some(whole.join(ignore::FILE)).filter(|file| file.exists());
         let listed = listed.map(|file| input_file::read(&file, IGNORE_LEN_MAX)).transpose();
         let listed = listed.map_err(|cause| failed(&format!("{}: {cause}", ignore::FILE)))?;
-        let rules = Rules::parse(&listed.unwrap_or_default()).map_err(|error| failed(&error))?;
+        let rules = Rules::parse(&listed.unwrap_or_default()).map_err(|error| failed(&error.to_string()))?;
         let mut by_default = Vec::new();
         let mut is_kept = |path: &Path, is_folder| {
             if left_out.iter().any(|file| file.strip_prefix(&whole) == Ok(path)) {

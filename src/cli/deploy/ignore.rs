@@ -2,16 +2,14 @@
 
 use std::path::Path;
 
-use glob::{MatchOptions, Pattern};
+use ignore::Match;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 /// The name of the file, in the deployed folder.
 pub(crate) const FILE: &str = ".narunignore";
 
 /// The rules that precede those of the file.
 const DEFAULTS: &str = ".git\n.env*";
-
-const OPTIONS: MatchOptions =
-    MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: false };
 
 /// Why a path is left out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,73 +18,47 @@ pub(crate) enum Reason {
     Listed,
 }
 
-pub(crate) struct Rules(Vec<Rule>);
+pub(crate) struct Rules(Gitignore);
 
-struct Rule {
-    pattern: Pattern,
-    /// Whether the pattern is for the whole path instead of its last name.
-    is_anchored: bool,
-    is_for_folders: bool,
-    /// `None` includes the path again.
-    reason: Option<Reason>,
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RulesError {
+    #[error("{FILE}, line {0}: {1}")]
+    Line(usize, ignore::Error),
+    #[error("{FILE}: {0}")]
+    File(#[from] ignore::Error),
 }
 
 impl Rules {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let listed = text.lines().zip(1..).map(|(line, number)| (line, number, Reason::Listed));
-        let lines = DEFAULTS.lines().map(|line| (line, 0, Reason::Default)).chain(listed);
-        let rule = |(line, number, reason)| {
-            Rule::parse(line, reason).map_err(|error| format!("{FILE}, line {number}: {}", error.msg)).transpose()
-        };
-        lines.filter_map(rule).collect::<Result<_, _>>().map(Self)
+    pub(crate) fn parse(text: &str) -> Result<Self, RulesError> {
+        let mut builder = GitignoreBuilder::new(".");
+        builder.allow_unclosed_class(false);
+        for line in DEFAULTS.lines() {
+            builder.add_line(None, line)?;
+        }
+        for (line, number) in text.lines().zip(1..) {
+            builder.add_line(Some(FILE.into()), &normalized(line)).map_err(|error| RulesError::Line(number, error))?;
+        }
+        Ok(Self(builder.build()?))
     }
 
     /// Why a path is left out, provided that its directory is not. The last matching rule decides.
     pub(crate) fn excludes(&self, path: &Path, is_folder: bool) -> Option<Reason> {
-        let path = path.to_string_lossy();
-        let name = path.rsplit('/').next().unwrap_or_default();
-        let matches = |rule: &&Rule| {
-            (is_folder || !rule.is_for_folders)
-                && rule.pattern.matches_with(if rule.is_anchored { &path } else { name }, OPTIONS)
-        };
-        self.0.iter().rfind(matches)?.reason
+        let Match::Ignore(rule) = self.0.matched(path, is_folder) else { return None };
+        Some(if rule.from().is_some() { Reason::Listed } else { Reason::Default })
     }
 }
 
-impl Rule {
-    /// Returns `None` for a comment or an empty line.
-    fn parse(line: &str, reason: Reason) -> Result<Option<Self>, glob::PatternError> {
-        let trimmed = line.trim_end_matches(' ');
-        // A backslash keeps the space after it.
-        let line = if trimmed.ends_with('\\') { line.get(..=trimmed.len()).unwrap_or(line) } else { trimmed };
-        if line.is_empty() || line.starts_with('#') {
-            return Ok(None);
-        }
-        let (line, reason) = line.strip_prefix('!').map_or((line, Some(reason)), |rest| (rest, None));
-        let (line, is_for_folders) = line.strip_suffix('/').map_or((line, false), |rest| (rest, true));
-        let is_anchored = line.contains('/');
-        // People write `./build`, as in `.dockerignore`.
-        let line = line.strip_prefix("./").or_else(|| line.strip_prefix('/')).unwrap_or(line);
-        let names: Vec<String> = line.split('/').map(glob_of).collect();
-        Ok(Some(Self { pattern: Pattern::new(&names.join("/"))?, is_anchored, is_for_folders, reason }))
+/// Accepts `./build`, as in `.dockerignore`. Escapes braces, which are alternatives for the crate but not for git.
+fn normalized(line: &str) -> String {
+    let (negation, pattern) = line.split_at(usize::from(line.starts_with('!')));
+    let pattern = if pattern.starts_with("./") { &pattern[1..] } else { pattern };
+    let (mut normalized, mut is_escaped) = (negation.to_owned(), false);
+    for letter in pattern.chars() {
+        normalized.extend((!is_escaped && matches!(letter, '{' | '}')).then_some('\\'));
+        normalized.push(letter);
+        is_escaped = !is_escaped && letter == '\\';
     }
-}
-
-/// Translates one name of a pattern into the syntax of the `glob` crate.
-fn glob_of(name: &str) -> String {
-    if name == "**" {
-        return name.to_owned();
-    }
-    let (mut glob, mut letters) = (String::new(), name.chars());
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' => glob.push_str(&Pattern::escape(&letters.next().unwrap_or('\\').to_string())),
-            '*' if glob.ends_with('*') => {}
-            '^' if glob.ends_with('[') => glob.push('!'),
-            _ => glob.push(letter),
-        }
-    }
-    glob
+    normalized
 }
 
 #[cfg(test)]
@@ -118,6 +90,9 @@ mod tests {
             "tmp/other",
             "a*b",
             "axxb",
+            "{a,b}",
+            "{{name}}/x",
+            "b",
         ];
         let dir = tempfile::tempdir().unwrap();
         for file in files.map(|file| dir.path().join(file)) {
@@ -129,6 +104,7 @@ mod tests {
         for text in [
             "*.log\r\n!keep.log\r\n",
             "build/",
+            "{a,b}\n\\{{name}}",
             "/build\nsrc/*.log",
             "docs/**/*.md\n**/build",
             "# a\n\\#a\n\\!b\nend\\ \n\n",
@@ -156,6 +132,6 @@ mod tests {
         let reasons =
             [".git", "app/.env.local", ".env.example", "dist"].map(|path| rules.excludes(path.as_ref(), false));
         assert_eq!(reasons, [Some(Reason::Default), Some(Reason::Default), None, Some(Reason::Listed)]);
-        assert!(Rules::parse("a\n[b").err().unwrap().contains("line 2"));
+        assert!(Rules::parse("a\n[b").is_err_and(|error| matches!(error, RulesError::Line(2, _))));
     }
 }

@@ -31,11 +31,11 @@ use create::Create;
 use edit::Edit;
 use monitor::Monitor;
 use options::Options;
-use run::{Attach, Logs, Run};
+use run::{Attach, Logs, RunJob};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Job {
-    Run(Box<Run>),
+    Run(Box<RunJob>),
     Submit(Box<Submit>),
     List(List),
     Info(Info),

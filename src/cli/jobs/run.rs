@@ -37,7 +37,7 @@ Examples:
   narun job run --script backup.sh --node n2
   narun job run --tty --node n2 -- top             with a terminal
   echo 'df -h | sort' | narun job run --script -")]
-pub(crate) struct Run {
+pub(crate) struct RunJob {
     #[command(flatten)]
     pub(super) options: Options,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Attach {
     job: String,
 }
 
-impl Run {
+impl RunJob {
     pub(crate) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let has_terminal = self.options.tty && own_terminal::is_there();
         let job_id = self.options.submit(client).await.map_err(own_failure)?.job_id;

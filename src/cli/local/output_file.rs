@@ -9,13 +9,13 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// A file that is being written.
-pub(crate) struct Target {
+pub(crate) struct OutputFile {
     file: File,
     /// For a regular file: the temporary path, the final path and the permissions.
     renamed: Option<(PathBuf, PathBuf, u32)>,
 }
 
-impl Target {
+impl OutputFile {
     /// `mode` sets the permissions of a regular file.
     pub(crate) fn open(path: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::canonicalize(path) {
@@ -48,7 +48,7 @@ impl Target {
     }
 }
 
-impl Write for Target {
+impl Write for OutputFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -58,7 +58,7 @@ impl Write for Target {
     }
 }
 
-impl Drop for Target {
+impl Drop for OutputFile {
     fn drop(&mut self) {
         if let Some((unfinished, ..)) = &self.renamed {
             let _ = fs::remove_file(unfinished);
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn write(path: &Path, text: &str) -> io::Result<()> {
-        let mut target = Target::open(path, 0o640)?;
+        let mut target = OutputFile::open(path, 0o640)?;
         target.write_all(text.as_bytes())?;
         target.finish()
     }
@@ -86,7 +86,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, "old").unwrap();
-        let mut unfinished = Target::open(&path, 0o640).unwrap();
+        let mut unfinished = OutputFile::open(&path, 0o640).unwrap();
         unfinished.write_all(b"new").unwrap();
         drop(unfinished);
         assert_eq!(fs::read_to_string(&path).unwrap(), "old");

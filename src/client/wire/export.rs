@@ -38,3 +38,12 @@ pub struct PlainSecret {
     /// The value in base64.
     pub value_base64: Hidden,
 }
+
+/// An element of `GET /v1/export/omissions`: something that the cluster has and an export lacks.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ExportOmission {
+    /// Such as `setting` or `token`.
+    pub kind: String,
+    pub name: String,
+}

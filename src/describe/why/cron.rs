@@ -12,7 +12,7 @@ use super::Finding;
 use crate::{slots, words};
 
 /// The inputs for explaining a cron spec.
-pub(super) struct Known<'a> {
+pub(super) struct ScheduleFacts<'a> {
     pub(super) service: &'a Service,
     pub(super) ledger: &'a Ledger,
     /// The history, or why it is unavailable.
@@ -21,7 +21,7 @@ pub(super) struct Known<'a> {
 }
 
 /// The findings, starting with those that block the next slot.
-pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
+pub(super) fn findings(known: &ScheduleFacts<'_>) -> Vec<Finding> {
     let name = &known.service.service;
     let mut findings = Vec::new();
     let mut find = |state: &str, well, message: String, hint: Option<String>| {
@@ -193,7 +193,7 @@ fn gap_hint(status: &CronStatus, name: &str) -> Option<String> {
 }
 
 /// The state and the message for the next slot.
-fn next(known: &Known<'_>) -> Option<(&'static str, String)> {
+fn next(known: &ScheduleFacts<'_>) -> Option<(&'static str, String)> {
     let spec = ServiceSpec::from_yaml(&known.service.revision.spec).ok()?;
     let RunMode::Cron(_) = spec.mode else { return None };
     let decided = known.history.as_ref().ok().and_then(|history| ahead(history, known.now));
@@ -228,7 +228,7 @@ mod tests {
 
     fn told(service: &Service, ledger: &Ledger, history: &Result<CronHistory, String>) -> Vec<String> {
         // 2026-10-24T12:00:00Z
-        let known = Known { service, ledger, history, now: Wall(1_792_843_200_000) };
+        let known = ScheduleFacts { service, ledger, history, now: Wall(1_792_843_200_000) };
         findings(&known).into_iter().map(|found| format!("{} {} {}", found.state, found.well, found.message)).collect()
     }
 

@@ -87,7 +87,7 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
         lines: Vec::new(),
     };
     if let ("cron", Some((history, now))) = (service.revision.mode.as_str(), &known.history) {
-        let cron = cron::Known { service, ledger: &known.status.ledger, history, now: *now };
+        let cron = cron::ScheduleFacts { service, ledger: &known.status.ledger, history, now: *now };
         let mut problems = known.problems(name, "cron");
         // The history has more detail about the last run.
         let is_last_run = |problem: &Finding| matches!(Reason::parse(&problem.message), Reason::LastRunFailed { .. });

@@ -17,7 +17,7 @@ use narun_sys::events::EventSender;
 use super::Stream;
 use super::counters::{Tally, count};
 use super::greeting::{Answer, CopyFound, GREETING_LEN_MAX, Hello, ProcessId, ProcessProof};
-use super::pace::{Pace, Verdict};
+use super::pace::{Pace, ReadPermission};
 use super::rest::{Rest, SILENCE_MIN};
 use crate::event::NetworkEvent;
 
@@ -214,14 +214,14 @@ pub(super) async fn read(
             return ReadEnd::Closed;
         }
         match verdict {
-            Verdict::GoOn => {}
-            Verdict::Wait { pause, first } => {
+            ReadPermission::GoOn => {}
+            ReadPermission::Wait { pause, first } => {
                 if first {
                     count(&tally.members_held_back);
                 }
                 sleep(pause).await;
             }
-            Verdict::TooLong => return ReadEnd::Pressing,
+            ReadPermission::TooLong => return ReadEnd::Pressing,
         }
     }
 }

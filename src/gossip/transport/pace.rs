@@ -32,7 +32,7 @@ pub(super) struct Pace {
 
 /// What to do before the next message is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum ReadPermission {
     /// Continue reading.
     GoOn,
     /// Wait for `pause`. `first` is true if the previous message was not throttled.
@@ -47,18 +47,18 @@ impl Pace {
     }
 
     /// Records a message of `length` bytes.
-    pub(super) fn read(&mut self, length: usize, now: Instant) -> Verdict {
+    pub(super) fn read(&mut self, length: usize, now: Instant) -> ReadPermission {
         let pause = self.messages.charge(1, now).max(self.bytes.charge(length, now));
         if pause.is_zero() {
             self.pressing_since = None;
-            return Verdict::GoOn;
+            return ReadPermission::GoOn;
         }
         let first = self.pressing_since.is_none();
         let since = *self.pressing_since.get_or_insert(now);
         if now.saturating_duration_since(since) > PRESSING_MAX {
-            return Verdict::TooLong;
+            return ReadPermission::TooLong;
         }
-        Verdict::Wait { pause, first }
+        ReadPermission::Wait { pause, first }
     }
 }
 
@@ -67,13 +67,18 @@ mod tests {
     use super::*;
 
     /// Reads messages of `length` bytes as fast as allowed. Returns how many were read and how long that took.
-    fn press(pace: &mut Pace, now: &mut Instant, length: usize, most: usize) -> (usize, Duration, Option<Verdict>) {
+    fn press(
+        pace: &mut Pace,
+        now: &mut Instant,
+        length: usize,
+        most: usize,
+    ) -> (usize, Duration, Option<ReadPermission>) {
         let began = *now;
         for read in 0..most {
             match pace.read(length, *now) {
-                Verdict::GoOn => {}
-                Verdict::Wait { pause, .. } => *now += pause,
-                Verdict::TooLong => return (read, *now - began, Some(Verdict::TooLong)),
+                ReadPermission::GoOn => {}
+                ReadPermission::Wait { pause, .. } => *now += pause,
+                ReadPermission::TooLong => return (read, *now - began, Some(ReadPermission::TooLong)),
             }
         }
         (most, *now - began, None)
@@ -103,7 +108,7 @@ mod tests {
             now += Duration::from_millis(10);
         }
         let (_, took, end) = press(&mut pace, &mut now, 100, usize::MAX);
-        assert_eq!(end, Some(Verdict::TooLong));
+        assert_eq!(end, Some(ReadPermission::TooLong));
         assert!(took >= PRESSING_MAX && took < PRESSING_MAX + Duration::from_secs(1), "{took:?}");
     }
 
@@ -111,10 +116,10 @@ mod tests {
     fn the_first_of_several_waits_is_distinguished() {
         let now = Instant::now();
         let mut pace = Pace::new(now);
-        assert_eq!(pace.read(BYTES.burst as usize, now), Verdict::GoOn);
-        assert!(matches!(pace.read(1 << 20, now), Verdict::Wait { first: true, .. }));
-        assert!(matches!(pace.read(1 << 20, now), Verdict::Wait { first: false, .. }));
-        assert_eq!(pace.read(1, now + Duration::from_secs(1)), Verdict::GoOn);
-        assert!(matches!(pace.read(64 << 20, now + Duration::from_secs(1)), Verdict::Wait { first: true, .. }));
+        assert_eq!(pace.read(BYTES.burst as usize, now), ReadPermission::GoOn);
+        assert!(matches!(pace.read(1 << 20, now), ReadPermission::Wait { first: true, .. }));
+        assert!(matches!(pace.read(1 << 20, now), ReadPermission::Wait { first: false, .. }));
+        assert_eq!(pace.read(1, now + Duration::from_secs(1)), ReadPermission::GoOn);
+        assert!(matches!(pace.read(64 << 20, now + Duration::from_secs(1)), ReadPermission::Wait { first: true, .. }));
     }
 }

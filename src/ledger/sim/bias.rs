@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 
 use narun_ledger::raft::fabric::MessageFaults;
 
-use super::faults::{self, Fault, Target};
+use super::faults::{self, Fault, FaultTarget};
 use super::history::Moment;
 
 /// Under [`Bias::Anywhere`], one in `ONE_OF` faults is drawn by another bias. Under the other biases, one in
@@ -88,7 +88,7 @@ impl Bias {
     }
 
     /// Draws the next fault.
-    pub(super) fn draw(self, random: &mut StdRng, target: &Target) -> Fault {
+    pub(super) fn draw(self, random: &mut StdRng, target: &FaultTarget) -> Fault {
         let bias = match self {
             Self::Nowhere => self,
             Self::Anywhere if random.random_range(0..ONE_OF) == 0 => Self::ALL[random.random_range(0..Self::ALL.len())],
@@ -120,7 +120,7 @@ impl Bias {
 }
 
 /// Mostly duplicated messages. Sometimes a node crashes, so that an attempt fails.
-fn echoes(random: &mut StdRng, target: &Target) -> Fault {
+fn echoes(random: &mut StdRng, target: &FaultTarget) -> Fault {
     if random.random_range(0..6) == 0 {
         return Fault::Crash { host: target.any(random), down: random.random_range(50..3_000) };
     }
@@ -130,7 +130,7 @@ fn echoes(random: &mut StdRng, target: &Target) -> Fault {
 }
 
 /// A short failure of one node, mostly the leader.
-fn strike(random: &mut StdRng, target: &Target) -> Fault {
+fn strike(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let host = target.leader.filter(|_| random.random_range(0..4) > 0).unwrap_or_else(|| target.member(random));
     match random.random_range(0..10) {
         0..3 => Fault::Crash { host, down: random.random_range(500..5_000) },
@@ -142,7 +142,7 @@ fn strike(random: &mut StdRng, target: &Target) -> Fault {
 
 /// A pause of a node that is not the leader. The leader grants its claim and then considers it lost. Usually only one
 /// node is paused, so that another node can make the next attempt.
-fn stall(random: &mut StdRng, target: &Target) -> Fault {
+fn stall(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let host = target.member(random);
     let host = if target.leader == Some(host) { target.member(random) } else { host };
     let span = if random.random_range(0..4) == 0 { 11_000..16_000 } else { 4_500..7_500 };
@@ -150,7 +150,7 @@ fn stall(random: &mut StdRng, target: &Target) -> Fault {
 }
 
 /// So many members fail that the rest are not a majority.
-fn outage(random: &mut StdRng, target: &Target) -> Fault {
+fn outage(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let mut staying = target.members.clone();
     let count = staying.len() / 2 + 1;
     let hosts = (0..count).map(|_| staying.swap_remove(random.random_range(0..staying.len()))).collect();
@@ -158,7 +158,7 @@ fn outage(random: &mut StdRng, target: &Target) -> Fault {
 }
 
 /// Slow disks or a blackout. The disks stay slow until the next fault.
-fn slow_blackout(random: &mut StdRng, target: &Target) -> Fault {
+fn slow_blackout(random: &mut StdRng, target: &FaultTarget) -> Fault {
     match random.random() {
         true => Fault::SlowDisks { hosts: (0..target.hosts).collect(), pause: 200_000, span: 10_000 },
         false => Fault::Blackout { down: random.random_range(500..2_000) },
@@ -166,14 +166,14 @@ fn slow_blackout(random: &mut StdRng, target: &Target) -> Fault {
 }
 
 /// The clock is usually behind, so that no slot is due by it unless the skew is detected.
-fn wrong_clock(random: &mut StdRng, target: &Target) -> Fault {
+fn wrong_clock(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let by: i64 =
         if random.random() { random.random_range(2_500..30_000) } else { random.random_range(30_000..600_000) };
     let ahead = if random.random_range(0..6) == 0 { by } else { -by };
     Fault::Clock { host: target.member(random), ahead, span: random.random_range(22_000..38_000) }
 }
 
-fn user_change(random: &mut StdRng, target: &Target) -> Fault {
+fn user_change(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let cron_job = random.random_range(0..target.cron_jobs);
     match random.random_range(0..20) {
         0..3 => Fault::Redeploy { cron_job },

@@ -71,7 +71,7 @@ impl Fault {
 }
 
 /// What a fault can be applied to.
-pub(super) struct Target {
+pub(super) struct FaultTarget {
     pub(super) hosts: usize,
     pub(super) cron_jobs: usize,
     /// The hosts that are members.
@@ -80,7 +80,7 @@ pub(super) struct Target {
     pub(super) leader: Option<usize>,
 }
 
-impl Target {
+impl FaultTarget {
     /// Any host, member or not.
     pub(super) fn any(&self, random: &mut StdRng) -> usize {
         random.random_range(0..self.hosts)
@@ -92,7 +92,7 @@ impl Target {
 }
 
 /// Draws a fault of any kind.
-pub(super) fn draw(random: &mut StdRng, target: &Target) -> Fault {
+pub(super) fn draw(random: &mut StdRng, target: &FaultTarget) -> Fault {
     let hosts = target.hosts;
     let host = target.any(random);
     let cron_job = random.random_range(0..target.cron_jobs);

@@ -29,7 +29,7 @@ use narun_ledger::bugs::{Bug, Switch};
 use narun_ledger::raft::runtime::scope;
 
 use self::bias::Bias;
-use self::checker::{Evidence, Verdict};
+use self::checker::{CheckReport, Evidence};
 use self::cluster::SimCluster;
 use self::history::Moment;
 
@@ -112,7 +112,7 @@ impl Setup {
 }
 
 struct Outcome {
-    verdict: Verdict,
+    verdict: CheckReport,
     /// A hash of all messages, starts and ends.
     trace: String,
     faults: std::collections::BTreeMap<&'static str, u64>,

@@ -41,7 +41,7 @@ struct Sum {
     lives: u64,
     lasted: Moment,
     took: Duration,
-    verdict: Verdict,
+    verdict: CheckReport,
     faults: BTreeMap<&'static str, u64>,
 }
 

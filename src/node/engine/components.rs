@@ -57,6 +57,7 @@ macro_rules! components {
 components! {
     transfers: crate::transfers::Transfers,
     cluster_backups: crate::backups::ClusterBackups,
+    rollouts: crate::apps::Rollouts,
     snapshots: crate::snapshots::Snapshots,
     singletons: crate::services::singletons::Singletons,
     certificates: crate::certificates::Certificates,

@@ -15,15 +15,17 @@ use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::{Content, Pinned, SharedFile};
 use narun_spec::{Mount, ServiceSpec, Source};
 
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::editor::Editor;
 use crate::effect::Response;
 use crate::input::NewFile;
 use crate::mutation::Edit;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
 use crate::services::Service;
+use crate::services::draft::Draft;
 use crate::view::FileView;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of shared files in a cluster, equal to the limit on services.
 const FILES_MAX: usize = 10_000;
@@ -106,18 +108,18 @@ fn check_places(spec: &ServiceSpec, pinned: &[Pinned]) -> Result<(), Refusal> {
     Ok(())
 }
 
-impl Engine {
+impl Editor<'_> {
     pub(crate) fn put_file(&mut self, new: NewFile, out: &mut Out) -> Answer {
-        self.cluster.check_file(&new, false)?;
+        self.cluster().check_file(&new, false)?;
         let name = new.name.clone();
-        let content = self.cluster.content_of(&new);
-        let there = self.cluster.files.get(&name);
+        let content = self.cluster().content_of(&new);
+        let there = self.cluster().files.get(&name);
         let NewFile { original, service, services, .. } = new;
         let services = services.or_else(|| Some(there?.services.clone())).unwrap_or_default();
         if there.is_some_and(|there| is_same(&there.content, &content) && there.services == services) {
             return Ok(Response::FileStored { changed: false });
         }
-        let file = SharedFile { number: 0, content, original, author: self.cluster.me, service, services };
+        let file = SharedFile { number: 0, content, original, author: self.cluster().me, service, services };
         self.write_file(&name, file, out);
         Ok(Response::FileStored { changed: true })
     }
@@ -133,21 +135,21 @@ impl Engine {
         for Pinned { name, content } in earlier {
             let is_own = |file: &&SharedFile| {
                 file.service.as_ref() == Some(service)
-                    && self.cluster.users_of(name).all(|user| user.name == *service)
-                    && self.cluster.outlines().all(|(_, outline)| !outline.files.contains(name))
+                    && self.cluster().users_of(name).all(|user| user.name == *service)
+                    && self.cluster().outlines().all(|(_, outline)| !outline.files.contains(name))
             };
             if let Some(file) =
-                self.cluster.files.get(name).filter(|file| !is_same(&file.content, content)).filter(is_own)
+                self.cluster().files.get(name).filter(|file| !is_same(&file.content, content)).filter(is_own)
             {
-                let file = SharedFile { content: content.clone(), author: self.cluster.me, ..file.clone() };
+                let file = SharedFile { content: content.clone(), author: self.cluster().me, ..file.clone() };
                 self.write_file(name, file, out);
             }
         }
     }
 
     pub(crate) fn delete_file(&mut self, name: &FileName, force: bool, out: &mut Out) -> Answer {
-        let users: Vec<String> = self.cluster.file_users(name).iter().map(ToString::to_string).collect();
-        if self.cluster.files.get(name).is_some() && !users.is_empty() && !force {
+        let users: Vec<String> = self.cluster().file_users(name).iter().map(ToString::to_string).collect();
+        if self.cluster().files.get(name).is_some() && !users.is_empty() && !force {
             let text = format!("`{name}` is mounted by {}", users.join(", "));
             let hint =
                 "deploy them without it first, or use `--force`: services then keep its content, and workflows fail";
@@ -156,10 +158,10 @@ impl Engine {
         // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
         // were deployed with.
         let follows = |service: &&Service| service.current.spec.on_change.is_followed();
-        let followers: Vec<Service> = self.cluster.users_of(name).filter(follows).cloned().collect();
+        let followers: Vec<Service> = self.cluster().users_of(name).filter(follows).cloned().collect();
         for service in followers {
             let draft = Draft { files: service.current.files.clone(), ..Draft::like(&service, "files delete") };
-            self.revise(&service.current.spec, draft, false, out);
+            self.revise(&service.current.spec, draft, out);
         }
         Ok(Response::Deleted { existed: self.edit_document(&DocKey::file(name), Edit::Delete, out) })
     }
@@ -167,9 +169,10 @@ impl Engine {
     /// Deletes a service's files that no service mounts. Retained revisions still have their content.
     pub(crate) fn forget_unused_files(&mut self, service: &ServiceName, out: &mut Out) {
         let is_unused = |(name, file): &(&FileName, &SharedFile)| {
-            file.service.as_ref() == Some(service) && self.cluster.file_users(name).is_empty()
+            file.service.as_ref() == Some(service) && self.cluster().file_users(name).is_empty()
         };
-        let unused: Vec<FileName> = self.cluster.files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
+        let unused: Vec<FileName> =
+            self.cluster().files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
         for name in unused {
             self.edit_document(&DocKey::file(&name), Edit::Delete, out);
         }

@@ -442,7 +442,7 @@ impl Request {
             Self::Upgrades(request) => request.is_reading(),
             Self::Notify(request) => matches!(**request, crate::notifications::Request::Test(_)),
             Self::Images(request) => request.is_reading(),
-            Self::BackupTargets(request) => matches!(**request, crate::backups::Request::Open(_)),
+            Self::BackupTargets(request) => matches!(**request, crate::backups::Request::Open(_) | crate::backups::Request::Configuration),
             Self::States(request) => request.is_reading(),
             Self::RollBackApp(rollback) => rollback.dry_run,
             _ => false,

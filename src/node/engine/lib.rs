@@ -41,6 +41,7 @@ mod checkup;
 mod cluster_state;
 mod components;
 mod dirty;
+mod editor;
 mod files;
 pub mod instances;
 mod ledger_calls;
@@ -75,6 +76,7 @@ use narun_core::platform::Platform;
 use narun_core::proxy::ProxySettings;
 use narun_core::time::{Mono, Now};
 use narun_crdt::admission::{Founding, Signatures, Welcome};
+use narun_crdt::roster::Subject;
 use narun_gossip_core::dissemination::Dissemination;
 use narun_gossip_core::membership::Membership;
 use narun_gossip_core::sync::Rounds;
@@ -246,7 +248,12 @@ impl Engine {
                 self.components.leftovers.removed_data(&service, data, out);
                 self.cluster.volumes.look();
             }
-            Input::Files(FilesEvent::Volumes { present, deleted }) => self.found_volumes(&present, deleted, out),
+            Input::Files(FilesEvent::Volumes { present, deleted }) => {
+                self.dirty.services.extend(self.cluster.volumes.scanned());
+                let (report, vanished) = self.cluster.scanned_volumes(&present, deleted);
+                self.components.transfers.volumes_vanished(&self.cluster, vanished);
+                self.publish(Subject::volumes(), report.as_ref(), out);
+            }
             Input::Secret(event) if self.components.resealing.is_about(&event) => {
                 self.components.resealing.plan_resealed(event, out);
             }
@@ -294,7 +301,6 @@ impl Engine {
             self.cluster.leases.next_deadline(),
             self.cluster.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.cluster.pre_deploys.next_deadline(),
-            self.cluster.apps.next_deadline(),
             self.cluster.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.hears_first,
             self.cluster.programs.next_deadline(),

@@ -21,11 +21,12 @@ use narun_spec::ServiceSpec;
 
 use crate::Engine;
 use crate::cluster::handover::OwnDepartures;
+use crate::editor::Editor;
 use crate::effect::Response;
 use crate::input::StartWorkflow;
 use crate::ledger_calls::Call;
 use crate::out::Out;
-use crate::requests::Draft;
+use crate::services::draft::Draft;
 use crate::workflows::start::Client;
 
 pub(crate) enum Mutation {
@@ -106,7 +107,7 @@ impl Engine {
         match mutation {
             Mutation::Document(key, edit) => _ = self.edit_document(&key, edit, out),
             Mutation::Record(subject, content) => _ = self.publish_encoded(subject, content, out),
-            Mutation::Revise(revision) => _ = self.revise(&revision.0, revision.1, false, out),
+            Mutation::Revise(revision) => _ = Editor::new(self).revise(&revision.0, revision.1, out),
             Mutation::ReplyWhenStored { request, key, copies, within, response } => {
                 let catalog = &self.cluster.catalog;
                 let epoch = catalog.get(&key).map(|entry| entry.epoch()).filter(|_| copies > 1);

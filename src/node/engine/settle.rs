@@ -20,6 +20,7 @@ use crate::blobs::demand::Use;
 use crate::cluster::Availability;
 use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::components::Components;
+use crate::editor::Editor;
 use crate::effect::{Effect, Response};
 use crate::instances::drain::{DrainRules, NodeDrain};
 use crate::instances::launch::{LocalResources, Program};
@@ -77,7 +78,8 @@ impl Engine {
             self.settle_component(index, out);
         }
         out.act_all(self.cluster.programs.look(self.cluster.now.mono).map(Effect::LookFor));
-        self.settle_volumes(out);
+        let changes = self.cluster.volume_changes(&self.components.transfers, &self.components.unsynced);
+        self.cluster.volumes.settle(changes, out);
         self.settle_node_drain(out);
         self.settle_traffic(out);
         self.tell_ledger(out);
@@ -124,6 +126,22 @@ impl Engine {
         if self.dirty.has_services() {
             self.settle_services(out);
         }
+    }
+
+    /// Acts on the apps that have changed, and renews their views. Returns true if it has changed a document.
+    fn settle_apps(&mut self, out: &mut Out) -> bool {
+        let mut names = self.cluster.apps.take_dirty();
+        names.extend(self.components.rollouts.due(self.cluster.now.mono));
+        let mut has_written = false;
+        for name in names {
+            has_written |= Editor::new(self).repair_parts(&name, out);
+            if let Some(end) = self.components.rollouts.follow(&self.cluster, &name) {
+                has_written |= Editor::new(self).end_rollout(&name, end, out);
+            }
+            let view = self.cluster.view_of_app(&name);
+            self.dirty.problems |= self.cluster.apps.set_view(name, view);
+        }
+        has_written
     }
 
     fn settle_traffic(&mut self, out: &mut Out) {
@@ -219,6 +237,7 @@ impl Engine {
                 .chain(self.store_problem())
                 .chain(self.cluster.keeper_problems())
                 .chain(self.components.proxies.problem())
+                .chain(self.components.triggers.problem())
                 .chain(self.cluster.runs.health.problems())
                 .chain(self.components.unsynced.problem().filter(|_| self.cluster.host.unwritable.is_none()))
                 .collect(),
@@ -282,7 +301,9 @@ impl Engine {
                 self.dirty.secret_readers.extend(secrets.cloned());
             }
             self.apply_mutations(out);
-            self.settle_holds(&dirty);
+            // Other parts whose hold has changed are settled in the next round.
+            let held = self.cluster.apps.set_holds(self.cluster.app_holds(&dirty));
+            self.dirty.services.extend(held.into_iter().filter(|name| !dirty.contains(name)));
             if self.dirty.has_blobs() {
                 self.settle_copies(out);
             }
@@ -366,9 +387,13 @@ impl Engine {
             || self.components.snapshots.is_paused_for_snapshot(&self.cluster, name)
             || self.cluster.volumes.is_removing(name);
         if !waits && !self.cluster.is_ending && self.cluster.node_drain == NodeDrain::No {
-            self.settle_pre_deploy(name, out);
+            self.cluster.pre_deploys.settle(self.cluster.now, name, self.cluster.wanted_pre_deploy(name), out);
             self.settle_processes(name, out);
-            self.undo_failed_update(name, out);
+            if let Some((late, earlier)) = self.cluster.failed_update(name)
+                && self.components.failures.is_failure_reported(&self.cluster, name, &late, out)
+            {
+                Editor::new(self).undo_failed_update(&late, &earlier, out);
+            }
         }
         let has_sockets = |service: &Service| service.wants_instances() && !service.current.spec.sockets.is_empty();
         let listens =

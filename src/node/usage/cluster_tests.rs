@@ -19,7 +19,7 @@ use super::disk::DiskUse;
 use super::gather::UsageGather;
 use super::past::Past;
 use super::serve::UsageServer;
-use super::{Known, ServiceUsage};
+use super::{KnownUsage, ServiceUsage};
 use crate::handle::NodeHandle;
 use crate::peers::{Duplex, Peers};
 
@@ -126,9 +126,9 @@ fn view(of: u8) -> View {
 }
 
 /// An empty disk and history.
-fn known() -> Known {
+fn known() -> KnownUsage {
     let disk = { DiskUse::new(Layout::new("/nowhere")) };
-    Known { disk, past: Past::default(), host: super::host::HostMeter::new("/".into()), proxy: Default::default() }
+    KnownUsage { disk, past: Past::default(), host: super::host::HostMeter::new("/".into()), proxy: Default::default() }
 }
 
 fn handle(of: u8) -> NodeHandle {

@@ -24,7 +24,7 @@ use narun_gossip::transport::Protocol;
 use super::host::HostUsage;
 use super::past::merged;
 use super::wire::{Answer, HostQuestion, Question};
-use super::{Known, ServiceRequests, ServiceUsage, local};
+use super::{KnownUsage, ServiceRequests, ServiceUsage, local};
 use crate::handle::NodeHandle;
 use crate::peers::{self, Peers};
 
@@ -45,7 +45,7 @@ const ASKED_AT_ONCE: usize = 64;
 pub struct UsageGather {
     node: NodeHandle,
     peers: Arc<dyn Peers>,
-    known: Known,
+    known: KnownUsage,
 }
 
 /// A member that is queried.
@@ -63,7 +63,7 @@ impl Holder {
 }
 
 impl UsageGather {
-    pub fn new(node: NodeHandle, peers: Arc<dyn Peers>, known: Known) -> Self {
+    pub fn new(node: NodeHandle, peers: Arc<dyn Peers>, known: KnownUsage) -> Self {
         Self { node, peers, known }
     }
 

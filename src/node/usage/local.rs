@@ -8,10 +8,10 @@ use narun_sys::blocking;
 
 use super::disk::DiskItem;
 use super::wire::{Answer, INSTANCES_MAX, Question, VOLUMES_MAX};
-use super::{InstanceUsage, Known, VolumeUsage};
+use super::{InstanceUsage, KnownUsage, VolumeUsage};
 
 /// This node's response to a question.
-pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> Answer {
+pub(super) async fn answer(view: &View, question: &Question, known: &KnownUsage) -> Answer {
     if let Some(host) = question.host {
         return Answer { host: Some(known.host.read(host.with_past)), ..Answer::default() };
     }
@@ -24,7 +24,7 @@ pub(super) async fn answer(view: &View, question: &Question, known: &Known) -> A
 }
 
 /// Reads the usage of a service's instances and volumes on this node. Fails if none can be read.
-async fn own(view: &View, service: &ServiceName, known: &Known) -> Answer {
+async fn own(view: &View, service: &ServiceName, known: &KnownUsage) -> Answer {
     let disk = &known.disk;
     let running = running(view, service);
     let volumes = volumes(view, service);

@@ -58,7 +58,7 @@ pub struct VolumeUsage {
 
 /// A node's usage data other than the kernel's counters. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct KnownUsage {
     pub disk: DiskUse,
     /// The last hour.
     pub past: Past,

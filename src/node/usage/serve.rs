@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use super::wire::Question;
-use super::{Known, local};
+use super::{KnownUsage, local};
 use crate::handle::NodeHandle;
 use crate::logs::serve::StreamError;
 use crate::peers;
@@ -22,12 +22,12 @@ const ANSWERS_MAX: usize = 16;
 /// Serves the other members' usage requests.
 pub struct UsageServer {
     node: NodeHandle,
-    known: Known,
+    known: KnownUsage,
     space: Semaphore,
 }
 
 impl UsageServer {
-    pub fn new(node: NodeHandle, known: Known) -> Self {
+    pub fn new(node: NodeHandle, known: KnownUsage) -> Self {
         Self { node, known, space: Semaphore::new(ANSWERS_MAX) }
     }
 

@@ -20,7 +20,7 @@ use super::exchange::Exchange;
 use super::upstream::{self, Answered, Fault, Upgraded};
 use crate::dial::Failed;
 use crate::rules::refusal::Refusal;
-use crate::rules::request::{self, Context, Destination, Forward, Verdict};
+use crate::rules::request::{self, Context, Destination, Forward, RequestDecision};
 use crate::rules::{framing, headers};
 use crate::runs::Lease;
 use crate::stream::Stream;
@@ -96,7 +96,7 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
     };
     let decision = request::decide(&context, head, body_len);
     let route = decision.route.map(|index| (&table.routes[index], &snapshot.counters[index]));
-    if !matches!(decision.verdict, Ok(Verdict::Healthy)) {
+    if !matches!(decision.verdict, Ok(RequestDecision::Healthy)) {
         exchange.describe(head, &origin.client, decision.host.as_ref(), route);
     }
     if client.is_surplus {
@@ -105,18 +105,20 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
     }
     framing::check(&head.headers, || client.activity().head.has_length)?;
     Ok(Plan::Respond(match decision.verdict? {
-        Verdict::Forward(forward) => {
+        RequestDecision::Forward(forward) => {
             forward.rewrite(head, &client.peer, &origin, body_len)?;
             return Ok(Plan::Forward(forward));
         }
-        Verdict::Healthy => page(StatusCode::OK, "text/plain", "ok\n"),
-        Verdict::Challenge(key_authorization) => page(StatusCode::OK, "application/octet-stream", key_authorization),
-        Verdict::Redirect(status, location) => {
+        RequestDecision::Healthy => page(StatusCode::OK, "text/plain", "ok\n"),
+        RequestDecision::Challenge(key_authorization) => {
+            page(StatusCode::OK, "application/octet-stream", key_authorization)
+        }
+        RequestDecision::Redirect(status, location) => {
             let mut response = Response::new(Bytes::new());
             *response.status_mut() = status;
             with_header(response, LOCATION, location)
         }
-        Verdict::Maintenance => {
+        RequestDecision::Maintenance => {
             let failed = Failed::new(FailureCause::Maintenance, "the service is in maintenance");
             let html = route.and_then(|(route, _)| table.pages.get(route.service.as_ref()?));
             let text = explain(exchange, failed.into());

@@ -39,10 +39,10 @@ pub(crate) struct Decision {
     pub(crate) host: Option<HeaderValue>,
     /// An index into the table's routes.
     pub(crate) route: Option<usize>,
-    pub(crate) verdict: Result<Verdict, Refusal>,
+    pub(crate) verdict: Result<RequestDecision, Refusal>,
 }
 
-pub(crate) enum Verdict {
+pub(crate) enum RequestDecision {
     Healthy,
     Challenge(String),
     Redirect(StatusCode, String),
@@ -73,7 +73,7 @@ pub(crate) enum Destination {
 pub(crate) fn decide(context: &Context<'_>, head: &Parts, body_len: Option<u64>) -> Decision {
     let unrouted = |host, verdict| Decision { host, route: None, verdict };
     if head.uri.path() == HEALTH_PATH {
-        return unrouted(None, Ok(Verdict::Healthy));
+        return unrouted(None, Ok(RequestDecision::Healthy));
     }
     let host = host(head);
     let Some((host, authority)) = host.as_ref().and_then(|host| Some((host, Authority::parse(host.to_str().ok()?)?)))
@@ -86,7 +86,7 @@ pub(crate) fn decide(context: &Context<'_>, head: &Parts, body_len: Option<u64>)
     let path = path::resolve(head.uri.path());
     let token = path.strip_prefix(CHALLENGE_PATH);
     if let Some(key_authorization) = token.and_then(|token| (context.challenge)(&authority.host, token)) {
-        return unrouted(Some(host.clone()), Ok(Verdict::Challenge(key_authorization)));
+        return unrouted(Some(host.clone()), Ok(RequestDecision::Challenge(key_authorization)));
     }
     match context.router.find(&context.table.routes, &authority.host, head.method.as_str(), &path) {
         Ok(index) => {
@@ -118,7 +118,7 @@ struct Routed<'a> {
 }
 
 impl Routed<'_> {
-    fn verdict(&self, context: &Context<'_>) -> Result<Verdict, Refusal> {
+    fn verdict(&self, context: &Context<'_>) -> Result<RequestDecision, Refusal> {
         let (route, origin, query) = (self.route, context.origin, self.head.uri.query());
         // Behind a proxy that ends TLS, this proxy needs no certificate.
         if route.tls && !(origin.is_secure && origin.is_trusted) && !(context.is_covered)(&self.authority.host) {
@@ -126,15 +126,15 @@ impl Routed<'_> {
         }
         if route.tls && !origin.is_secure {
             let location = redirect::to_https(&self.authority, context.https_port, &self.path, query);
-            return Ok(Verdict::Redirect(StatusCode::PERMANENT_REDIRECT, location));
+            return Ok(RequestDecision::Redirect(StatusCode::PERMANENT_REDIRECT, location));
         }
         match (&route.action, &route.service) {
             (Action::Redirect { to, status }, _) => {
                 let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::PERMANENT_REDIRECT);
                 let to = self.with_port(to, &context.table.routes);
-                Ok(Verdict::Redirect(status, redirect::to_target(&to, origin.is_secure, self.rest(), query)))
+                Ok(RequestDecision::Redirect(status, redirect::to_target(&to, origin.is_secure, self.rest(), query)))
             }
-            (Action::Maintenance, _) => Ok(Verdict::Maintenance),
+            (Action::Maintenance, _) => Ok(RequestDecision::Maintenance),
             (Action::Api(address), _) => self.forward(context, Destination::Api(*address), false, false),
             (Action::Forward { port, strips_prefix, protocol }, Some(service)) => {
                 let is_http2 = headers::needs_http2(*protocol, &self.head.headers);
@@ -150,7 +150,7 @@ impl Routed<'_> {
         to: Destination,
         is_http2: bool,
         strips_prefix: bool,
-    ) -> Result<Verdict, Refusal> {
+    ) -> Result<RequestDecision, Refusal> {
         let (route, head) = (self.route, self.head);
         if self.body_len.zip(route.body_bytes_max).is_some_and(|(len, max)| len > max) {
             return Err(Refusal::BodyTooLarge);
@@ -168,7 +168,7 @@ impl Routed<'_> {
         let may_upgrade = head.version == Version::HTTP_11 && self.body_len == Some(0);
         let upgrade = headers::requested_upgrade(&head.headers).filter(|_| may_upgrade);
         let upstream = route.service.as_ref().and_then(|service| context.table.services.get(service));
-        Ok(Verdict::Forward(Box::new(Forward {
+        Ok(RequestDecision::Forward(Box::new(Forward {
             to,
             is_http2: is_http2 && upgrade.is_none(),
             upgrade,

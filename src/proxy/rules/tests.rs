@@ -12,7 +12,7 @@ use super::ejection::{self, Ejections};
 use super::forwarded::{self, Peer};
 use super::preamble::{self, ProxyHeader};
 use super::refusal::Refusal;
-use super::request::{self, Context, Verdict};
+use super::request::{self, Context, RequestDecision};
 use super::retry::{self, Attempts, Outcome};
 use super::router::{Authority, Router};
 use super::{headers, path};
@@ -58,11 +58,11 @@ fn outcome(route: Route, from: &str, version: Version, target: &str, lines: &[&s
         challenge: &|host, token| (host == "new.test" && token == "t").then(|| "t.key".into()),
     };
     match request::decide(&context, &head, Some(0)).verdict {
-        Ok(Verdict::Forward(forward)) => forward.rewrite(&mut head, &peer, &origin, Some(0)).unwrap(),
-        Ok(Verdict::Redirect(status, location)) => return format!("{} {location}", status.as_u16()),
-        Ok(Verdict::Challenge(text)) => return text,
-        Ok(Verdict::Healthy) => return "healthy".into(),
-        Ok(Verdict::Maintenance) => return "maintenance".into(),
+        Ok(RequestDecision::Forward(forward)) => forward.rewrite(&mut head, &peer, &origin, Some(0)).unwrap(),
+        Ok(RequestDecision::Redirect(status, location)) => return format!("{} {location}", status.as_u16()),
+        Ok(RequestDecision::Challenge(text)) => return text,
+        Ok(RequestDecision::Healthy) => return "healthy".into(),
+        Ok(RequestDecision::Maintenance) => return "maintenance".into(),
         Err(refusal) => return refusal.describe().1.into(),
     }
     let mut lines: Vec<_> = head.headers.iter().map(|(name, value)| format!("{name}: {value:?}")).collect();

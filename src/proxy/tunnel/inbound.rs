@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Tunnels;
 use super::liveness::TICK;
-use super::wire::{self, Beat, Reply, Request, Target};
+use super::wire::{self, Beat, Reply, Request, TunnelTarget};
 use crate::dial::open_local;
 use crate::relay::reset;
 use crate::stream::splice_observed;
@@ -122,7 +122,12 @@ async fn send_beats(tunnels: &Tunnels, tls: &mut TlsStream<TcpStream>) -> io::Re
     }
 }
 
-async fn carry(tunnels: &Tunnels, caller: &Caller, tls: &mut TlsStream<TcpStream>, target: &Target) -> io::Result<()> {
+async fn carry(
+    tunnels: &Tunnels,
+    caller: &Caller,
+    tls: &mut TlsStream<TcpStream>,
+    target: &TunnelTarget,
+) -> io::Result<()> {
     let lease = tunnels.shared.admit(&target.instance, target.run, &target.port, target.is_http);
     let Some(address) = lease.as_ref().and_then(|lease| lease.address) else {
         return wire::send(tls, &Reply::Refused("the instance is stopping, or does not have the port".into())).await;

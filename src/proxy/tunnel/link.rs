@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::OpenError;
 use super::liveness::{Health, Liveness, TICK};
 use super::stream::{State, Stream};
-use super::wire::{self, Beat, Reply, Request, Serving, Target};
+use super::wire::{self, Beat, Reply, Request, Serving, TunnelTarget};
 use crate::shared::Shared;
 
 /// The time for a connection and its first message, or for the next heartbeat. It covers the peer's own time limit for
@@ -44,7 +44,7 @@ pub(super) struct Link {
     /// Whether bytes have arrived since the last tick.
     was_heard: AtomicBool,
     health: watch::Sender<Health>,
-    known: Mutex<Known>,
+    known: Mutex<KnownPeer>,
     streams: Mutex<Vec<Weak<State>>>,
     handshakes: Semaphore,
     changes: watch::Sender<()>,
@@ -52,7 +52,7 @@ pub(super) struct Link {
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownPeer {
     /// The address at which the peer last responded.
     address: Option<SocketAddr>,
     serving: Serving,
@@ -117,7 +117,7 @@ impl Link {
         streams.push(Arc::downgrade(state));
     }
 
-    pub(super) async fn open(self: Arc<Self>, target: Target) -> Result<Stream, OpenError> {
+    pub(super) async fn open(self: Arc<Self>, target: TunnelTarget) -> Result<Stream, OpenError> {
         let unreachable =
             |cause: &str| OpenError::Unreachable(format!("cannot reach the proxy of {}: {cause}", self.node));
         let address = self.known.lock().address.ok_or_else(|| unreachable("it has not responded yet"))?;
@@ -162,7 +162,7 @@ impl Link {
         while let Some(addresses) = self.addresses() {
             match self.connect(&addresses).await {
                 Ok((mut tls, first)) => {
-                    let mut known = Known { address: tls.get_ref().0.peer_addr().ok(), ..Known::default() };
+                    let mut known = KnownPeer { address: tls.get_ref().0.peer_addr().ok(), ..KnownPeer::default() };
                     known.serving = first.serving.unwrap_or_default();
                     *self.known.lock() = known;
                     self.receive(Beat::default());

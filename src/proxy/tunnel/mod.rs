@@ -27,7 +27,7 @@ use self::inbound::{Caller, Handshakes};
 use self::link::Link;
 pub(crate) use self::stream::Stream;
 use self::wire::Serving;
-pub(crate) use self::wire::Target;
+pub(crate) use self::wire::TunnelTarget;
 use crate::shared::Shared;
 
 /// Why a tunnel was not opened. In both cases, the run has received nothing.
@@ -84,7 +84,7 @@ impl Tunnels {
         shared.workers.accept(listener, serve).await;
     }
 
-    pub(crate) async fn open(&self, node: &NodeName, target: Target) -> Result<Stream, OpenError> {
+    pub(crate) async fn open(&self, node: &NodeName, target: TunnelTarget) -> Result<Stream, OpenError> {
         let link = self.links.lock().get(node).cloned();
         link.ok_or_else(|| OpenError::Unreachable(format!("the node {node} has no proxy")))?.open(target).await
     }

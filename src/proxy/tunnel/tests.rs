@@ -16,7 +16,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::{OpenError, Stream, Target, Tunnels};
+use super::{OpenError, Stream, TunnelTarget, Tunnels};
 use crate::relay;
 use crate::shared::Shared;
 use crate::workers::Workers;
@@ -139,7 +139,7 @@ impl Pair {
     async fn try_open(&self, port: Port, is_http: bool) -> Result<Stream, OpenError> {
         loop {
             until(|| self.is_usable()).await;
-            let target = Target { instance: instance(), run: RUN, port: port.clone(), is_http };
+            let target = TunnelTarget { instance: instance(), run: RUN, port: port.clone(), is_http };
             match self.near.tunnels.open(&node("far"), target).await {
                 // On a busy host, heartbeats can be late.
                 Err(OpenError::Unreachable(_)) => {}

@@ -32,13 +32,13 @@ pub(super) enum Request {
     #[n(0)]
     Link,
     #[n(1)]
-    Tunnel(#[n(0)] Target),
+    Tunnel(#[n(0)] TunnelTarget),
 }
 
 /// The far end of a tunnel.
 #[derive(Clone, Debug, Encode, Decode)]
 #[cbor(map)]
-pub(crate) struct Target {
+pub(crate) struct TunnelTarget {
     #[n(0)]
     pub(crate) instance: InstanceId,
     #[n(1)]

@@ -23,7 +23,7 @@ pub(crate) struct Packs {
 
 /// Consecutive chunks of one pack.
 #[derive(Clone)]
-pub(super) struct Run {
+pub(super) struct ChunkRun {
     /// The position in [`Packs::all`].
     pub(super) pack: usize,
     pub(super) chunks: Range<usize>,
@@ -94,11 +94,11 @@ impl Packs {
     }
 
     /// Removes up to `count` serials from the front of a range, as far as they are in one pack.
-    pub(super) fn take_run(&self, serials: &mut Range<u64>, count: u64) -> Result<Run, Error> {
+    pub(super) fn take_run(&self, serials: &mut Range<u64>, count: u64) -> Result<ChunkRun, Error> {
         let (pack, start) = locate(&self.packs, serials.start).ok_or(Error::Format)?;
         let count = count.min(serials.end.min(self.packs[pack].end()) - serials.start);
         serials.start += count;
-        Ok(Run { pack, chunks: start..start + count as usize })
+        Ok(ChunkRun { pack, chunks: start..start + count as usize })
     }
 
     /// Fetches chunks of one pack. The ranges are not empty, and may overlap and be in any order.

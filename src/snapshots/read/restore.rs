@@ -15,7 +15,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use narun_folders::beneath::Folder;
 use narun_folders::remove::remove_in;
 
-use super::packs::{Decoder, Packs, Run};
+use super::packs::{ChunkRun, Decoder, Packs};
 use super::tree::{Tree, parent_of, write_zeros};
 use super::{Snapshot, Totals};
 use crate::error::failed;
@@ -146,7 +146,7 @@ impl Plan<'_> {
                 progress.add_bytes(extent.len())?;
             }
             while !serials.is_empty() {
-                let Run { pack, chunks } = self.packs.take_run(&mut serials, 1)?;
+                let ChunkRun { pack, chunks } = self.packs.take_run(&mut serials, 1)?;
                 let chunk = self.packs.table(pack)?[chunks.start];
                 let (len, writes) = (u64::from(chunk.len), &mut self.writes[pack]);
                 let continues = |last: &&mut Write| {

@@ -12,7 +12,7 @@ use tar::EntryType;
 
 use narun_folders::beneath::Folder;
 
-use super::packs::{Decoder, Fetched, Packs, Run};
+use super::packs::{ChunkRun, Decoder, Fetched, Packs};
 use super::tree::{Tree, write_zeros};
 use super::{Snapshot, Totals};
 use crate::error::failed;
@@ -148,7 +148,7 @@ pub(super) struct InOrder<'a> {
     /// The rest of the current extent.
     serials: Range<u64>,
     /// The runs in `fetched` that have not been decoded.
-    runs: VecDeque<Run>,
+    runs: VecDeque<ChunkRun>,
     fetched: BTreeMap<usize, Fetched<'a>>,
     decoder: Decoder,
     decoded: io::Cursor<Vec<u8>>,

@@ -15,7 +15,7 @@ use super::{Outputs, Session};
 use crate::{Failure, say, warn};
 
 /// The polling interval. Each poll starts kubectl twice.
-const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many polls in a row may fail: an API server that restarts is back within a minute.
 const FAILED_POLLS_MAX: u32 = 60;
@@ -106,7 +106,7 @@ fn follow(id: &Id, session: &mut Session<'_>) -> Result<Value, Failure> {
             Err(failure) if failure.is_interruption() || failed_polls == FAILED_POLLS_MAX => return Err(failure),
             Err(_) => failed_polls += 1,
         }
-        session.pause(POLL_EVERY)?;
+        session.pause(POLL_INTERVAL)?;
     }
 }
 

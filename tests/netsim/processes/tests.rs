@@ -2,10 +2,8 @@
 
 use tokio::time::timeout;
 
-use narun_core::confinement::Confinement;
 use narun_core::ids::{BlobHash, InstanceId, ServiceName};
 use narun_core::layout::Layout;
-use narun_core::plan::Stop;
 
 use super::*;
 
@@ -35,45 +33,16 @@ impl Bench {
         let instance = InstanceId { service: ServiceName::new("web").unwrap(), index: 0 };
         let blob = BlobHash::of(b"program");
         LaunchPlan {
-            run: RunId([run; 16]),
             launch_hash: BlobHash::of(b"launch"),
-            binary: self.layout.executable(&blob),
-            interpreter: None,
             args: program.args("1"),
-            env: Vec::new(),
-            work_dir: self.layout.work_dir(&instance, 0),
-            log_dir: self.layout.log_dir(&instance),
             replaceable: run % 2 == 1,
             revision: 1,
-            confinement: Confinement::default(),
-            identity: None,
-            stop: Stop::default(),
-            is_ledger_run: false,
-            lease_until: None,
-            check: None,
-            called: None,
-            files: Vec::new(),
-            secrets: Vec::new(),
-            shows_secrets: false,
-            volumes: Vec::new(),
-            ports: Vec::new(),
-            directory: None,
-            reloads: 0,
-            before: Vec::new(),
-            sockets: Vec::new(),
-            notify: None,
-            instead: Vec::new(),
-            terminal: None,
-            starts: Vec::new(),
-            slot: 0,
-            overlaps: false,
-            may_deploy: false,
-            root: None,
-            network: None,
-            instance,
-            release: None,
-            start_by: None,
-            timeout_seconds: None,
+            ..LaunchPlan::new(
+                instance.clone(),
+                RunId([run; 16]),
+                self.layout.executable(&blob),
+                (self.layout.work_dir(&instance, 0), self.layout.log_dir(&instance)),
+            )
         }
     }
 

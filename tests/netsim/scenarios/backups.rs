@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::json;
+
 use narun_core::ids::{NodeName, SecretName, TargetName};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::access::{Grant, Right};
@@ -13,6 +15,7 @@ use narun_engine::backups::restore::{Action, plan};
 use narun_engine::input::{NewSecret, NewToken, Request, SealedSecret};
 use narun_engine::settings::{self, Setting};
 use narun_engine::{backups, notifications};
+use narun_export::choice::{choose, plan_volumes};
 
 use super::*;
 use crate::buckets::Outage;
@@ -165,6 +168,30 @@ fn a_round_trip_restores_or_names_every_kind_of_configuration() {
     });
 }
 
+/// The snapshots that a restore of the newest backup chooses for `db`, or `None` if the service would stay stopped.
+fn chosen_snapshots(world: &World, newest: bool) -> Option<Vec<String>> {
+    let view = world.view(0);
+    let snapshots = view.snapshots.all.iter().map(|it| &it.source.snapshot).map(|it| {
+        let (id, volume) = (it.id.to_string(), it.volume.to_string());
+        (it.at, json!({ "id": id, "volume": volume, "node": it.node_name, "taken_at": "", "size": 0, "key": "" }))
+    });
+    let backups = stored(world).into_iter().map(|(it, _)| {
+        let (id, snapshots) = (it.id.to_string(), it.snapshots.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let incomplete: Vec<_> = it.incomplete.iter().map(ToString::to_string).collect();
+        let backup = json!({ "id": id, "taken_at": "", "snapshots": snapshots, "incomplete": incomplete, "omitted_secrets": [] });
+        (it.at, json!({ "id": id, "backup": backup, "taken_at": "", "size": 0, "key": "" }))
+    });
+    let mut listed: Vec<_> = snapshots.chain(backups).collect();
+    listed.sort_by_key(|(at, _)| *at);
+    let listed: Vec<_> = listed.into_iter().map(|(_, it)| serde_json::from_value(it).unwrap()).collect();
+    let spec = view.service("db").unwrap().current.spec.to_yaml();
+    let services = [json!({ "name": "db", "spec": spec, "stopped": false, "images": [] })];
+    let catalog = json!({ "format": 1, "narun": "", "at": "", "services": services, "files": [], "secrets": [] });
+    let catalog = serde_json::from_value(catalog).unwrap();
+    let (restores, problems) = plan_volumes(&catalog, choose(None, &listed).unwrap(), &listed, newest);
+    problems.is_empty().then(|| restores.iter().map(|it| it.snapshot.id.clone()).collect())
+}
+
 #[test]
 fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
     scenario("a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one", 3, async |mut world| {
@@ -181,6 +208,8 @@ fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
         }
         let complete: Vec<Backup> = stored(world).into_iter().map(|(backup, _)| backup).collect();
         assert!(matches!(&complete[..], [backup] if backup.snapshots.len() == 1), "{complete:?}");
+        let of_complete = Some(vec![complete[0].snapshots[0].to_string()]);
+        assert_eq!(chosen_snapshots(world, false), of_complete);
 
         world.hosts[0].buckets.set_outage(main.clone(), Some(Outage::Hangs));
         accepted(world, of_targets(backups::Request::BackUp(main.clone()))).await;
@@ -195,5 +224,6 @@ fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
         assert!(matches!(back_up(world).await, RunState::Failed(_)));
         let backups: Vec<Backup> = stored(world).into_iter().map(|(backup, _)| backup).collect();
         assert_eq!((&backups[0], &backups[1].incomplete), (&complete[0], &vec![service_name("db")]));
+        assert_eq!([false, true].map(|newest| chosen_snapshots(world, newest)), [None, of_complete]);
     });
 }

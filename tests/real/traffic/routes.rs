@@ -26,7 +26,7 @@ fn a_route_reaches_another_node_and_shows_in_the_list_the_log_and_why() {
     assert_eq!(ingress[0].responds("shop.test", "/", 503).body, "<p>Zurück um 9</p>\r\n");
     assert!(cluster[1].ok(&["why", "web"]).contains("is in maintenance mode"));
     let exported = cluster[1].run(&["export", "--force", &cluster.file("export.tar", "")]).stderr;
-    assert!(exported.contains("does not contain the maintenance mode of `web`"), "{exported}");
+    assert!(exported.contains("maintenance page `web`"), "{exported}");
     cluster[1].ok(&["service", "maintenance", "web", "off"]);
     assert_eq!(ingress[0].responds("shop.test", "/", 200).json()["run"], first["run"], "nothing has restarted");
 
@@ -61,7 +61,7 @@ fn the_api_has_a_route_and_a_scoped_token_sees_only_its_own_traffic() {
     assert!(cluster[0].ok(&["why", "narun.test"]).contains("serves the API and the web UI (route: active)"));
     assert!(cluster[0].run(&["ui", "--no-open"]).stderr.contains("open http://narun.test/"));
     let exported = cluster[0].run(&["export", "--force", &cluster.file("export.tar", "")]).stderr;
-    assert!(exported.contains("does not contain the API's route `narun.test`"), "{exported}");
+    assert!(exported.contains("API route `narun.test`"), "{exported}");
 
     let scoped = token(&cluster, &["--role", "read", "--scope", "mine"]);
     let header = format!("Authorization: Bearer {scoped}");

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use narun_core::confinement::{Confinement, Reach};
 use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
-use narun_core::plan::{CHECK_PREFIX, GivenSocket, Kept, LaunchPlan, Stop};
+use narun_core::plan::{CHECK_PREFIX, GivenSocket, Kept, LaunchPlan};
 
 use super::place::{ClientError, Connected, Link, Place, send};
 use crate::keeper::message::{Event, Request};
@@ -116,45 +116,17 @@ fn helper(place: &Place, service: ServiceName, sockets: &[GivenSocket]) -> Launc
     // The keeper removes directories with this prefix when the run ends.
     let (layout, name) = (Layout::new(&place.data_dir), format!("{CHECK_PREFIX}{run}"));
     LaunchPlan {
-        instance: InstanceId { service, index: HELPER_INDEX },
-        run,
         launch_hash: hash,
-        binary: place.exe.clone(),
         called: Some(place.exe.to_string_lossy().into_owned()),
         args: HELPER_ARGS.map(str::to_owned).into(),
-        work_dir: layout.instances().join(&name),
-        log_dir: layout.scratch().join(&name),
         // A socket named `stdin` would not be passed with the others.
         sockets: sockets.iter().map(|socket| GivenSocket { name: "socket".to_owned(), ..socket.clone() }).collect(),
         confinement: Confinement { reach: Some(Reach::Host), ..Confinement::default() },
-        interpreter: None,
-        env: Vec::new(),
-        replaceable: false,
-        revision: 0,
-        identity: None,
-        stop: Stop::default(),
-        is_ledger_run: false,
-        lease_until: None,
-        check: None,
-        files: Vec::new(),
-        secrets: Vec::new(),
-        shows_secrets: false,
-        volumes: Vec::new(),
-        ports: Vec::new(),
-        directory: None,
-        reloads: 0,
-        before: Vec::new(),
-        notify: None,
-        instead: Vec::new(),
-        terminal: None,
-        starts: Vec::new(),
-        slot: 0,
-        overlaps: false,
-        release: None,
-        may_deploy: false,
-        root: None,
-        network: None,
-        start_by: None,
-        timeout_seconds: None,
+        ..LaunchPlan::new(
+            InstanceId { service, index: HELPER_INDEX },
+            run,
+            place.exe.clone(),
+            (layout.instances().join(&name), layout.scratch().join(&name)),
+        )
     }
 }

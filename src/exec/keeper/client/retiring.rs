@@ -18,14 +18,14 @@ use crate::keeper::message::{ForeignRun, Request, VERSION_0_12};
 pub(super) struct Retiring {
     pub(super) connection: Connection,
     /// The runs whose logs the keeper may still write to.
-    runs: BTreeMap<RunId, Run>,
+    runs: BTreeMap<RunId, HeldRun>,
     /// Copies of the keeper's listening sockets, for the current keeper and any keeper that replaces it.
     sockets: Taken,
     /// The services whose sockets the keeper was last told to keep.
     listening: Option<BTreeSet<ServiceName>>,
 }
 
-struct Run {
+struct HeldRun {
     instance: InstanceId,
     pid: u32,
     launch_hash: BlobHash,
@@ -52,7 +52,10 @@ impl Retiring {
         let run = |Kept { plan, pid, .. }: &Kept| {
             let (instance, launch_hash) = (plan.instance.clone(), plan.launch_hash);
             let (has_sockets, has_terminal) = (!plan.sockets.is_empty(), plan.terminal.is_some());
-            (plan.run, Run { instance, pid: *pid, launch_hash, has_sockets, has_terminal, has_missed_reload: false })
+            (
+                plan.run,
+                HeldRun { instance, pid: *pid, launch_hash, has_sockets, has_terminal, has_missed_reload: false },
+            )
         };
         let runs = kept.iter().filter(|kept| kept.ended.is_none()).map(run).collect();
         (Self { connection, runs, sockets, listening: None }, kept)
@@ -80,7 +83,7 @@ impl Retiring {
 
     /// The runs that the current keeper must know about.
     pub(super) fn foreign_runs(&self) -> impl Iterator<Item = ForeignRun> {
-        self.runs.iter().map(|(run, Run { instance, pid, .. })| ForeignRun {
+        self.runs.iter().map(|(run, HeldRun { instance, pid, .. })| ForeignRun {
             run: *run,
             instance: instance.clone(),
             pid: *pid,

@@ -463,8 +463,8 @@ impl Runner {
         let CronView { cursor, timeline, under_way, requests, .. } = &*cron_job;
         let stretch = Stretch::after(*cursor, key, timeline.as_ref(), spec, now.wall);
         let decision = match slots::decision(*cursor, &stretch, under_way, requests, spec, now.wall) {
-            slots::Verdict::Wait(until) => return until.map(|wall| now.mono + wall.since(now.wall)),
-            slots::Verdict::Decide(decision) => decision,
+            slots::SlotDecision::Wait(until) => return until.map(|wall| now.mono + wall.since(now.wall)),
+            slots::SlotDecision::Decide(decision) => decision,
         };
         // If the slot is the same as before, claim the same run again. If the ledger accepted the first claim, it
         // rejects this one and shows the run. A slot that has become too late is not claimed again.

@@ -90,7 +90,7 @@ impl CronPlan {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum SlotDecision {
     /// Nothing to do until this time, or until something changes.
     Wait(Option<Wall>),
     Decide(Decision),
@@ -112,64 +112,66 @@ pub(super) fn decision(
     asked: &[RunRequest],
     spec: &CronPlan,
     now: Wall,
-) -> Verdict {
+) -> SlotDecision {
     let verdict = in_stretch(cursor, stretch, runs, now);
-    let waits = matches!(verdict, Verdict::Wait(_));
+    let waits = matches!(verdict, SlotDecision::Wait(_));
     let may_run = !runs.has_open() || spec.policy.concurrency != Concurrency::Skip;
     match asked.first().filter(|_| waits && may_run) {
         Some(asked) => {
             let claim = Some((Trigger::Asked(asked.request), asked.at));
-            Verdict::Decide(Decision { gaps: Vec::new(), claim, upto: cursor })
+            SlotDecision::Decide(Decision { gaps: Vec::new(), claim, upto: cursor })
         }
         None => verdict,
     }
 }
 
-fn in_stretch(cursor: Slot, Stretch { plan, until }: &Stretch<'_>, runs: &UnderWay, now: Wall) -> Verdict {
+fn in_stretch(cursor: Slot, Stretch { plan, until }: &Stretch<'_>, runs: &UnderWay, now: Wall) -> SlotDecision {
     let end = until.map(Slot::wall);
     let last = plan.as_ref().and_then(|plan| plan.schedule.last_at_or_before(end.map_or(now, |end| end.min(now))));
     match (plan, last.map(Slot::at).filter(|last| *last > cursor), *until) {
         (Some(plan), Some(last), None) if plan.policy.suspend => {
             let due = plan.schedule.next_after(cursor.wall()).unwrap_or(now).plus(SUSPENDED_EVERY);
-            if due > now { Verdict::Wait(Some(due)) } else { pass(plan, cursor, last, GapReason::Suspended) }
+            if due > now { SlotDecision::Wait(Some(due)) } else { pass(plan, cursor, last, GapReason::Suspended) }
         }
         (Some(plan), Some(last), _) if plan.policy.suspend => pass(plan, cursor, last, GapReason::Suspended),
         (Some(plan), Some(last), _) => due_slots(cursor, last, runs, plan, now),
-        (.., Some(upto)) if upto.wall() <= now => Verdict::Decide(Decision { gaps: Vec::new(), claim: None, upto }),
+        (.., Some(upto)) if upto.wall() <= now => {
+            SlotDecision::Decide(Decision { gaps: Vec::new(), claim: None, upto })
+        }
         _ => {
             let next = plan.as_ref().and_then(|plan| plan.schedule.next_after(now.max(cursor.wall())));
-            Verdict::Wait(next.into_iter().chain(end).min())
+            SlotDecision::Wait(next.into_iter().chain(end).min())
         }
     }
 }
 
 /// Decides the first of the slots after `cursor` up to `last`, all of which are due.
-fn due_slots(cursor: Slot, last: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> Verdict {
+fn due_slots(cursor: Slot, last: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> SlotDecision {
     if cursor < spec.suspended_until {
         let until = spec.suspended_until.min(last);
-        if let passed @ Verdict::Decide(_) = pass(spec, cursor, until, GapReason::Suspended) {
+        if let passed @ SlotDecision::Decide(_) = pass(spec, cursor, until, GapReason::Suspended) {
             return passed;
         }
     }
     let (target, is_late) = match target(cursor, last, spec, now) {
-        Target::Run(slot) => (slot, false),
-        Target::CatchUp(slot) => (slot, true),
-        Target::None => return pass(spec, cursor, last, why_missed(cursor, runs, spec)),
+        NextSlot::Run(slot) => (slot, false),
+        NextSlot::CatchUp(slot) => (slot, true),
+        NextSlot::None => return pass(spec, cursor, last, why_missed(cursor, runs, spec)),
     };
     // Catch-up runs execute one at a time: they are neither skipped nor run concurrently.
     if is_late && runs.has_open() {
-        return Verdict::Wait(None);
+        return SlotDecision::Wait(None);
     }
     match conflict(runs, target, &spec.policy, now) {
         _ if is_late => {}
         Conflict::None => {}
-        Conflict::Later => return Verdict::Wait(None),
-        Conflict::Unconfirmed(until) => return Verdict::Wait(until),
+        Conflict::Later => return SlotDecision::Wait(None),
+        Conflict::Unconfirmed(until) => return SlotDecision::Wait(until),
         Conflict::Then { run, until } => {
             // First record the slots that were too late before that run started.
             return match pass(spec, cursor, Slot(target.0 - 1), why_missed(cursor, runs, spec)) {
-                Verdict::Wait(_) => pass(spec, cursor, until.min(last), GapReason::Skipped(run)),
-                missed @ Verdict::Decide(_) => missed,
+                SlotDecision::Wait(_) => pass(spec, cursor, until.min(last), GapReason::Skipped(run)),
+                missed @ SlotDecision::Decide(_) => missed,
             };
         }
     }
@@ -179,9 +181,9 @@ fn due_slots(cursor: Slot, last: Slot, runs: &UnderWay, spec: &CronPlan, now: Wa
     };
     let claim = Some((Trigger::Slot(target), target.wall()));
     match gap(spec, cursor, Slot(target.0 - 1), reason) {
-        None => Verdict::Decide(Decision { gaps: Vec::new(), claim, upto: target }),
-        Some((gap, true)) => Verdict::Decide(Decision { gaps: vec![gap], claim, upto: target }),
-        Some((gap, false)) => Verdict::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
+        None => SlotDecision::Decide(Decision { gaps: Vec::new(), claim, upto: target }),
+        Some((gap, true)) => SlotDecision::Decide(Decision { gaps: vec![gap], claim, upto: target }),
+        Some((gap, false)) => SlotDecision::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
     }
 }
 
@@ -230,7 +232,7 @@ fn conflict(runs: &UnderWay, slot: Slot, policy: &CronPolicy, now: Wall) -> Conf
 }
 
 /// The slot to run next.
-enum Target {
+enum NextSlot {
     /// Within its deadline.
     Run(Slot),
     /// Late, under the policy for missed slots.
@@ -239,7 +241,7 @@ enum Target {
     None,
 }
 
-fn target(cursor: Slot, last: Slot, spec: &CronPlan, now: Wall) -> Target {
+fn target(cursor: Slot, last: Slot, spec: &CronPlan, now: Wall) -> NextSlot {
     let first_after = |time: u64| {
         let after = Slot(time).max(cursor);
         spec.schedule.next_after(after.wall()).map(Slot::at).filter(|slot| *slot <= last)
@@ -249,21 +251,21 @@ fn target(cursor: Slot, last: Slot, spec: &CronPlan, now: Wall) -> Target {
     let in_time = first_after(second.saturating_sub(deadline + 1));
     match (spec.policy.catch_up, in_time) {
         (CatchUp::All { window_seconds }, _) => match first_after(second.saturating_sub(window_seconds + 1)) {
-            Some(slot) if Some(slot) == in_time => Target::Run(slot),
-            Some(slot) => Target::CatchUp(slot),
-            None => in_time.map_or(Target::None, Target::Run),
+            Some(slot) if Some(slot) == in_time => NextSlot::Run(slot),
+            Some(slot) => NextSlot::CatchUp(slot),
+            None => in_time.map_or(NextSlot::None, NextSlot::Run),
         },
-        (_, Some(slot)) => Target::Run(slot),
-        (CatchUp::Latest, None) => Target::CatchUp(last),
-        (CatchUp::None, None) => Target::None,
+        (_, Some(slot)) => NextSlot::Run(slot),
+        (CatchUp::Latest, None) => NextSlot::CatchUp(last),
+        (CatchUp::None, None) => NextSlot::None,
     }
 }
 
 /// Records the slots after `cursor` up to `until` as a gap.
-fn pass(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> Verdict {
+fn pass(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> SlotDecision {
     match gap(spec, cursor, until, reason) {
-        Some((gap, _)) => Verdict::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
-        None => Verdict::Wait(None),
+        Some((gap, _)) => SlotDecision::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
+        None => SlotDecision::Wait(None),
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct Evidence<'a> {
 
 /// The result of a simulation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Verdict {
+pub(super) struct CheckReport {
     /// Violated guarantees.
     pub(super) violations: Vec<String>,
     /// Decided slots, those that had a run, and those for which a timely run was guaranteed despite faults elsewhere.
@@ -48,7 +48,7 @@ pub(super) struct Verdict {
     pub(super) near: u64,
 }
 
-impl Verdict {
+impl CheckReport {
     /// Adds another result's numbers.
     pub(super) fn add(&mut self, other: &Self) {
         self.slots += other.slots;
@@ -75,8 +75,8 @@ fn due(slot: Slot) -> Moment {
     slot.wall().0.saturating_sub(EPOCH.0)
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
-    let mut verdict = Verdict { violations: evidence.history.violations.clone(), ..Verdict::default() };
+pub(super) fn check(evidence: &Evidence<'_>) -> CheckReport {
+    let mut verdict = CheckReport { violations: evidence.history.violations.clone(), ..CheckReport::default() };
     check_group(evidence, &mut verdict.violations);
     let Some((_, machine)) = evidence.machines.first() else {
         verdict.violations.push("nobody leads when all is calm".into());

@@ -8,7 +8,7 @@ use narun_ledger::time::Slot;
 use narun_spec::CatchUp;
 
 use super::calm::sound_majority;
-use super::{Case, Verdict, due};
+use super::{Case, CheckReport, due};
 use crate::VIEW_LAG;
 use crate::catalog::slot_of;
 use crate::history::{Affected, Moment, Start};
@@ -30,7 +30,7 @@ enum Record {
     Gap(GapReason),
 }
 
-pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict, violations: &mut Vec<String>) {
+pub(super) fn check(case: &Case<'_>, verdict: &mut CheckReport, violations: &mut Vec<String>) {
     let runs = case.account.runs.iter();
     let mut records: BTreeMap<Slot, Record> = BTreeMap::new();
     for run in runs {
@@ -63,7 +63,7 @@ fn check_chapters(
     case: &Case<'_>,
     records: &BTreeMap<Slot, Record>,
     gaps: &[&Gap],
-    verdict: &mut Verdict,
+    verdict: &mut CheckReport,
     violations: &mut Vec<String>,
 ) {
     let end = case.evidence.end;
@@ -158,7 +158,7 @@ fn check_counts(
 }
 
 /// Checks the guarantee for a slot.
-fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut Verdict, violations: &mut Vec<String>) {
+fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut CheckReport, violations: &mut Vec<String>) {
     let is_missed = matches!(record, Record::Gap(GapReason::Missed | GapReason::CaughtUp(_)));
     // This search is expensive, so only every tenth slot counts in the numbers.
     if !is_missed && !slot.0.is_multiple_of(10) {

@@ -9,12 +9,12 @@ use narun_ledger::question::LedgerStatus;
 use narun_ledger::voters::Candidate;
 
 use super::{SETTLED_WITHIN, SimCluster};
-use crate::faults::Target;
+use crate::faults::FaultTarget;
 
 impl SimCluster {
     /// The current targets for faults.
-    pub(super) fn target(&self) -> Target {
-        Target {
+    pub(super) fn target(&self) -> FaultTarget {
+        FaultTarget {
             hosts: self.hosts.len(),
             cron_jobs: self.catalog.cron_jobs.len(),
             members: self.members(),

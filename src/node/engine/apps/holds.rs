@@ -3,6 +3,9 @@
 //! A hold applies only until the first instance has started with that content, and only while the app's revision is
 //! rolling out. It never keeps an instance from being restarted, and earlier revisions keep running.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::AppName;
 use narun_core::ids::ServiceName;
 use narun_core::reason::Reason;
 use narun_crdt::app::Part;
@@ -84,5 +87,36 @@ impl ClusterState {
     /// Whether a part has the revision that the app lists, and all its desired instances are ready.
     pub(super) fn is_part_ready(&self, part: &Part) -> bool {
         self.in_line(part).is_some_and(|service| !service.wants_instances() || self.is_complete(service))
+    }
+}
+
+/// Why each part of some apps may not start, if there is a reason.
+pub(crate) struct AppHolds(BTreeMap<AppName, Vec<(ServiceName, Option<Reason>)>>);
+
+impl ClusterState {
+    /// The holds in the apps that these services are parts of.
+    pub(crate) fn app_holds(&self, services: &BTreeSet<ServiceName>) -> AppHolds {
+        let apps: BTreeSet<&AppName> = services.iter().filter_map(|name| Some(&self.apps.part_of(name)?.app)).collect();
+        let holds = |app: &AppName| {
+            let hold = |name| self.find_hold(self.apps.get(app), self.services.get(name)?);
+            (app.clone(), self.apps.owned(app).map(|(name, _)| (name.clone(), hold(name))).collect())
+        };
+        AppHolds(apps.into_iter().map(holds).collect())
+    }
+}
+
+impl Apps {
+    /// Stores holds, and returns the parts whose hold has changed.
+    pub(crate) fn set_holds(&mut self, AppHolds(apps): AppHolds) -> Vec<ServiceName> {
+        self.dirty.extend(apps.keys().cloned());
+        let mut changed = Vec::new();
+        for (name, hold) in apps.into_values().flatten() {
+            let before = match hold.clone() {
+                Some(hold) => self.holds.insert(name.clone(), hold),
+                None => self.holds.remove(&name),
+            };
+            changed.extend((before != hold).then_some(name));
+        }
+        changed
     }
 }

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use narun_core::ids::{AppName, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::refusal::Refusal;
-use narun_core::time::Mono;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::document::{Content, RevisionId};
 
@@ -32,8 +31,9 @@ use crate::services::{Rev, Service};
 use crate::{ClusterState, Dirty};
 pub use plan::{AppRevised, PartChange, PartRevised};
 pub use rollback::AppRollback;
+pub(crate) use rollout::Rollouts;
 pub use up::{NewPart, Up};
-use view::AppsView;
+use view::{AppView, AppsView};
 
 /// All apps, and what is derived from them.
 #[derive(Debug, Default)]
@@ -44,14 +44,24 @@ pub(crate) struct Apps {
     holds: BTreeMap<ServiceName, Reason>,
     /// The apps whose documents or parts have changed since they were last settled.
     dirty: BTreeSet<AppName>,
-    /// The revisions whose parts are all ready, and when that has lasted long enough.
-    steady: BTreeMap<AppName, (RevisionId, Mono)>,
     pub(crate) view: Arc<AppsView>,
 }
 
 impl Apps {
-    pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.steady.values().map(|(_, at)| *at).min()
+    /// Returns the apps that have changed since the last call.
+    pub(crate) fn take_dirty(&mut self) -> BTreeSet<AppName> {
+        std::mem::take(&mut self.dirty)
+    }
+
+    /// Replaces the view of an app. Returns whether it has changed.
+    pub(crate) fn set_view(&mut self, name: AppName, view: Option<AppView>) -> bool {
+        let is_changed = self.view.all.get(&name).map(Arc::as_ref) != view.as_ref();
+        match view.filter(|_| is_changed) {
+            Some(view) => drop(Arc::make_mut(&mut self.view).all.insert(name, Arc::new(view))),
+            None if is_changed => drop(Arc::make_mut(&mut self.view).all.remove(&name)),
+            None => {}
+        }
+        is_changed
     }
 
     /// Whether the rollback of a part at this time needs no problem of its own: the app reports it as its rollback, or

@@ -11,14 +11,16 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 use narun_spec::ServiceSpec;
 
+use crate::ClusterState;
 use crate::apps::{AppRollback, Up};
+use crate::editor::Editor;
 use crate::effect::Response;
 use crate::input::NewFile;
 use crate::mutation::Edit;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
+use crate::services::draft::Draft;
 use crate::services::undelete::DELETE;
-use crate::{ClusterState, Engine};
 
 /// The response to an `up` or a rollback.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,17 +114,17 @@ impl Plan {
     }
 }
 
-impl Engine {
+impl Editor<'_> {
     pub(crate) fn up(&mut self, up: &Up, out: &mut Out) -> Answer {
-        let plan = self.cluster.plan_up(up)?;
+        let plan = self.cluster().plan_up(up)?;
         self.submit_plan(plan, &up.remove, up.dry_run, out)
     }
 
     pub(crate) fn roll_back_app(&mut self, request: &AppRollback, out: &mut Out) -> Answer {
-        let plan = self.cluster.plan_app_rollback(request)?;
+        let plan = self.cluster().plan_app_rollback(request)?;
         let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
         changed.try_for_each(|planned| {
-            self.cluster.check_named_nodes(&planned.spec).and(self.cluster.check_fields_known(&planned.spec))
+            self.cluster().check_named_nodes(&planned.spec).and(self.cluster().check_fields_known(&planned.spec))
         })?;
         self.submit_plan(plan, &request.remove, request.dry_run, out)
     }
@@ -136,19 +138,23 @@ impl Engine {
         out: &mut Out,
     ) -> Answer {
         let revised = plan.parts.iter().filter(|planned| planned.draft.is_some()).map(|planned| &planned.spec);
-        self.cluster.check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
-        let same =
-            self.cluster.apps.get(&plan.app).map(|app| &app.current).filter(|current| plan.repeats(&current.revision));
+        self.cluster().check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
+        let same = self
+            .cluster()
+            .apps
+            .get(&plan.app)
+            .map(|app| &app.current)
+            .filter(|current| plan.repeats(&current.revision));
         let (same, mut parts) = (same.map(|current| current.id), plan.revised());
         for part in &mut parts {
-            part.notes.extend(self.cluster.volume_notes(&plan, &part.service));
+            part.notes.extend(self.cluster().volume_notes(&plan, &part.service));
         }
         let unconfirmed = plan.removed.iter().filter(|service| !confirmed.contains(service));
         let unconfirmed: Vec<String> = unconfirmed.map(|service| format!("`{service}`")).collect();
         let (revision, id) = match same {
             Some(id) => (id.number, Some(id).filter(|_| !dry_run)),
             None if dry_run => {
-                let newest = self.cluster.apps.all.get(&plan.app).and_then(|app| app.history.first());
+                let newest = self.cluster().apps.all.get(&plan.app).and_then(|app| app.history.first());
                 (newest.map_or(0, |newest| newest.id.number).saturating_add(1), None)
             }
             None if !unconfirmed.is_empty() => {
@@ -166,13 +172,13 @@ impl Engine {
 
     /// Writes the revisions of the services and of the app.
     pub(super) fn write_plan(&mut self, plan: Plan, out: &mut Out) -> Result<RevisionId, Refusal> {
-        let keep_data = self.cluster.keeps_removed_data(&plan);
+        let keep_data = self.cluster().keeps_removed_data(&plan);
         let Plan { app, tag, commit, cause, like, undoes, parts: planned, removed, .. } = plan;
         // Only this step can fail, at the limit on shared files.
         for file in planned.iter().flat_map(|planned| &planned.files) {
             self.put_file(file.clone(), out)?;
         }
-        let of = PartOf { app: app.clone(), stamp: Stamp(self.rng.random()) };
+        let of = PartOf { app: app.clone(), stamp: Stamp(out.rng.random()) };
         for service in &removed {
             self.remove_part(service, &of, keep_data, out);
         }
@@ -185,27 +191,21 @@ impl Engine {
         }
         let revision = AppRevision {
             number: 0,
-            parent: self.cluster.apps.all.get(&app).map(|app| app.current.id),
+            parent: self.cluster().apps.all.get(&app).map(|app| app.current.id),
             stamp: of.stamp,
             parts,
             tag,
             commit,
-            author: self.cluster.me,
-            author_name: self.cluster.config.name.to_string(),
-            at: self.cluster.now.wall,
+            author: self.cluster().me,
+            author_name: self.cluster().config.name.to_string(),
+            at: self.cluster().now.wall,
             cause: cause.to_owned(),
-            by: self.cluster.requester.clone(),
+            by: self.cluster().requester.clone(),
             like,
             undoes,
             keep_data,
         };
-        let key = DocKey::app(&app);
-        let (id, delta) = self
-            .cluster
-            .catalog
-            .put_revision(&key, self.cluster.actor(), |number| AppRevision { number, ..revision }.encode());
-        self.write_delta(delta, out);
-        Ok(id)
+        Ok(self.put_revision(&DocKey::app(&app), |number| AppRevision { number, ..revision }.encode(), out))
     }
 
     /// Writes a revision of a part, and returns its number.
@@ -214,7 +214,7 @@ impl Engine {
             self.restore_file(file, out);
         }
         self.put_files_back(&spec.name, &draft.files, out);
-        let (id, _) = self.revise_as(spec, draft, Some(of.clone()), false, out);
+        let id = self.revise_as(spec, draft, Some(of.clone()), None, out);
         self.forget_unused_files(&spec.name, out);
         id.number
     }
@@ -222,16 +222,16 @@ impl Engine {
     /// Deletes a part. Its last revision has the stamp of the app's revision that removes it, so that the part comes
     /// back if that revision loses against a concurrent one.
     pub(super) fn remove_part(&mut self, name: &ServiceName, of: &PartOf, keep_data: bool, out: &mut Out) {
-        let Some(service) = self.cluster.services.get(name) else { return };
+        let Some(service) = self.cluster().services.get(name) else { return };
         let (spec, draft) = (service.current.spec.clone(), Draft::like(service, DELETE));
-        self.revise_as(&spec, Draft { stopped: true, keep_data, ..draft }, Some(of.clone()), false, out);
+        self.revise_as(&spec, Draft { stopped: true, keep_data, ..draft }, Some(of.clone()), None, out);
         self.delete(name, false, out);
     }
 
     /// Deletes an app and its parts.
     pub(crate) fn delete_app(&mut self, name: &AppName, keep_data: Option<bool>, out: &mut Out) -> Answer {
-        let keep_data = keep_data.unwrap_or_else(|| self.cluster.has_image_volumes(name));
-        let Some(app) = self.cluster.apps.get(name) else {
+        let keep_data = keep_data.unwrap_or_else(|| self.cluster().has_image_volumes(name));
+        let Some(app) = self.cluster().apps.get(name) else {
             return Ok(Response::AppDeleted { existed: false, kept_data: false });
         };
         let plan = Plan {
@@ -243,7 +243,7 @@ impl Engine {
             undoes: None,
             keep_data,
             parts: Vec::new(),
-            removed: self.cluster.live_parts(name),
+            removed: self.cluster().live_parts(name),
         };
         self.write_plan(plan, out)?;
         self.edit_document(&DocKey::app(name), Edit::Delete, out);

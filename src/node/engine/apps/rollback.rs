@@ -11,7 +11,7 @@ use narun_spec::{Restart, RunMode, ServiceSpec};
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, AppRev, stamp_of, undone};
 use crate::ClusterState;
-use crate::requests::{Draft, reloads};
+use crate::services::draft::{Draft, reloads};
 use crate::services::leftovers::KEPT_FOR;
 use crate::services::rollbacks::ROLLBACK;
 use crate::services::undelete::DELETE;

@@ -4,25 +4,28 @@
 //! the first member that is up. During a partition each side has such a node. Their revisions then conflict like those
 //! of two users: one wins, and the parts are repaired to match it.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::{AppName, NodeKey, ServiceName};
 use narun_core::reason::Reason;
+use narun_core::time::Mono;
 use narun_crdt::app::{Failure, Part, PartOf};
 use narun_crdt::catalog::DocKey;
+use narun_crdt::document::RevisionId;
 use narun_crdt::roster::InstanceReport;
 
 use super::plan::Plan;
 use super::{App, undone};
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::components::Component;
+use crate::editor::Editor;
 use crate::mutation::Edit;
 use crate::out::Out;
-use crate::requests::Draft;
+use crate::services::draft::Draft;
 use crate::services::outcomes::shows_failure;
 use crate::services::rollbacks::{REASON_LEN_MAX, ROLLBACK};
-use crate::{ClusterState, Engine};
 
 /// How long all changed parts must stay ready. A program without a health check is ready after a second, which is less
 /// than many take to load their code and fail.
@@ -32,7 +35,7 @@ const STEADY_FOR: Duration = Duration::from_secs(3);
 const RECONCILE: &str = "reconcile";
 
 /// The state of an app's current revision.
-pub(super) enum Verdict {
+pub(super) enum RolloutState {
     RollingOut,
     /// All parts are ready, and this many of them have changed.
     Ready(usize),
@@ -43,95 +46,76 @@ pub(super) enum Verdict {
     Failed(Failure),
 }
 
-impl Engine {
-    /// Recomputes the holds in the apps of the services that are being settled. Other parts whose hold has changed are
-    /// settled in the next round.
-    pub(crate) fn settle_holds(&mut self, settled: &BTreeSet<ServiceName>) {
-        let apps: BTreeSet<AppName> =
-            settled.iter().filter_map(|name| Some(self.cluster.apps.part_of(name)?.app.clone())).collect();
-        for app in apps {
-            let hold = |name: &ServiceName| {
-                self.cluster.find_hold(self.cluster.apps.get(&app), self.cluster.services.get(name)?)
-            };
-            let holds: Vec<_> = self.cluster.apps.owned(&app).map(|(name, _)| (name.clone(), hold(name))).collect();
-            for (name, hold) in holds {
-                let before = match hold.clone() {
-                    Some(hold) => self.cluster.apps.holds.insert(name.clone(), hold),
-                    None => self.cluster.apps.holds.remove(&name),
-                };
-                if before != hold && !settled.contains(&name) {
-                    self.dirty.services.insert(name);
-                }
-            }
-            self.cluster.apps.dirty.insert(app);
-        }
+/// What is left to write about a rollout.
+pub(crate) enum RolloutEnd {
+    Complete(RevisionId),
+    Undo(Box<Plan>),
+}
+
+/// Follows the rollouts of the apps that this node is in charge of.
+#[derive(Debug, Default)]
+pub(crate) struct Rollouts {
+    /// The revisions whose parts are all ready, and when that has lasted long enough.
+    steady: BTreeMap<AppName, (RevisionId, Mono)>,
+}
+
+impl Component for Rollouts {
+    fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
+        self.steady.values().map(|(_, at)| *at).min()
+    }
+}
+
+impl Rollouts {
+    /// The apps whose parts have been ready for long enough.
+    pub(crate) fn due(&self, now: Mono) -> impl Iterator<Item = AppName> {
+        self.steady.iter().filter(move |(_, (_, at))| *at <= now).map(|(name, _)| name.clone())
     }
 
-    /// Acts on the apps that have changed, and renews their views. Returns true if it has changed a document.
-    pub(crate) fn settle_apps(&mut self, out: &mut Out) -> bool {
-        let mut names = std::mem::take(&mut self.cluster.apps.dirty);
-        names.extend(
-            self.cluster
-                .apps
-                .steady
-                .iter()
-                .filter(|(_, (_, at))| *at <= self.cluster.now.mono)
-                .map(|(name, _)| name.clone()),
-        );
-        let mut has_written = false;
-        for name in names {
-            let steady = self.cluster.apps.steady.remove(&name);
-            if self.cluster.apps.all.get(&name).is_some_and(|app| self.cluster.is_in_charge(app)) {
-                self.cluster.apps.steady.extend(steady.map(|steady| (name.clone(), steady)));
-                has_written |= self.repair_parts(&name, out) | self.follow_rollout(&name, out);
-            }
-            let view = self.cluster.apps.get(&name).map(|app| self.cluster.app_view(app));
-            if self.cluster.apps.view.all.get(&name).map(Arc::as_ref) != view.as_ref() {
-                let all = &mut Arc::make_mut(&mut self.cluster.apps.view).all;
-                match view {
-                    Some(view) => drop(all.insert(name, Arc::new(view))),
-                    None => drop(all.remove(&name)),
-                }
-                self.dirty.problems = true;
-            }
-        }
-        has_written
-    }
-
-    fn follow_rollout(&mut self, name: &AppName, out: &mut Out) -> bool {
-        let steady = self.cluster.apps.steady.remove(name);
-        let Some(app) = self.cluster.apps.get(name) else { return false };
-        let (id, now) = (app.current.id, self.cluster.now.mono);
-        match self.cluster.verdict(app) {
-            Verdict::RollingOut | Verdict::Completed | Verdict::Failed(_) => false,
-            Verdict::Undo(plan) => self.write_plan(*plan, out).is_ok(),
-            Verdict::Ready(changed) => {
+    pub(crate) fn follow(&mut self, cluster: &ClusterState, name: &AppName) -> Option<RolloutEnd> {
+        let steady = self.steady.remove(name);
+        let app = cluster.apps.get(name).filter(|app| cluster.is_in_charge(app))?;
+        let (id, now) = (app.current.id, cluster.now.mono);
+        match cluster.verdict(app) {
+            RolloutState::RollingOut | RolloutState::Completed | RolloutState::Failed(_) => None,
+            RolloutState::Undo(plan) => Some(RolloutEnd::Undo(plan)),
+            RolloutState::Ready(changed) => {
                 let at = steady.filter(|(of, _)| *of == id).map_or(now + STEADY_FOR, |(_, at)| at);
                 if changed > 0 && now < at {
-                    self.cluster.apps.steady.insert(name.clone(), (id, at));
-                    return false;
+                    self.steady.insert(name.clone(), (id, at));
+                    return None;
                 }
-                self.edit_document(&DocKey::app(name), Edit::Complete(id), out)
+                Some(RolloutEnd::Complete(id))
             }
+        }
+    }
+}
+
+impl Editor<'_> {
+    /// Records the outcome of an app's rollout. Returns true if it has changed a document.
+    pub(crate) fn end_rollout(&mut self, name: &AppName, end: RolloutEnd, out: &mut Out) -> bool {
+        match end {
+            RolloutEnd::Undo(plan) => self.write_plan(*plan, out).is_ok(),
+            RolloutEnd::Complete(id) => self.edit_document(&DocKey::app(name), Edit::Complete(id), out),
         }
     }
 
     /// Makes the services match the app's current revision where another revision of the app has changed them. A stamp
     /// that this node does not know belongs to a revision that is still on its way.
-    fn repair_parts(&mut self, name: &AppName, out: &mut Out) -> bool {
-        let Some(app) = self.cluster.apps.all.get(name).filter(|_| !bug!(PartsNotRepaired)) else { return false };
+    pub(crate) fn repair_parts(&mut self, name: &AppName, out: &mut Out) -> bool {
+        let app = self.cluster().apps.all.get(name).filter(|app| self.cluster().is_in_charge(app));
+        let Some(app) = app.filter(|_| !bug!(PartsNotRepaired)) else { return false };
         let current = app.current.revision.clone();
-        let known = self.cluster.apps.owned(name).filter(|(_, stamp)| app.knows(*stamp));
+        let known = self.cluster().apps.owned(name).filter(|(_, stamp)| app.knows(*stamp));
         let known: Vec<_> = known.map(|(service, stamp)| (service.clone(), stamp)).collect();
         let mut has_written = false;
         for (service, stamp) in known {
             match current.part(&service) {
                 Some(part) if part.stamp != stamp => {
-                    let Some(rev) = self.cluster.revision_for(part) else { continue };
+                    let Some(rev) = self.cluster().revision_for(part) else { continue };
                     let draft = Draft { origin: Some(rev.revision.origin), ..Draft::of_revision(&rev, RECONCILE) };
                     self.write_part(&rev.spec, draft, &PartOf { app: name.clone(), stamp: part.stamp }, out);
                 }
-                None if self.cluster.services.get(&service).is_some() => {
+                None if self.cluster().services.get(&service).is_some() => {
                     let of = PartOf { app: name.clone(), stamp: current.stamp };
                     self.remove_part(&service, &of, current.keep_data, out);
                 }
@@ -152,7 +136,7 @@ impl ClusterState {
         self.caught_up && !self.is_ending && self.host.unwritable.is_none() && nodes.find(is_able) == Some(&self.me)
     }
 
-    pub(super) fn verdict(&self, app: &App) -> Verdict {
+    pub(super) fn verdict(&self, app: &App) -> RolloutState {
         let (current, healthy) = (&app.current, app.healthy().next());
         // These include the changes of earlier revisions that were replaced before they were healthy.
         let is_changed = |part: &&Part| {
@@ -162,12 +146,12 @@ impl ClusterState {
         let changed: Vec<&Part> = current.revision.parts.iter().filter(is_changed).collect();
         let Some(failure) = changed.iter().find_map(|part| self.failure_of(part, current.is_completed)) else {
             return match changed.iter().all(|part| self.is_part_ready(part)) {
-                _ if current.is_completed => Verdict::Completed,
-                true => Verdict::Ready(changed.len()),
+                _ if current.is_completed => RolloutState::Completed,
+                true => RolloutState::Ready(changed.len()),
                 false => self
                     .foreign_part(app)
                     .or_else(|| self.awaited_in_vain(app))
-                    .map_or(Verdict::RollingOut, Verdict::Failed),
+                    .map_or(RolloutState::RollingOut, RolloutState::Failed),
             };
         };
         let is_kept =
@@ -175,7 +159,7 @@ impl ClusterState {
         // If the target of a rollback fails too, the revision is not at fault.
         let target = healthy.filter(|_| !is_kept && current.revision.cause != ROLLBACK);
         let Some(mut plan) = target.and_then(|target| self.plan_return(app, target).ok()) else {
-            return Verdict::Failed(failure);
+            return RolloutState::Failed(failure);
         };
         // The reason marks the service's current revision as failed, unless the service has already left it.
         let is_current = self.services.get(&failure.service).is_some_and(|it| it.current.id.number == failure.revision);
@@ -184,7 +168,7 @@ impl ClusterState {
             draft.reason = Some(failure.reason.clone());
         }
         plan.undoes = Some(failure);
-        Verdict::Undo(Box::new(plan))
+        RolloutState::Undo(Box::new(plan))
     }
 
     /// A part whose name has gone to a service outside the app, by a concurrent change.

@@ -18,7 +18,8 @@ use crate::ClusterState;
 use crate::compat::Feature;
 use crate::files::same_files;
 use crate::input::NewFile;
-use crate::requests::{Draft, PAUSE, same_images};
+use crate::services::draft::{Draft, same_images};
+use crate::services::requests::PAUSE;
 use crate::services::{Rev, Service};
 use crate::view::RevisionHealth;
 
@@ -153,7 +154,7 @@ impl ClusterState {
             has_pre_deploy: new.has_pre_deploy,
             secrets,
         };
-        let draft = Draft { stopped: new.stopped, ..Draft::of_part(new.images.clone(), files) };
+        let draft = Draft { stopped: new.stopped, ..Draft::of_deploy(new.images.clone(), files) };
         let shortage = up.dry_run.then(|| self.memory_note(&self.revision(&spec, draft.clone(), None))).flatten();
         notes.extend(shortage.map(|text| format!("`{}`: {text}", spec.name)));
         let (files, change) = (new.files.clone(), PartChange::New);

@@ -8,7 +8,7 @@ use narun_core::reason::Reason;
 use narun_crdt::app::{AppRevision, Failure, PartOf};
 use narun_crdt::document::RevisionId;
 
-use super::rollout::Verdict;
+use super::rollout::RolloutState;
 use super::{App, AppRev};
 use crate::ClusterState;
 use crate::readmodel::OUTLIVED_SHOWN;
@@ -56,11 +56,15 @@ pub enum AppOutcome {
 }
 
 impl ClusterState {
-    pub(super) fn app_view(&self, app: &App) -> AppView {
+    pub(crate) fn view_of_app(&self, name: &AppName) -> Option<AppView> {
+        self.apps.get(name).map(|app| self.app_view(app))
+    }
+
+    fn app_view(&self, app: &App) -> AppView {
         let now = match self.verdict(app) {
-            Verdict::RollingOut | Verdict::Ready(_) | Verdict::Undo(_) => AppOutcome::RollingOut,
-            Verdict::Completed => AppOutcome::Healthy,
-            Verdict::Failed(failure) => AppOutcome::Failed(failure),
+            RolloutState::RollingOut | RolloutState::Ready(_) | RolloutState::Undo(_) => AppOutcome::RollingOut,
+            RolloutState::Completed => AppOutcome::Healthy,
+            RolloutState::Failed(failure) => AppOutcome::Failed(failure),
         };
         let view = |rev: &AppRev| {
             let outcome = match app.undone_for(rev) {

@@ -9,6 +9,7 @@ mod contents;
 mod history;
 pub(crate) mod requests;
 pub mod restore;
+pub(crate) mod retry;
 mod runs;
 pub mod task;
 

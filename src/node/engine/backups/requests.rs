@@ -7,6 +7,7 @@ use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
+use narun_crdt::configuration::Item;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::target::{Backup, KEY_AREA, Location, Target, Timing, secret_of};
@@ -55,6 +56,8 @@ pub enum Request {
     Open(TargetName),
     /// Return the sealed keys of snapshots, oldest first.
     Keys,
+    /// List what a backup has, or names, beside the export.
+    Configuration,
     /// Start a backup of the cluster.
     BackUp(TargetName),
     /// Record the backups that the bucket has now.
@@ -71,6 +74,7 @@ pub enum Response {
         existed: bool,
     },
     Started(SnapshotId),
+    Configuration(Vec<Item>),
     /// What this node can decrypt, and whether other nodes are about to give it more.
     Sealed {
         readable: Vec<Sealed>,
@@ -115,6 +119,7 @@ pub(crate) fn backup_target_request(
             keys.sort();
             return Ok(cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
         }
+        Request::Configuration => return Ok(Response::Configuration(cluster.configuration().0)),
         Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
         Request::Report { name, backups } => record_backup(cluster, &name, None, Some(backups), out)?,
     }

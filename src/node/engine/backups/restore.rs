@@ -89,46 +89,41 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn steps(&self, Entry(item): &Entry) -> Vec<Step> {
-        let one = match item.clone() {
-            Some(Item::Setting { name, node, text }) => self.setting(&name, node.as_ref(), text),
-            Some(Item::Labels(node, labels)) => {
+        let Some(item) = item else {
+            return vec![step(Stage::AfterStart, "object", "unknown", Action::Omit(LATER_VERSION.to_owned()))];
+        };
+        let (stage, action) = match item.clone() {
+            Item::Setting { name, node, text } => self.setting(&name, node.as_ref(), text),
+            Item::Labels(node, labels) => {
                 let action = self.on_node(&node, |node| {
                     let remove =
                         labels.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
                     let set = labels.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
                     Action::Send(Request::LabelNode { node, set, remove })
                 });
-                step(Stage::BeforeImport, "labels", node, action)
+                (Stage::BeforeImport, action)
             }
-            Some(Item::BackupTarget(name, target)) => return self.backup_target(&name, target),
-            Some(Item::NotificationTarget(name, target)) => {
+            Item::BackupTarget(name, target) => return self.backup_target(&name, target),
+            Item::NotificationTarget(name, _) if self.view.notifications.targets.iter().any(|it| it.name == name) => {
+                (Stage::AfterStart, Action::Keep)
+            }
+            Item::NotificationTarget(name, target) => {
                 let secret = notifications::Request::secret_of(&name);
-                let action = match self.view.notifications.targets.iter().any(|known| known.name == name) {
-                    true => Action::Keep,
-                    false => self.seal(secret, SealedItem::NotificationTarget(name.clone(), target)),
-                };
-                step(Stage::AfterStart, "notification target", name, action)
+                (Stage::AfterStart, self.seal(secret, SealedItem::NotificationTarget(name, target)))
             }
-            Some(Item::Maintenance(service, page)) => {
-                let request = Request::SetMaintenance { service: service.clone(), page: Some(page) };
-                step(Stage::BeforeStart, "maintenance", service, Action::Send(request))
+            Item::Maintenance(service, page) => {
+                (Stage::BeforeStart, Action::Send(Request::SetMaintenance { service, page: Some(page) }))
             }
-            Some(Item::ApiRoute(route)) => step(
-                Stage::BeforeStart,
-                "API route",
-                route.host.clone(),
-                Action::Send(Request::SetApiRoute(Some(route))),
-            ),
-            Some(Item::Omitted(kind, name, advice)) => step(Stage::AfterStart, &kind, name, Action::Omit(advice)),
-            None => step(Stage::AfterStart, "object", "unknown", Action::Omit(LATER_VERSION.to_owned())),
+            Item::ApiRoute(route) => (Stage::BeforeStart, Action::Send(Request::SetApiRoute(Some(route)))),
+            Item::Omitted(_, _, advice) => (Stage::AfterStart, Action::Omit(advice)),
         };
-        vec![one]
+        let (kind, name) = item.title();
+        vec![step(stage, kind, name, action)]
     }
 
-    fn setting(&self, name: &str, node: Option<&NodeName>, value: Option<String>) -> Step {
-        let shown = node.map_or_else(|| name.to_owned(), |node| format!("{name} on {node}"));
+    fn setting(&self, name: &str, node: Option<&NodeName>, value: Option<String>) -> (Stage, Action) {
         let Some(setting) = Setting::named(name) else {
-            return step(Stage::BeforeImport, "setting", shown, Action::Omit(LATER_VERSION.to_owned()));
+            return (Stage::BeforeImport, Action::Omit(LATER_VERSION.to_owned()));
         };
         let change =
             |node| Action::Send(Request::Settings(Box::new(settings::Request::Change { setting, node, value })));
@@ -139,7 +134,7 @@ impl Planner<'_> {
         };
         // These apply to new revisions, and an imported revision must stay as it was.
         let is_of_programs = matches!(setting, Setting::DefaultUser | Setting::DefaultMode | Setting::AllowRoot);
-        step(if is_of_programs { Stage::BeforeStart } else { Stage::BeforeImport }, "setting", shown, action)
+        (if is_of_programs { Stage::BeforeStart } else { Stage::BeforeImport }, action)
     }
 
     fn backup_target(&self, name: &TargetName, target: target::Target) -> Vec<Step> {

@@ -18,6 +18,7 @@ use narun_spec::schedule::{Schedule, Zone};
 use super::TargetView;
 use super::attempt::Attempt;
 use super::history::record_backup;
+use super::retry::{ATTEMPTS_MAX, retry_after};
 use super::task::Outcome;
 use crate::ClusterState;
 use crate::backups::history::write_backups;
@@ -28,12 +29,6 @@ use crate::view::{Problem, ProblemCode};
 /// How often a node looks whether the node of an open or due run has failed.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
 
-/// The time from the start of a failed attempt to the next one. A short outage is over by then.
-pub(super) const RETRY_AFTER: Duration = Duration::from_secs(600);
-
-/// Maximum attempts for one slot. Each freezes every instance that has volumes.
-const ATTEMPTS_MAX: u32 = 3;
-
 /// How long after its slot a backup that has not started is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(900);
 
@@ -43,8 +38,8 @@ impl TargetView {
         let (timing, last) = (self.target.schedule.as_ref()?, self.history.last.as_ref());
         let slots = Schedule::parse(&timing.expression, Zone::parse(&timing.timezone).ok()?, name.as_str()).ok()?;
         let slot = slots.next_after(last.map_or(timing.since, |run| run.started.max(timing.since)));
-        let failed = last.filter(|run| matches!(run.state, RunState::Failed(_)) && run.attempt < ATTEMPTS_MAX);
-        let retry = failed.map(|run| (run.started.plus(RETRY_AFTER), run.attempt + 1));
+        let failed = last.filter(|run| matches!(run.state, RunState::Failed(_)));
+        let retry = failed.and_then(|run| Some((run.started.plus(retry_after(run.attempt)?), run.attempt + 1)));
         slot.map(|slot| (slot, 1)).into_iter().chain(retry).min()
     }
 

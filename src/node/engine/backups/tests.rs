@@ -5,7 +5,7 @@ use narun_core::refusal::Refusal;
 use narun_core::shell_error::ShellError;
 use narun_crdt::target::{KEY_AREA, Location, Run, RunState, secret_of};
 
-use super::runs::RETRY_AFTER;
+use super::retry::RETRY_AFTER;
 use super::task::Outcome;
 use super::{Request, Response};
 use crate::input::{NewSecret, SealedSecret};

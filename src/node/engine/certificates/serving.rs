@@ -59,7 +59,7 @@ struct Inspection {
 type Checked = (Arc<Loaded>, Vec<String>);
 
 /// What a host's secret means for the certificate that it is served with.
-enum Verdict {
+enum CertificateChoice {
     Use(Arc<Loaded>),
     Keep(Option<String>),
     Withdraw(String),
@@ -153,9 +153,9 @@ impl Certificates {
                     .or(last),
                 Source::Secret(secret) => {
                     let (loaded, error) = match self.judge(cluster, name, host, secret, last.as_deref()) {
-                        Verdict::Use(loaded) => (Some(loaded), None),
-                        Verdict::Keep(error) => (last, error),
-                        Verdict::Withdraw(error) => (None, Some(error)),
+                        CertificateChoice::Use(loaded) => (Some(loaded), None),
+                        CertificateChoice::Keep(error) => (last, error),
+                        CertificateChoice::Withdraw(error) => (None, Some(error)),
                     };
                     if own.by_host.len() < REPORTED_MAX {
                         let served = loaded.as_ref().map(|loaded| loaded.description.clone());
@@ -181,31 +181,33 @@ impl Certificates {
         host: &Host,
         secret: &SecretName,
         last: Option<&Loaded>,
-    ) -> Verdict {
+    ) -> CertificateChoice {
         let Some(stored) = cluster.secrets.all().get(secret) else {
-            return Verdict::Withdraw("it does not exist".to_owned());
+            return CertificateChoice::Withdraw("it does not exist".to_owned());
         };
         if !host.services.is_empty() && !host.services.iter().any(|service| stored.is_for(service)) {
-            return Verdict::Withdraw("it is restricted to other services".to_owned());
+            return CertificateChoice::Withdraw("it is restricted to other services".to_owned());
         }
         if !stored.nodes.is_empty() && !stored.nodes.contains(&cluster.me) {
-            return Verdict::Withdraw(format!("the ingress node `{}` may not read it", cluster.config.name));
+            return CertificateChoice::Withdraw(format!("the ingress node `{}` may not read it", cluster.config.name));
         }
         let inspection = self.serving.inspections.get(secret);
         let (loaded, names) = match inspection.and_then(|inspection| inspection.result.as_ref()) {
-            None => return Verdict::Keep(None),
-            Some(Err(error)) => return Verdict::Keep(Some(error.clone())),
+            None => return CertificateChoice::Keep(None),
+            Some(Err(error)) => return CertificateChoice::Keep(Some(error.clone())),
             Some(Ok(inspected)) => inspected,
         };
         let (Description { not_before, not_after, .. }, now) = (&loaded.description, cluster.now.wall);
         if !covers(names, name) {
-            Verdict::Keep(Some("the host is not among the certificate's subject alternative names".to_owned()))
+            CertificateChoice::Keep(Some(
+                "the host is not among the certificate's subject alternative names".to_owned(),
+            ))
         } else if *not_before > now {
-            Verdict::Keep(Some(format!("the certificate is not valid before {not_before}")))
+            CertificateChoice::Keep(Some(format!("the certificate is not valid before {not_before}")))
         } else if *not_after <= now && last.is_some_and(|last| last.description.not_after > *not_after) {
-            Verdict::Keep(Some(format!("the certificate expired at {not_after}")))
+            CertificateChoice::Keep(Some(format!("the certificate expired at {not_after}")))
         } else {
-            Verdict::Use(loaded.clone())
+            CertificateChoice::Use(loaded.clone())
         }
     }
 

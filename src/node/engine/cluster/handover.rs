@@ -98,7 +98,7 @@ enum Order {
 }
 
 /// The next step for a departure.
-pub(super) enum Verdict {
+pub(super) enum DepartureStep {
     Go,
     Wait,
     Refuse(Refusal),
@@ -146,9 +146,9 @@ impl Component for Handover {
         if std::mem::take(&mut self.has_news) {
             for node in self.waiting.keys().copied().collect::<Vec<_>>() {
                 match self.judge_departure(cluster, node, out) {
-                    Verdict::Go => out.mutate(Mutation::CompleteDeparture(node)),
-                    Verdict::Wait => {}
-                    Verdict::Refuse(refusal) => self.finish(cluster, node, Some(Err(refusal)), out),
+                    DepartureStep::Go => out.mutate(Mutation::CompleteDeparture(node)),
+                    DepartureStep::Wait => {}
+                    DepartureStep::Refuse(refusal) => self.finish(cluster, node, Some(Err(refusal)), out),
                 }
             }
         }
@@ -320,14 +320,14 @@ impl Handover {
             || self.catalogs.iter().any(|(node, theirs)| *theirs == root && !departing.contains(node))
     }
 
-    fn judge_departure(&mut self, cluster: &ClusterState, node: NodeKey, out: &mut Out) -> Verdict {
+    fn judge_departure(&mut self, cluster: &ClusterState, node: NodeKey, out: &mut Out) -> DepartureStep {
         let (now, name, departure) = (cluster.now.mono, cluster.shown(&node), &self.waiting[&node]);
         let (waited, how, id) = (now.since(departure.since), departure.how, departure.id);
         if !cluster.nodes.is_member(&node) {
-            return Verdict::Go;
+            return DepartureStep::Go;
         }
         if departure.is_cancelled {
-            return Verdict::Refuse(Refusal::conflict(format!(
+            return DepartureStep::Refuse(Refusal::conflict(format!(
                 "the departure of `{name}` was cancelled; it stays a member"
             )));
         }
@@ -335,17 +335,17 @@ impl Handover {
         if let Some(instance) = cluster.arrivals(&node).next().filter(|_| cluster.is_up(&node)) {
             let text = format!("`{name}` stays a member: the volumes of `{instance}` are on their way there");
             let hint = "wait until they have arrived and move them again, or cancel the move or restore";
-            return Verdict::Refuse(Refusal::conflict(text).hint(hint));
+            return DepartureStep::Refuse(Refusal::conflict(text).hint(hint));
         }
         let Some((_, standing)) = self.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
-            return Verdict::Wait;
+            return DepartureStep::Wait;
         };
         // An election can occur at any time during a departure, and moving the leader's vote causes one.
         let leaderless_for = self.leaderless_since.map(|since| now.since(since).min(waited));
         let is_electing = leaderless_for.is_some_and(|span| span < PATIENCE);
         let vote = match cluster.judge_vote(&node, standing.as_ref(), waited) {
-            Verdict::Refuse(_) if is_electing => Verdict::Wait,
-            refused @ Verdict::Refuse(_) => return refused,
+            DepartureStep::Refuse(_) if is_electing => DepartureStep::Wait,
+            refused @ DepartureStep::Refuse(_) => return refused,
             vote => vote,
         };
         // Without a leader, concurrent departures are known only from their announcements.
@@ -353,15 +353,15 @@ impl Handover {
             && (leaderless_for.is_none() || is_electing);
         let mut pending = match self.pending_for(cluster, node, is_ordered) {
             Ok(pending) => pending,
-            Err(refusal) => return Verdict::Refuse(refusal),
+            Err(refusal) => return DepartureStep::Refuse(refusal),
         };
-        if matches!(vote, Verdict::Wait) {
+        if matches!(vote, DepartureStep::Wait) {
             pending.push("the ledger's leader has not moved its vote".to_owned());
         }
-        let Some(departure) = self.waiting.get_mut(&node) else { return Verdict::Wait };
+        let Some(departure) = self.waiting.get_mut(&node) else { return DepartureStep::Wait };
         match departure.order {
-            Order::Entered { .. } if pending.is_empty() => return Verdict::Go,
-            Order::Unknown if pending.is_empty() && !is_ordered => return Verdict::Go,
+            Order::Entered { .. } if pending.is_empty() => return DepartureStep::Go,
+            Order::Unknown if pending.is_empty() && !is_ordered => return DepartureStep::Go,
             Order::Unknown if pending.is_empty() => {
                 departure.order = Order::Asked;
                 let command = Command::Depart(command::Departure { node, id });
@@ -370,13 +370,13 @@ impl Handover {
             Order::Unknown | Order::Asked | Order::Entered { .. } => {}
         }
         if waited < how.within.max(PATIENCE) {
-            return Verdict::Wait;
+            return DepartureStep::Wait;
         }
         pending.extend(pending.is_empty().then(|| "the ledger has not responded".to_owned()));
         let text = format!("`{name}` stays a member: after {} s, {}", waited.as_secs(), listed(&pending));
         let hint =
             "try again with a longer `--timeout`; `--now` does not wait for jobs, and `--force` skips the handover";
-        Verdict::Refuse(Refusal::unavailable(text).hint(hint))
+        DepartureStep::Refuse(Refusal::unavailable(text).hint(hint))
     }
 
     /// What a departure still waits for, apart from the vote. Fails if something would be lost.

@@ -10,7 +10,7 @@ use narun_core::ids::NodeKey;
 use narun_core::refusal::Refusal;
 use narun_ledger_core::question::LedgerStatus;
 
-use super::handover::Verdict;
+use super::handover::DepartureStep;
 use crate::ClusterState;
 use crate::compat::Feature;
 
@@ -24,11 +24,16 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
 impl ClusterState {
     /// Whether the ledger can do without a member's vote. `standing` is `None` if no voter has responded.
-    pub(super) fn judge_vote(&self, node: &NodeKey, standing: Option<&LedgerStatus>, waited: Duration) -> Verdict {
+    pub(super) fn judge_vote(
+        &self,
+        node: &NodeKey,
+        standing: Option<&LedgerStatus>,
+        waited: Duration,
+    ) -> DepartureStep {
         let name = self.shown(node);
         let refuse = |text: String, hint: &str| {
             let hint = format!("{hint}; `--force` removes it anyway");
-            Verdict::Refuse(Refusal::unavailable(text).hint(hint))
+            DepartureStep::Refuse(Refusal::unavailable(text).hint(hint))
         };
         let Some(standing) = standing else {
             let text = format!(
@@ -39,14 +44,14 @@ impl ClusterState {
         };
         let voters = &standing.voters;
         if !voters.contains(node) && (!standing.learners.contains(node) || waited >= PATIENCE) {
-            return Verdict::Go;
+            return DepartureStep::Go;
         }
         let is_up = |voter: &&NodeKey| self.is_up(voter);
         let (total, up) = (voters.len(), voters.iter().filter(is_up).count());
         let rest = voters.iter().filter(|voter| *voter != node).filter(is_up).count();
         let Some(leader) = standing.leader.filter(|_| up > total / 2) else {
             if waited < PATIENCE {
-                return Verdict::Wait;
+                return DepartureStep::Wait;
             }
             let text = format!(
                 "cannot remove `{name}`: it is one of {total} ledger voters, of which {up} are reachable, and {} are needed to hand over its \
@@ -57,7 +62,7 @@ impl ClusterState {
         };
         // A leader of an earlier version drops a voter only after its removal from the cluster.
         if !self.supports(&leader, Feature::VoteHandover) && rest > total / 2 {
-            return Verdict::Go;
+            return DepartureStep::Go;
         }
         let departing = self.departing();
         let is_heir = |member: &&NodeKey| {
@@ -65,7 +70,7 @@ impl ClusterState {
         };
         let has_heir = self.nodes.members().keys().any(|member| is_heir(&member));
         if waited >= WITHIN && rest > total / 2 {
-            return Verdict::Go;
+            return DepartureStep::Go;
         }
         if waited >= WITHIN || (waited >= PATIENCE && !has_heir) {
             let text = format!(
@@ -76,6 +81,6 @@ impl ClusterState {
             let hint = "see `narun node list`: a member that runs services must be up, reachable and on this version";
             return refuse(text, hint);
         }
-        Verdict::Wait
+        DepartureStep::Wait
     }
 }

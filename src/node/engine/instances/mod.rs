@@ -40,7 +40,7 @@ use crate::services::{Rev, Service};
 use drain::DrainRules;
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
-use successors::{Successors, Verdict};
+use successors::{SuccessorState, Successors};
 use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 
 /// An instance whose successor is ready, or about to be.
@@ -735,15 +735,15 @@ impl Instances {
             run
         };
         match self.successors.verdict(around.now.mono, (service, index), hash, ask) {
-            Verdict::CanStart => {
+            SuccessorState::CanStart => {
                 self.successors.hold(service, index, hash, None);
                 take_current()
             }
-            Verdict::Cannot(reason) => {
+            SuccessorState::Cannot(reason) => {
                 hold(&mut self.successors, true, Some(reason));
                 keep()
             }
-            Verdict::Unknown => {
+            SuccessorState::Unknown => {
                 self.successors.hold(service, index, hash, None);
                 let kept = keep();
                 // A stopped instance waits for the check, which takes milliseconds.

@@ -38,7 +38,7 @@ enum Found {
 
 /// Whether a successor can start.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum SuccessorState {
     CanStart,
     /// The last check failed.
     Cannot(String),
@@ -54,7 +54,7 @@ impl Successors {
         (service, index): (&ServiceName, u32),
         launch_hash: BlobHash,
         ask: impl FnOnce() -> RunId,
-    ) -> Verdict {
+    ) -> SuccessorState {
         let successor = self.of(service, index, launch_hash);
         let is_due = match &successor.found {
             None => true,
@@ -65,9 +65,9 @@ impl Successors {
             successor.asked = Some(ask());
         }
         match &successor.found {
-            None => Verdict::Unknown,
-            Some(Found::CanStart) => Verdict::CanStart,
-            Some(Found::Cannot { why, .. }) => Verdict::Cannot(why.clone()),
+            None => SuccessorState::Unknown,
+            Some(Found::CanStart) => SuccessorState::CanStart,
+            Some(Found::Cannot { why, .. }) => SuccessorState::Cannot(why.clone()),
         }
     }
 

@@ -6,6 +6,7 @@
 //! the messages. `targets` handles users' requests, and `view` reports.
 
 mod outbox;
+pub mod presence;
 mod progress;
 mod runs;
 mod targets;
@@ -42,7 +43,7 @@ const WITHOUT_LEASE_AFTER: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    targets: BTreeMap<TargetName, Known>,
+    targets: BTreeMap<TargetName, KnownTarget>,
     /// Whether a target, a member or a sender's record has changed.
     is_dirty: bool,
     /// From when this node may send without the lease, while the ledger is silent.
@@ -57,7 +58,7 @@ pub(crate) struct Notifications {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownTarget {
     target: Target,
     secret: SecretName,
     /// Changes when the target is replaced.
@@ -137,7 +138,12 @@ impl Notifications {
 
 impl Sender {
     /// Queues a notice for the targets that want it and that `is_for` accepts.
-    fn tell(&mut self, targets: &BTreeMap<TargetName, Known>, notice: Notice, is_for: impl Fn(&Known) -> bool) {
+    fn tell(
+        &mut self,
+        targets: &BTreeMap<TargetName, KnownTarget>,
+        notice: Notice,
+        is_for: impl Fn(&KnownTarget) -> bool,
+    ) {
         let wanting = targets.iter().filter(|(_, known)| known.target.wants(&notice.about) && is_for(known));
         let names: Vec<&TargetName> = wanting.map(|(name, _)| name).collect();
         // A target needs no report of its own outage.
@@ -165,7 +171,7 @@ impl Notifications {
         let targets = cluster.secrets.internal(AREA).filter_map(|(secret, stored)| {
             let name = TargetName::new(secret.as_str().split_once('/')?.1).ok()?;
             let target = Target::of_description(&stored.description)?;
-            Some((name, Known { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
+            Some((name, KnownTarget { target, secret: secret.clone(), version: stored.version, since: stored.updated }))
         });
         self.targets = targets.collect();
         self.mark_dirty();

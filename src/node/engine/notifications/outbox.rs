@@ -8,7 +8,7 @@ use narun_core::time::Mono;
 use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 
 use super::topics::short;
-use super::{Known, Sender, digest, progress};
+use super::{KnownTarget, Sender, digest, progress};
 use crate::ClusterState;
 use crate::effect::Effect;
 use crate::notifications::Notifications;
@@ -194,7 +194,7 @@ impl ClusterState {
     pub(super) fn delivery(
         &self,
         name: &TargetName,
-        known: &Known,
+        known: &KnownTarget,
         notices: Vec<Notice>,
         omitted: u32,
     ) -> Option<Delivery> {

@@ -14,7 +14,7 @@ use narun_ledger_core::run::{Run, RunStatus};
 use narun_ledger_core::workflow_run::{WorkflowRun, WorkflowRunQuery};
 
 use super::topics::{about, short};
-use super::{Known, Sender, digest, progress};
+use super::{KnownTarget, Sender, digest, progress};
 use crate::ClusterState;
 use crate::ledger_calls::Call;
 use crate::notifications::Notifications;
@@ -189,7 +189,7 @@ impl Notifications {
     /// Queues an event for the targets that existed then, unless it is known: a voter that lags repeats events.
     fn tell_event(&self, sender: &mut Sender, notice: Notice) {
         let (targets, Notice { incident, at, .. }) = (&self.targets, notice.clone());
-        let is_for = |known: &Known| known.since <= at;
+        let is_for = |known: &KnownTarget| known.since <= at;
         let is_wanted = targets.values().any(|known| is_for(known) && known.target.wants(&notice.about));
         if is_wanted && !progress::is_closed(&sender.progress, incident) {
             progress::close(&mut sender.progress, Closed { topic: incident, incident, at, relapses: 0 });

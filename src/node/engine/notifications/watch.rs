@@ -16,20 +16,12 @@ use narun_core::backoff::doubled;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{Closed, Kind, Notice, Open, State};
 
+use super::presence::{Presence, QUIET, STARTED_AFTER};
 use super::topics::{INSTANCES_FAILING, Topic, summary, topics};
 use super::{Sender, digest, progress};
 use crate::ClusterState;
 use crate::notifications::Notifications;
 use crate::view::Problem;
-
-/// How long a problem must last before it is reported. Instances wait briefly during every deploy.
-const STARTED_AFTER: Duration = Duration::from_secs(1);
-
-/// How long a problem must be absent to count as resolved.
-const QUIET: Duration = Duration::from_secs(5);
-
-/// The same for instances, which may run for a while before they fail again: the longest backoff plus a margin.
-const INSTANCES_QUIET: Duration = Duration::from_secs(90);
 
 /// A problem that returns within this time has relapsed. No quiet time is longer.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(3_600);
@@ -46,20 +38,7 @@ pub(super) struct Watch {
     source: Option<(Arc<Vec<Problem>>, bool)>,
     current: BTreeMap<u64, Topic>,
     /// The topics that are current, open, or were current a moment ago.
-    seen: BTreeMap<u64, Seen>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Seen {
-    first: Mono,
-    /// The last time at which the problem existed, or may have.
-    last: Mono,
-    /// How long it had already been absent at `last`, according to an earlier sender.
-    absent_before: Duration,
-    /// How long it must be absent to be forgotten, unless it is open.
-    quiet: Duration,
-    /// Whether it existed, or may have, at the last look.
-    is_present: bool,
+    seen: BTreeMap<u64, Presence>,
 }
 
 impl Watch {
@@ -70,10 +49,6 @@ impl Watch {
     pub(super) fn is_outdated(&self, problems: &Arc<Vec<Problem>>, has_lease: bool) -> bool {
         self.source.as_ref().is_none_or(|(seen, had_lease)| !Arc::ptr_eq(seen, problems) || *had_lease != has_lease)
     }
-}
-
-fn quiet_of(code: &str) -> Duration {
-    if code == INSTANCES_FAILING { INSTANCES_QUIET } else { QUIET }
 }
 
 /// Formats the length of an incident, such as `1h 5m`.
@@ -96,25 +71,16 @@ impl Notifications {
             // A new sender needs a moment to find what its predecessor knew.
             let last = if open.absent_since.is_some() { now } else { now.max(watch.began + QUIET) };
             let absent_before = open.absent_since.map_or(Duration::ZERO, |at| cluster.now.wall.since(at));
-            let quiet = quiet_of(&open.about.code);
-            watch.seen.entry(*key).or_insert(Seen { first: now, last, absent_before, quiet, is_present: false });
+            let new = Presence::new(now, open.about.code == INSTANCES_FAILING);
+            watch.seen.entry(*key).or_insert(Presence { last, absent_before, is_present: false, ..new });
         }
         for (key, topic) in &watch.current {
-            let quiet = quiet_of(&topic.about.code);
-            watch.seen.entry(*key).or_insert(Seen {
-                first: now,
-                last: now,
-                absent_before: Duration::ZERO,
-                quiet,
-                is_present: true,
-            });
+            watch.seen.entry(*key).or_insert(Presence::new(now, topic.about.code == INSTANCES_FAILING));
         }
         for (key, seen) in &mut watch.seen {
             let is_unknown = sender.progress.open.get(key).is_some_and(|open| cluster.is_out_of_sight(open, has_lease));
             let is_present = is_unknown || watch.current.contains_key(key);
-            if std::mem::replace(&mut seen.is_present, is_present) || is_present {
-                (seen.last, seen.absent_before) = (now, Duration::ZERO);
-            }
+            seen.observe(now, is_present);
             if let Some(open) = sender.progress.open.get_mut(key).filter(|_| is_present) {
                 sender.is_unpublished |= open.absent_since.take().is_some();
             }
@@ -130,9 +96,9 @@ impl Notifications {
     }
 
     /// Returns when to look again.
-    fn start_if_lasting(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+    fn start_if_lasting(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Presence) -> Option<Mono> {
         let Topic { about, message, hint, witness, more } = sender.watch.current.get(&key)?.clone();
-        let due = seen.first + if about.kind == Kind::Rollback { Duration::ZERO } else { STARTED_AFTER };
+        let due = if about.kind == Kind::Rollback { seen.first } else { seen.starts_at() };
         if due > cluster.now.mono {
             return Some(due);
         }
@@ -165,14 +131,14 @@ impl Notifications {
     }
 
     /// Returns when to look again.
-    fn end_if_quiet(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Seen) -> Option<Mono> {
+    fn end_if_quiet(&self, cluster: &ClusterState, sender: &mut Sender, key: u64, seen: Presence) -> Option<Mono> {
         let quiet = sender.progress.open.get(&key).map_or(seen.quiet, |open| {
             let is_deleted = cluster.view().service(open.about.name()).is_none();
             let quiet = if is_deleted { QUIET } else { seen.quiet };
             doubled(quiet, open.relapses, RELAPSE_WITHIN)
         });
         let now = cluster.now.mono;
-        let due = (seen.last + quiet.saturating_sub(seen.absent_before)).max(sender.watch.began + QUIET);
+        let due = Presence { quiet, ..seen }.ends_at().max(sender.watch.began + QUIET);
         let absent = now.since(seen.last) + seen.absent_before;
         if due > now {
             // A brief absence is not published, because a crash loop has one with each restart.

@@ -80,7 +80,7 @@ enum Phase {
 }
 
 /// What to do with a waiting attempt.
-enum Verdict {
+enum LaunchDecision {
     Launch(Box<LaunchPlan>),
     Wait,
     Fail(String),
@@ -392,8 +392,8 @@ impl Engine {
         let pre_deploys =
             self.cluster.runs.attempts.waiting().filter(|(name, id, run, _)| self.cluster.is_pre_deploy(name, id, run));
         let pre_deploys = pre_deploys.map(|(_, id, run, _)| (id.service.clone(), run.id, run.trigger)).collect();
-        self.settle_permits(pre_deploys, out);
-        let decided: Vec<(RunId, Verdict)> = self
+        self.cluster.pre_deploys.settle_permits(self.cluster.now.mono, pre_deploys, out);
+        let decided: Vec<(RunId, LaunchDecision)> = self
             .cluster
             .runs
             .attempts
@@ -403,8 +403,8 @@ impl Engine {
         let mut has_failed = false;
         for (name, verdict) in decided {
             match verdict {
-                Verdict::Wait => {}
-                Verdict::Launch(mut plan) => {
+                LaunchDecision::Wait => {}
+                LaunchDecision::Launch(mut plan) => {
                     if self.cluster.values().flag(crate::settings::Setting::NatsValues) {
                         super::own::count_attempts_from_zero(&mut plan);
                     }
@@ -427,13 +427,13 @@ impl Engine {
                     }
                     out.act(Effect::Launch(plan));
                 }
-                Verdict::Fail(error) => {
+                LaunchDecision::Fail(error) => {
                     self.cluster.runs.attempts.set(name, Phase::Ended);
                     self.cluster.runs.runner.failed_to_start(self.cluster.now, name, error);
                     self.cluster.runs.own.ended(&name, &self.cluster.runs.runner);
                     has_failed = true;
                 }
-                Verdict::Skip(why) => {
+                LaunchDecision::Skip(why) => {
                     self.cluster.runs.attempts.set(name, Phase::Ended);
                     self.cluster.runs.runner.skipped(self.cluster.now, name, why);
                     self.cluster.runs.own.ended(&name, &self.cluster.runs.runner);
@@ -461,9 +461,9 @@ impl Engine {
         }
     }
 
-    fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {
+    fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> LaunchDecision {
         let Some(rev) = self.cluster.revision_of(&name, id, run) else {
-            return Verdict::Fail(format!(
+            return LaunchDecision::Fail(format!(
                 "revision {} of `{}` is no longer retained",
                 run.revision.number, id.service
             ));
@@ -471,8 +471,8 @@ impl Engine {
         if self.cluster.is_pre_deploy(&name, id, run) {
             match self.cluster.pre_deploy_permit(&id.service, run, until) {
                 permits::Permit::Run => {}
-                permits::Permit::Wait => return Verdict::Wait,
-                permits::Permit::Skip(why) => return Verdict::Skip(why),
+                permits::Permit::Wait => return LaunchDecision::Wait,
+                permits::Permit::Skip(why) => return LaunchDecision::Skip(why),
             }
         }
         // A schedule of an app waits like its services.
@@ -480,31 +480,34 @@ impl Engine {
             && rev.spec.mode != RunMode::Service
         {
             return if self.cluster.now.mono < until {
-                Verdict::Wait
+                LaunchDecision::Wait
             } else {
-                Verdict::Fail(format!("it still {hold}"))
+                LaunchDecision::Fail(format!("it still {hold}"))
             };
         }
         // A waiting attempt would keep the volumes in use.
         if let Some(hold) = self.cluster.schedule_hold(id) {
-            return Verdict::Fail(hold.to_string());
+            return LaunchDecision::Fail(hold.to_string());
         }
         if rev.spec.mode != RunMode::Service
             && self.cluster.services.get(&id.service).is_some_and(Service::wants_instances)
         {
-            return Verdict::Fail(format!("`{}` is no longer a schedule", id.service));
+            return LaunchDecision::Fail(format!("`{}` is no longer a schedule", id.service));
         }
         // A service that has become a schedule may still be stopping, in the same directory.
         if rev.spec.mode != RunMode::Service && self.cluster.instances.is_active(&id.service, id.index) {
             let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
-            return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
+            return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }
         if self.components.leftovers.is_removing(&id.service) || self.cluster.volumes.is_removing(&id.service) {
             let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
-            return if self.cluster.now.mono < until { Verdict::Wait } else { Verdict::Fail(error()) };
+            return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }
         let Some(program) = program_for(rev, &self.cluster.config) else {
-            return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.cluster.config.platform));
+            return LaunchDecision::Fail(format!(
+                "`{}` has no binary for {}",
+                id.service, self.cluster.config.platform
+            ));
         };
         let resources = LocalResources {
             copies: &self.cluster.copies,
@@ -513,11 +516,14 @@ impl Engine {
         };
         let is_here = program.is_here(rev, resources);
         match self.cluster.runs.runner.permit(self.cluster.now.mono, &name) {
-            Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
+            Permit::Gone => return LaunchDecision::Fail("its run was closed before it could start".to_owned()),
             Permit::Unconfirmed if is_here && self.cluster.now.mono >= until => {
-                return Verdict::Fail(format!("the ledger did not confirm the run within {} s", WAIT_MAX.as_secs()));
+                return LaunchDecision::Fail(format!(
+                    "the ledger did not confirm the run within {} s",
+                    WAIT_MAX.as_secs()
+                ));
             }
-            Permit::Unconfirmed if is_here => return Verdict::Wait,
+            Permit::Unconfirmed if is_here => return LaunchDecision::Wait,
             Permit::Stands | Permit::Unconfirmed => {}
         }
         if is_here {
@@ -531,7 +537,7 @@ impl Engine {
                 secrets: self.cluster.secrets.given(&rev.spec),
             };
             let is_job = job_digits(&id.service).is_some();
-            return Verdict::Launch(Box::new(match rev.spec.mode {
+            return LaunchDecision::Launch(Box::new(match rev.spec.mode {
                 _ if is_job => start.job(&self.cluster.config),
                 RunMode::Service => start.pre_deploy(&self.cluster.config),
                 RunMode::Cron(_) | RunMode::Job(_) => {
@@ -540,7 +546,7 @@ impl Engine {
             }));
         }
         if self.cluster.now.mono < until {
-            return Verdict::Wait;
+            return LaunchDecision::Wait;
         }
         let trouble = program.trouble(rev, resources);
         let trouble = trouble.unwrap_or_else(|| "no reachable node has it".to_owned());
@@ -555,7 +561,7 @@ impl Engine {
             true => "a required file or secret".to_owned(),
             false => format!("its binary `{name}`"),
         };
-        Verdict::Fail(format!("{what} was not available after {waited} s: {trouble}"))
+        LaunchDecision::Fail(format!("{what} was not available after {waited} s: {trouble}"))
     }
 }
 

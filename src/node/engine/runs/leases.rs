@@ -57,7 +57,7 @@ pub(crate) struct Leases {
     pub(super) is_next_in_line: bool,
     /// The earliest time for the next update.
     pause: Mono,
-    candidates: Vec<Known>,
+    candidates: Vec<ReportedMember>,
     /// The members or their health have changed.
     pub(crate) members_changed: bool,
     /// When the next member will have been down for [`DEAD_FOR`].
@@ -66,7 +66,7 @@ pub(crate) struct Leases {
 
 /// A member's state as last sent to the ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Known {
+struct ReportedMember {
     node: NodeKey,
     down_since: Option<Mono>,
     is_dead: bool,
@@ -247,9 +247,9 @@ impl Engine {
             let down_since = self.cluster.nodes.down_since(node);
             let is_dead = down_since.is_some_and(|since| now.since(since) >= DEAD_FOR);
             let is_leaving = departing.contains(node);
-            Known { node: *node, down_since, is_dead, can_vote: self.cluster.can_vote(node), is_leaving }
+            ReportedMember { node: *node, down_since, is_dead, can_vote: self.cluster.can_vote(node), is_leaving }
         };
-        let candidates: Vec<Known> = self.cluster.nodes.members().iter().map(known).collect();
+        let candidates: Vec<ReportedMember> = self.cluster.nodes.members().iter().map(known).collect();
         let waiting = candidates.iter().filter(|one| !one.is_dead).filter_map(|one| one.down_since);
         self.cluster.leases.candidates_due = waiting.map(|since| since + DEAD_FOR).min();
         if candidates == self.cluster.leases.candidates {

@@ -29,13 +29,13 @@ const ENDED_ALL_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Own {
     /// Unfinished attempts, by the keeper's run ID.
-    open: BTreeMap<RunId, Known>,
+    open: BTreeMap<RunId, KnownRun>,
     /// Runs whose latest local attempt has finished, newest at the back.
-    ended: VecDeque<(RunId, Known)>,
+    ended: VecDeque<(RunId, KnownRun)>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownRun {
     cron: ServiceName,
     own: OwnRun,
 }
@@ -43,7 +43,7 @@ struct Known {
 impl Own {
     /// Records a new attempt of a run.
     pub(super) fn begun(&mut self, cron: ServiceName, attempt: RunId, run: &Run) {
-        self.take(attempt, Known { cron, own: OwnRun { run: run.clone(), is_reported: true } });
+        self.take(attempt, KnownRun { cron, own: OwnRun { run: run.clone(), is_reported: true } });
     }
 
     /// Records an attempt that the keeper holds. Skips it if its run cannot be identified.
@@ -52,13 +52,13 @@ impl Own {
         let is_known = self.open.contains_key(&attempt) || self.ended.iter().any(|(known, _)| *known == attempt);
         if let Some(run) = run_of(me, &kept.plan, kept.started_at).filter(|_| !is_known) {
             let own = OwnRun { run, is_reported: false };
-            self.take(attempt, Known { cron: kept.plan.instance.service.clone(), own });
+            self.take(attempt, KnownRun { cron: kept.plan.instance.service.clone(), own });
         }
     }
 
-    fn take(&mut self, attempt: RunId, known: Known) {
+    fn take(&mut self, attempt: RunId, known: KnownRun) {
         let Run { id, fence, .. } = known.own.run;
-        let is_later = |other: &Known| other.own.run.id == id && other.own.run.fence > fence;
+        let is_later = |other: &KnownRun| other.own.run.id == id && other.own.run.fence > fence;
         if self.all().any(is_later) {
             return;
         }
@@ -69,7 +69,7 @@ impl Own {
 
     /// Records that an attempt's process has started.
     pub(super) fn started(&mut self, attempt: &RunId, at: Wall) {
-        if let Some(Known { own, .. }) = self.open.get_mut(attempt) {
+        if let Some(KnownRun { own, .. }) = self.open.get_mut(attempt) {
             own.run.is_started = true;
             own.run.started.get_or_insert(at);
         }
@@ -101,7 +101,7 @@ impl Own {
     /// Drops the oldest entries beyond the limits. Called after each finished attempt.
     fn trim(&mut self) {
         let Some((_, last)) = self.ended.back() else { return };
-        let of_spec = |(_, known): &(RunId, Known)| known.cron == last.cron;
+        let of_spec = |(_, known): &(RunId, KnownRun)| known.cron == last.cron;
         if self.ended.iter().filter(|ended| of_spec(ended)).count() > ENDED_MAX
             && let Some(oldest) = self.ended.iter().position(of_spec)
         {
@@ -112,7 +112,7 @@ impl Own {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = &Known> {
+    fn all(&self) -> impl Iterator<Item = &KnownRun> {
         self.open.values().chain(self.ended.iter().map(|(_, known)| known))
     }
 

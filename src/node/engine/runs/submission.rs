@@ -18,7 +18,8 @@ use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
+use crate::services::draft::Draft;
 use crate::services::programs;
 
 /// Validates a job and returns what the ledger needs to know about it.

@@ -1,7 +1,9 @@
 //! Services, parsed and validated from the catalog's documents. Pure.
 
+pub(crate) mod deploy;
 #[cfg(test)]
 mod deploy_tests;
+pub(crate) mod draft;
 pub(crate) mod dry_runs;
 pub mod eligibility;
 pub(crate) mod failures;
@@ -15,6 +17,7 @@ pub(crate) mod pre_deploy;
 pub mod programs;
 pub mod rebalance;
 pub mod releases;
+pub(crate) mod requests;
 pub mod reservations;
 pub mod rollbacks;
 mod schedules;

@@ -20,16 +20,17 @@ use std::time::Duration;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
+use narun_core::time::Now;
 use narun_crdt::roster::InstanceReport;
 use narun_ledger_core::command::{Command, CronKey};
 use narun_ledger_core::question::{Account, Answer, Question};
 use narun_ledger_core::run::{Run, RunStatus, Trigger};
 
 use super::{Rev, Service};
+use crate::ClusterState;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::view::RevisionHealth;
-use crate::{ClusterState, Engine};
 use permits::Permits;
 
 /// The polling interval while the command runs. An update is waiting for it.
@@ -56,13 +57,13 @@ const SKIPS_MAX: u8 = 8;
 /// The state of `preDeploy` for each service whose current revision has one.
 #[derive(Debug, Default)]
 pub(crate) struct PreDeploys {
-    known: BTreeMap<ServiceName, Known>,
+    known: BTreeMap<ServiceName, TrackedPreDeploy>,
     pub(crate) permits: Permits,
     asked: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct TrackedPreDeploy {
     request: Request,
     state: State,
     /// The request that the ledger lacks.
@@ -109,8 +110,9 @@ impl PreDeploys {
 
     /// Returns the services that are due for polling. Their deadlines are removed even if they cannot be settled now.
     pub(crate) fn take_due(&mut self, now: Mono) -> Vec<ServiceName> {
-        let take =
-            |(name, known): (&ServiceName, &mut Known)| known.due.take_if(|due| *due <= now).map(|_| name.clone());
+        let take = |(name, known): (&ServiceName, &mut TrackedPreDeploy)| {
+            known.due.take_if(|due| *due <= now).map(|_| name.clone())
+        };
         self.known.iter_mut().filter_map(take).collect()
     }
 
@@ -222,25 +224,42 @@ pub(super) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
     reason.is_some_and(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
 }
 
-impl Engine {
-    /// Checks whether the current revision of a service may start.
-    pub(crate) fn settle_pre_deploy(&mut self, name: &ServiceName, out: &mut Out) {
+/// The `preDeploy` command of a service's current revision.
+pub(crate) struct WantedPreDeploy {
+    request: [u8; 16],
+    is_done: bool,
+    /// Whether an instance on this node waits for the command, and for nothing before it.
+    is_awaited_here: bool,
+}
+
+impl ClusterState {
+    pub(crate) fn wanted_pre_deploy(&self, name: &ServiceName) -> Option<WantedPreDeploy> {
         let has_command = |service: &&Service| service.wants_instances() && !service.current.spec.pre_deploy.is_empty();
-        let Some(service) = self.cluster.services.get(name).filter(has_command) else {
-            self.cluster.pre_deploys.known.remove(name);
+        let service = self.services.get(name).filter(has_command)?;
+        let is_mine = self.assignments.get(name).into_iter().flatten().any(|assignment| assignment.is_of(&self.me));
+        Some(WantedPreDeploy {
+            request: request(&service.current),
+            is_done: self.is_pre_deployed(service),
+            is_awaited_here: is_mine && self.apps.hold(name).is_none(),
+        })
+    }
+}
+
+impl PreDeploys {
+    /// Finds out whether the current revision of a service may start, and requests its command's run if there is none.
+    pub(crate) fn settle(&mut self, now: Now, name: &ServiceName, wanted: Option<WantedPreDeploy>, out: &mut Out) {
+        let Some(WantedPreDeploy { request, is_done, is_awaited_here }) = wanted else {
+            self.known.remove(name);
             return;
         };
-        let request = request(&service.current);
-        let is_done = self.cluster.is_pre_deployed(service);
-        let now = self.cluster.now.mono;
-        let new = || Known {
+        let new = || TrackedPreDeploy {
             request,
             state: State::Waits(Reason::PreDeployPending),
             missing: None,
             question: None,
             due: None,
         };
-        let known = self.cluster.pre_deploys.known.entry(name.clone()).or_insert_with(new);
+        let known = self.known.entry(name.clone()).or_insert_with(new);
         if known.request != request {
             *known = new();
         }
@@ -249,25 +268,20 @@ impl Engine {
             (known.state, known.due, known.question) = (State::Done, None, None);
             return;
         }
-        let is_mine = self
-            .cluster
-            .assignments
-            .get(name)
-            .is_some_and(|assignments| assignments.iter().any(|assignment| assignment.is_of(&self.cluster.me)));
-        if !is_mine || self.cluster.apps.hold(name).is_some() {
+        if !is_awaited_here {
             known.due = None;
             return;
         }
-        if known.due.is_some_and(|due| due > now) {
+        if known.due.is_some_and(|due| due > now.mono) {
             return;
         }
         let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
         let question = match known.missing.take() {
-            Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: self.cluster.now.wall }),
+            Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: now.wall }),
             None => Question::History { cron_job },
         };
-        let id = PreDeploys::ask(&mut self.cluster.pre_deploys.asked, question, out);
-        (known.question, known.due) = (Some(id), Some(now + ANSWERED_WITHIN));
+        let id = Self::ask(&mut self.asked, question, out);
+        (known.question, known.due) = (Some(id), Some(now.mono + ANSWERED_WITHIN));
     }
 }
 

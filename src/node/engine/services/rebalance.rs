@@ -8,11 +8,12 @@ use narun_spec::{Placement, RunMode};
 use super::Service;
 use super::moves::Goal;
 use super::plans::Plan;
-use crate::Engine;
 use crate::compat::Feature;
+use crate::editor::Editor;
 use crate::effect::Response;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
+use crate::services::draft::Draft;
 
 /// How often all services are visited. A move of one service can make room for another, but hardly ever does so twice.
 const PASSES_MAX: usize = 8;
@@ -37,16 +38,16 @@ pub struct Move {
     pub to: String,
 }
 
-impl Engine {
+impl Editor<'_> {
     pub(crate) fn rebalance(&mut self, names: &BTreeSet<ServiceName>, dry_run: bool, out: &mut Out) -> Answer {
-        self.cluster.all_know("`rebalance`", Feature::PlannedPlacement)?;
-        let (mut room, mut results) = (self.cluster.room(), Vec::new());
+        self.cluster().all_know("`rebalance`", Feature::PlannedPlacement)?;
+        let (mut room, mut results) = (self.cluster().room(), Vec::new());
         let mut plans: Vec<(usize, Plan)> = Vec::new();
         for name in names {
-            let service = self.cluster.existing(name)?;
+            let service = self.cluster().existing(name)?;
             let bound = why_bound(service);
             if bound.is_none() {
-                plans.push((results.len(), self.cluster.plan(service, &mut room)));
+                plans.push((results.len(), self.cluster().plan(service, &mut room)));
             }
             results.push(Rebalanced { service: name.clone(), revision: None, moves: Vec::new(), bound });
         }
@@ -63,16 +64,14 @@ impl Engine {
         for (at, plan) in plans {
             let result = &mut results[at];
             let named =
-                |(index, from, to)| Move { index, from: self.cluster.shown(&from), to: self.cluster.shown(&to) };
+                |(index, from, to)| Move { index, from: self.cluster().shown(&from), to: self.cluster().shown(&to) };
             result.moves = plan.moves().map(named).collect();
             result.moves.sort();
             if !dry_run && !result.moves.is_empty() {
-                let service = self.cluster.existing(&result.service)?;
+                let service = self.cluster().existing(&result.service)?;
                 let (spec, draft) = (service.current.spec.clone(), Draft::like(service, "rebalance"));
-                if let (Response::Revised { revision, .. }, _) = self.revise_at(&spec, draft, plan.places(), false, out)
-                {
-                    result.revision = Some(revision);
-                }
+                let app = self.cluster().next_part_of(&spec.name);
+                result.revision = Some(self.revise_as(&spec, draft, app, plan.places(), out).number);
             }
         }
         Ok(Response::Rebalanced(results))

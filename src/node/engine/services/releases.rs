@@ -23,8 +23,9 @@ use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
 use crate::runs::submission::prepare_job;
+use crate::services::draft::Draft;
 use crate::view::NodeStatus;
 
 /// The maximum length of a commit's name in bytes: a SHA-256 hash and a suffix.

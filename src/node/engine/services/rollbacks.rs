@@ -11,13 +11,17 @@ use narun_core::refusal::Refusal;
 use narun_spec::{RunMode, ServiceSpec};
 
 use super::{Rev, Service};
+use crate::ClusterState;
 use crate::blobs::references::released;
 use crate::compat::Feature;
+use crate::editor::Editor;
+use crate::instances::Late;
 use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
-use crate::requests::{Answer, Draft, PAUSE, RESUME, reloads, unchanged};
+use crate::requests::Answer;
+use crate::services::draft::{Draft, reloads, unchanged};
+use crate::services::requests::{PAUSE, RESUME};
 use crate::view::{RevisionHealth, RevisionStatus};
-use crate::{ClusterState, Engine};
 
 /// The cause recorded in the revision of a rollback.
 pub const ROLLBACK: &str = "rollback";
@@ -25,50 +29,40 @@ pub const ROLLBACK: &str = "rollback";
 /// The maximum length of a stored reason, in bytes. Program errors can be long.
 pub(crate) const REASON_LEN_MAX: usize = 512;
 
-impl Engine {
+impl Editor<'_> {
     /// Rolls a service back to an earlier revision, by default the newest healthy one before the last deploy.
     pub(crate) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
-        let service = self.cluster.existing(name)?;
-        self.cluster.check_standalone(name)?;
-        let earlier = self.cluster.rollback_target(service, number)?;
+        let service = self.cluster().existing(name)?;
+        self.cluster().check_standalone(name)?;
+        let earlier = self.cluster().rollback_target(service, number)?;
         if earlier.spec == service.current.spec && runs_the_same(earlier, &service.current) {
             return Ok(unchanged(service));
         }
         let earlier = earlier.clone();
-        self.cluster.check_secrets(&earlier.spec)?;
-        self.cluster.check_named_nodes(&earlier.spec)?;
-        self.cluster.check_fields_known(&earlier.spec)?;
-        self.cluster.check_claims(&[&*earlier.spec], &[])?;
+        self.cluster().check_secrets(&earlier.spec)?;
+        self.cluster().check_named_nodes(&earlier.spec)?;
+        self.cluster().check_fields_known(&earlier.spec)?;
+        self.cluster().check_claims(&[&*earlier.spec], &[])?;
         Ok(self.revise_like(&earlier, None, out))
     }
 
-    /// Rolls back the current revision if one of its instances on this node did not become ready in time.
-    pub(crate) fn undo_failed_update(&mut self, name: &ServiceName, out: &mut Out) {
-        let service = self.cluster.services.get(name).filter(|service| service.wants_instances());
-        // If the target of a rollback fails too, the revision is not at fault.
-        let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
-        let Some(service) = service else { return };
-        let Some(late) = self.cluster.instances.late(service) else { return };
-        let Some(earlier) = self.cluster.fallback(service, late.ran_before).cloned() else { return };
-        if self.cluster.check_secrets(&earlier.spec).is_err()
-            || !self.components.failures.is_failure_reported(&self.cluster, name, &late, out)
-        {
-            return;
-        }
-        let mut why = format!("`{name}-{}` on node `{}`: {}", late.index, self.cluster.config.name, late.why);
+    /// Rolls back an update that [`ClusterState::failed_update`] has found.
+    pub(crate) fn undo_failed_update(&mut self, late: &Late, earlier: &Rev, out: &mut Out) {
+        let (name, node) = (&earlier.spec.name, &self.cluster().config.name);
+        let mut why = format!("`{name}-{}` on node `{node}`: {}", late.index, late.why);
         why.truncate(why.floor_char_boundary(REASON_LEN_MAX));
-        self.revise_like(&earlier, Some(why), out);
+        self.revise_like(earlier, Some(why), out);
     }
 
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
         // A revision that differs only by a pause can only have been named in order to undo the pause.
-        let service = self.cluster.services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
+        let service = self.cluster().services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
         let spec = service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier));
         for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }
         let revision = &earlier.revision;
-        let there = self.cluster.services.get(&earlier.spec.name);
+        let there = self.cluster().services.get(&earlier.spec.name);
         let stopped = there.is_some_and(|service| service.current.revision.stopped);
         let draft = Draft {
             images: revision.images.clone(),
@@ -83,7 +77,7 @@ impl Engine {
             reason,
             like: Some(revision.number),
         };
-        let response = self.revise(&spec, draft, false, out).0;
+        let response = self.revise(&spec, draft, out);
         self.put_files_back(&earlier.spec.name, &revision.files, out);
         self.forget_unused_files(&earlier.spec.name, out);
         response
@@ -91,6 +85,16 @@ impl Engine {
 }
 
 impl ClusterState {
+    /// An instance on this node that did not become ready in time, and the revision to roll its service back to.
+    pub(crate) fn failed_update(&self, name: &ServiceName) -> Option<(Late, Rev)> {
+        let service = self.services.get(name).filter(|service| service.wants_instances());
+        // If the target of a rollback fails too, the revision is not at fault.
+        let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK)?;
+        let late = self.instances.late(service)?;
+        let earlier = self.fallback(service, late.ran_before)?;
+        self.check_secrets(&earlier.spec).is_ok().then(|| (late, earlier.clone()))
+    }
+
     /// Refuses a specification with a field that some member cannot read.
     pub(crate) fn check_fields_known(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         spec.gated_fields()

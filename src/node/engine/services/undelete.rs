@@ -12,24 +12,26 @@ use narun_crdt::shared_file::SharedFile;
 use narun_spec::ServiceSpec;
 
 use super::Rev;
+use crate::ClusterState;
 use crate::blobs::demand::Use;
 use crate::blobs::references::released;
 use crate::compat::Feature;
+use crate::editor::Editor;
 use crate::out::Out;
-use crate::requests::{Answer, Draft};
+use crate::requests::Answer;
+use crate::services::draft::Draft;
 use crate::services::leftovers::KEPT_FOR;
-use crate::{ClusterState, Engine};
 
 /// The cause recorded in a revision that only precedes a deletion.
 pub(crate) const DELETE: &str = "delete";
 
-impl Engine {
+impl Editor<'_> {
     pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
-        if self.cluster.services.get(name).is_some() || self.cluster.services.unreadable().contains(name) {
+        if self.cluster().services.get(name).is_some() || self.cluster().services.unreadable().contains(name) {
             return Err(Refusal::conflict(format!("service `{name}` already exists"))
                 .hint("only deleted services can be restored"));
         }
-        let Some(content) = self.cluster.deleted(name) else {
+        let Some(content) = self.cluster().deleted(name) else {
             return Err(Refusal::not_found(format!("no deleted service `{name}`"))
                 .hint("services can be restored for a day after `narun service delete`"));
         };
@@ -43,9 +45,9 @@ impl Engine {
         if content.released.contains(&id) {
             return Err(released(name, id.number));
         }
-        self.cluster.check_secrets(&spec)?;
-        self.cluster.check_fields_known(&spec)?;
-        self.cluster.check_claims(&[&spec], &[])?;
+        self.cluster().check_secrets(&spec)?;
+        self.cluster().check_fields_known(&spec)?;
+        self.cluster().check_claims(&[&spec], &[])?;
         for file in spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }
@@ -62,13 +64,13 @@ impl Engine {
             reason: None,
             like: None,
         };
-        Ok(self.revise(&spec, draft, false, out).0)
+        Ok(self.revise(&spec, draft, out))
     }
 
     /// Restores a shared file that was deleted with its service.
     pub(crate) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
         let key = DocKey::file(name);
-        let Some(entry) = self.cluster.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else {
+        let Some(entry) = self.cluster().catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else {
             return;
         };
         let content = entry.content();

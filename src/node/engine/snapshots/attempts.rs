@@ -58,12 +58,12 @@ const BLOBS_MAX: usize = 32_000;
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     /// In the order in which they start.
-    open: Vec<Run>,
+    open: Vec<SnapshotRun>,
     finished: Vec<Attempt>,
 }
 
 #[derive(Debug)]
-struct Run {
+struct SnapshotRun {
     report: Attempt,
     volumes: Vec<(VolumeId, Targets)>,
     is_full: bool,
@@ -105,7 +105,7 @@ enum Stage {
     Over,
 }
 
-impl Run {
+impl SnapshotRun {
     fn id(&self) -> SnapshotId {
         self.report.id
     }
@@ -176,7 +176,7 @@ impl Attempts {
 
 impl Snapshots {
     /// Removes an open attempt from the list while it is changed.
-    fn take(&mut self, is_meant: impl Fn(&Run) -> bool) -> Option<(usize, Run)> {
+    fn take(&mut self, is_meant: impl Fn(&SnapshotRun) -> bool) -> Option<(usize, SnapshotRun)> {
         let at = self.attempts.open.iter().position(is_meant)?;
         Some((at, self.attempts.open.remove(at)))
     }
@@ -203,7 +203,7 @@ impl Snapshots {
         };
         let given = consistency.as_deref().and_then(Consistency::from_word);
         let targets = |backup: &Backup| if to.is_empty() { backup.to.clone() } else { Targets::named(to.clone()) };
-        let run = Run {
+        let run = SnapshotRun {
             report: Attempt {
                 id,
                 instance: first.instance.clone(),
@@ -235,7 +235,7 @@ impl Snapshots {
 
     /// Whether a snapshot needs a service's instances left alone: neither probed, nor started, nor replaced.
     pub(crate) fn is_paused_for_snapshot(&self, cluster: &ClusterState, name: &ServiceName) -> bool {
-        let pauses = |run: &Run| run.is_frozen() || !cluster.instances.is_active(name, run.instance().index);
+        let pauses = |run: &SnapshotRun| run.is_frozen() || !cluster.instances.is_active(name, run.instance().index);
         let mut runs = self.attempts.open.iter();
         runs.any(|run| run.paused_at.is_some() && run.instance().service == *name && pauses(run))
             && cluster.services.get(name).is_some_and(|service| service.wants_instances())
@@ -314,7 +314,7 @@ impl Snapshots {
 
     /// Advances the attempts that wait for time or for other parts of the engine.
     pub(super) fn settle_attempts(&mut self, cluster: &ClusterState, out: &mut Out) {
-        let ids: Vec<SnapshotId> = self.attempts.open.iter().map(Run::id).collect();
+        let ids: Vec<SnapshotId> = self.attempts.open.iter().map(SnapshotRun::id).collect();
         for id in ids {
             let Some((at, mut run)) = self.take(|run| run.id() == id) else { continue };
             let before = std::mem::discriminant(&run.stage);
@@ -341,7 +341,7 @@ impl Snapshots {
         }
     }
 
-    fn advance(&mut self, cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+    fn advance(&mut self, cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
         let (now, instance) = (cluster.now.mono, run.instance().clone());
         let is_late = run.deadline.is_some_and(|deadline| deadline <= now);
         if let Some(why) = cluster.why_aborted(run) {
@@ -353,7 +353,7 @@ impl Snapshots {
             }
             _ if run.asked.is_some() => {}
             Stage::Waiting => {
-                let is_ahead = |other: &Run| {
+                let is_ahead = |other: &SnapshotRun| {
                     other.is_reading() || (*other.instance() == instance && !matches!(other.stage, Stage::Waiting))
                 };
                 if cluster.may_change_snapshots() && !self.attempts.open.iter().any(is_ahead) {
@@ -397,7 +397,7 @@ impl Snapshots {
     }
 
     /// Returns a changed attempt to the list, or reports its end.
-    fn put_back(&mut self, cluster: &ClusterState, at: usize, mut run: Run, out: &mut Out) {
+    fn put_back(&mut self, cluster: &ClusterState, at: usize, mut run: SnapshotRun, out: &mut Out) {
         self.is_dirty = true;
         run.report.state = match run.stage {
             Stage::Waiting => State::Waiting,
@@ -414,13 +414,13 @@ impl Snapshots {
     }
 }
 
-fn expect_check(cluster: &ClusterState, run: &mut Run, within: Duration, out: &mut Out) -> RunId {
+fn expect_check(cluster: &ClusterState, run: &mut SnapshotRun, within: Duration, out: &mut Out) -> RunId {
     run.deadline = Some(cluster.now.mono + within + LOST_AFTER);
     *run.asked.insert(RunId(out.rng.random()))
 }
 
 /// Runs a command beside the instance. Returns false if there is no command, or no program to prepare.
-fn run_command(cluster: &ClusterState, run: &mut Run, command: Option<Vec<String>>, out: &mut Out) -> bool {
+fn run_command(cluster: &ClusterState, run: &mut SnapshotRun, command: Option<Vec<String>>, out: &mut Out) -> bool {
     let Some(command) = command else { return false };
     let (id, name) = (run.instance().clone(), expect_check(cluster, run, COMMAND_WITHIN, out));
     let running = cluster.services.get(&id.service).and_then(|service| cluster.instances.running(service, id.index));
@@ -444,7 +444,7 @@ fn run_command(cluster: &ClusterState, run: &mut Run, command: Option<Vec<String
     plan.map(|plan| out.act(Effect::Check(Box::new(plan)))).is_some()
 }
 
-fn begin_first_pass(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+fn begin_first_pass(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     let layout = Layout::new(&cluster.config.data_dir);
     let part = |(volume, to): &(VolumeId, Targets)| {
         let bucket = to.buckets.first().filter(|_| !to.nodes).cloned();
@@ -457,7 +457,7 @@ fn begin_first_pass(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
     out.act(Effect::Snapshots(Task::Open(run.id(), parts)));
 }
 
-fn pause(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+fn pause(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     let instance = run.instance().clone();
     run.at = cluster.now.wall;
     match run.consistency {
@@ -479,14 +479,14 @@ fn pause(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
     run.paused_at = Some(cluster.now.mono);
 }
 
-fn begin_last_pass(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+fn begin_last_pass(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     run.at = cluster.now.wall;
     run.enter(Stage::LastPass);
     run.ask(Step::LastPass, out);
 }
 
 /// Hands the instance back to its supervisor.
-fn resume(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
+fn resume(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     run.enter(Stage::After);
     let Some(since) = run.paused_at.take() else { return };
     run.paused = cluster.now.mono.since(since);
@@ -496,7 +496,7 @@ fn resume(cluster: &ClusterState, run: &mut Run, out: &mut Out) {
     run.deadline = (restarts && !run.after.is_empty()).then(|| cluster.now.mono + READY_WITHIN);
 }
 
-fn fail(cluster: &ClusterState, run: &mut Run, error: &str, out: &mut Out) {
+fn fail(cluster: &ClusterState, run: &mut SnapshotRun, error: &str, out: &mut Out) {
     run.error.get_or_insert_with(|| one_line(error));
     if run.is_frozen() {
         let name = RunId(out.rng.random());
@@ -509,7 +509,7 @@ fn fail(cluster: &ClusterState, run: &mut Run, error: &str, out: &mut Out) {
     }
 }
 
-fn written(cluster: &ClusterState, run: &mut Run, contents: Vec<Content>, out: &mut Out) {
+fn written(cluster: &ClusterState, run: &mut SnapshotRun, contents: Vec<Content>, out: &mut Out) {
     if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
         return fail(cluster, run, "the volume is too large for snapshots on nodes; use a backup target", out);
     }
@@ -543,7 +543,13 @@ fn written(cluster: &ClusterState, run: &mut Run, contents: Vec<Content>, out: &
 }
 
 /// A snapshot that some target lacks is kept in the others, but its attempt has failed.
-fn uploaded(cluster: &ClusterState, run: &mut Run, snapshots: Vec<Snapshot>, failed: &[FailedUpload], out: &mut Out) {
+fn uploaded(
+    cluster: &ClusterState,
+    run: &mut SnapshotRun,
+    snapshots: Vec<Snapshot>,
+    failed: &[FailedUpload],
+    out: &mut Out,
+) {
     out.act(Effect::Snapshots(Task::Close(run.id())));
     run.error = failed.first().map(|it| one_line(&format!("cannot store it in `{}`: {}", it.bucket, it.error)));
     let mut keys = Vec::new();
@@ -560,7 +566,7 @@ fn uploaded(cluster: &ClusterState, run: &mut Run, snapshots: Vec<Snapshot>, fai
 
 impl ClusterState {
     /// Why an attempt cannot continue.
-    fn why_aborted(&self, run: &Run) -> Option<&'static str> {
+    fn why_aborted(&self, run: &SnapshotRun) -> Option<&'static str> {
         let is_here = |id: &VolumeId| self.reports.volumes_on(&self.me).iter().any(|held| held.id == *id);
         if let (Stage::Copying(..), Cause::Move(to)) = (&run.stage, run.report.cause) {
             // Its only holder may be the reason for which the move was given up.

@@ -17,18 +17,13 @@ use narun_ledger_core::time::Slot;
 
 use super::{POLL_INTERVAL, Stage};
 use crate::ClusterState;
+use crate::backups::retry::retry_after;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::snapshots::Snapshots;
 
 /// The pause after a claim that the ledger has not decided.
 const CLAIM_AGAIN_AFTER: Duration = Duration::from_secs(2);
-
-/// The time from the start of an attempt to the next one for the same slot. A busy moment or an outage has passed then.
-const RETRY_AFTER: Duration = Duration::from_secs(600);
-
-/// Maximum attempts for one slot. Each may freeze the instance.
-const ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
@@ -124,10 +119,10 @@ impl Snapshots {
     }
 
     fn begin_slot(&mut self, cluster: &ClusterState, volumes: Vec<VolumeId>, slot: Wall, out: &mut Out) {
-        let retry = Next::Claim(cluster.now.mono + RETRY_AFTER);
         self.advance_slot(&volumes, slot, |progress| {
             progress.attempts += 1;
-            progress.next = if progress.attempts < ATTEMPTS_MAX { retry } else { Next::Nothing };
+            progress.next =
+                retry_after(progress.attempts).map_or(Next::Nothing, |it| Next::Claim(cluster.now.mono + it));
         });
         let (id, at, cause) = (SnapshotId(out.rng.random()), cluster.now.wall, Cause::Slot(slot));
         self.accept(cluster, Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });

@@ -86,6 +86,19 @@ impl Traffic {
     }
 }
 
+/// Why an entry of `connect` leads nowhere. The text follows the name of its service.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoPort {
+    #[error("does not exist")]
+    NoService,
+    #[error("is a schedule")]
+    Schedule,
+    #[error("has no TCP port `{0}`")]
+    Unknown(String),
+    #[error("declares no TCP port")]
+    NoneDeclared,
+}
+
 impl ClusterState {
     /// The entries of `connect` of a service's current revision, and of earlier revisions that still have runs.
     fn connects_of(&self, name: &ServiceName) -> impl Iterator<Item = &Connect> + use<'_> {
@@ -120,14 +133,14 @@ impl ClusterState {
     }
 
     /// The port that an entry of `connect` leads to, or why there is none.
-    pub(super) fn port_of(&self, entry: &Connect) -> Result<Port, String> {
-        let target = self.services.get(&entry.service).ok_or("does not exist")?;
+    pub(super) fn port_of(&self, entry: &Connect) -> Result<Port, NoPort> {
+        let target = self.services.get(&entry.service).ok_or(NoPort::NoService)?;
         let spec = &target.current.spec;
         match &entry.port {
-            _ if spec.mode != RunMode::Service => Err("is a schedule".to_owned()),
+            _ if spec.mode != RunMode::Service => Err(NoPort::Schedule),
             Some(port) if spec.has_port(port) => Ok(port.clone()),
-            Some(port) => Err(format!("has no TCP port `{}`", port_text(port))),
-            None => spec.default_port().ok_or_else(|| "declares no TCP port".to_owned()),
+            Some(port) => Err(NoPort::Unknown(port_text(port))),
+            None => spec.default_port().ok_or(NoPort::NoneDeclared),
         }
     }
 

@@ -47,7 +47,7 @@ const RESPONDS_WITHIN: Duration = Duration::from_secs(10);
 /// The runs of the proxy, and what they were last sent.
 #[derive(Debug, Default)]
 pub(crate) struct Proxies {
-    runs: BTreeMap<RunId, Run>,
+    runs: BTreeMap<RunId, ProxyRun>,
     /// The sockets of the proxy, while the node should have one.
     wanted: Option<Vec<GivenSocket>>,
     /// When the proxy is stopped, unless it is needed again.
@@ -68,7 +68,7 @@ pub(crate) struct Proxies {
 }
 
 #[derive(Debug)]
-struct Run {
+struct ProxyRun {
     launch_hash: BlobHash,
     sockets: Vec<GivenSocket>,
     since: Mono,
@@ -130,7 +130,7 @@ impl Proxies {
     pub(crate) fn problem(&self) -> Option<HostProblem> {
         let see_log = format!("run `narun logs {PROXY_SERVICE}`");
         let is_partial =
-            |run: &Run| !run.is_retiring && run.status.is_some() && self.wanted.as_ref() != Some(&run.sockets);
+            |run: &ProxyRun| !run.is_retiring && run.status.is_some() && self.wanted.as_ref() != Some(&run.sockets);
         let state = if self.runs.values().any(is_partial) { "runs without some of its ports" } else { "cannot start" };
         let (message, hint) = match self.failure.as_ref()? {
             Failure::NotStarted(error) => (
@@ -161,13 +161,13 @@ impl Proxies {
         }
         let (launch_hash, sockets) = (plan.launch_hash, plan.sockets.clone());
         self.wanted = Some(sockets.clone());
-        let run = Run { launch_hash, sockets, since: now, is_adopted: true, is_retiring: false, status: None };
+        let run = ProxyRun { launch_hash, sockets, since: now, is_adopted: true, is_retiring: false, status: None };
         self.runs.insert(plan.run, run);
         out.act(Effect::Proxy(ProxyControl::Connect(plan.run, proxy_plan::control_socket(plan))));
     }
 
     /// Asks the selected runs to stop accepting, and to exit after their last connection.
-    fn retire(&mut self, is_selected: impl Fn(&RunId, &Run) -> bool, out: &mut Out) {
+    fn retire(&mut self, is_selected: impl Fn(&RunId, &ProxyRun) -> bool, out: &mut Out) {
         for (id, run) in self.runs.iter_mut().filter(|(id, run)| !run.is_retiring && is_selected(id, run)) {
             run.is_retiring = true;
             out.act(Effect::Signal { run: *id, signal: Stop::default().signal, why: None });
@@ -359,7 +359,8 @@ impl Proxies {
                 self.retire(|_, run| run.sockets.iter().any(is_in_the_way), out);
                 let id = RunId(out.rng.random());
                 let plan = proxy_plan::plan(&cluster.config, id, launch_hash, sockets.clone());
-                let run = Run { launch_hash, sockets, since: now, is_adopted: false, is_retiring: false, status: None };
+                let run =
+                    ProxyRun { launch_hash, sockets, since: now, is_adopted: false, is_retiring: false, status: None };
                 self.runs.insert(id, run);
                 self.responds_by = Some(now + RESPONDS_WITHIN);
                 out.act(Effect::Proxy(ProxyControl::Connect(id, proxy_plan::control_socket(&plan))));

@@ -17,7 +17,7 @@ use crate::ClusterState;
 use crate::effect::{Effect, VolumeChange};
 use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::requests::Draft;
+use crate::services::draft::Draft;
 use crate::transfers::Transfers;
 use crate::view::NodeStatus;
 
@@ -60,8 +60,11 @@ enum Progress {
     },
 }
 
+/// Why a transfer is given up, as its document records it.
+struct TransferFailure(String);
+
 /// `Ok(None)` means that there is nothing to record yet.
-type Step = Result<Option<Transfer>, String>;
+type Step = Result<Option<Transfer>, TransferFailure>;
 
 impl Transfers {
     pub(super) fn advance_transfer(&mut self, cluster: &ClusterState, instance: &InstanceId, out: &mut Out) {
@@ -89,7 +92,7 @@ impl Transfers {
     /// Takes this node's step in an open transfer, and returns what to record.
     fn next_stage(&mut self, cluster: &ClusterState, instance: &InstanceId, out: &mut Out) -> Option<Transfer> {
         let open = cluster.own_transfer(instance)?;
-        self.step(cluster, instance, open, out).unwrap_or_else(|mut error| {
+        self.step(cluster, instance, open, out).unwrap_or_else(|TransferFailure(mut error)| {
             error.truncate(error.floor_char_boundary(REASON_LEN_MAX));
             let is_recorded = open.stage == Stage::Switched && open.reason.is_some();
             (!is_recorded).then(|| Transfer {
@@ -166,7 +169,7 @@ impl Transfers {
             Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == cluster.boot {
                 true => Some(next(Stage::Switched)),
                 // The instance may have run since the snapshot, after a failure that was not stored.
-                false => return Err(format!("`{}` has restarted", cluster.config.name)),
+                false => return Err(TransferFailure(format!("`{}` has restarted", cluster.config.name))),
             },
             Stage::Loaded if open.kind != Kind::Move && is_destination => {
                 let runs = |from: &NodeKey| {
@@ -199,11 +202,11 @@ impl Transfers {
         open: &Transfer,
         id: SnapshotId,
         out: &mut Out,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, TransferFailure> {
         self.wake_at(cluster.now.mono + POLL_INTERVAL);
         match cluster.snapshot_state(&cluster.me, id) {
             Some(State::Complete) => Ok(true),
-            Some(State::Failed(error)) => Err(error.clone()),
+            Some(State::Failed(error)) => Err(TransferFailure(error.clone())),
             Some(_) => Ok(false),
             None if cluster.snapshots.with_id(id).count() == open.sources.len() => Ok(true),
             None => {
@@ -224,7 +227,7 @@ impl Transfers {
         instance: &InstanceId,
         open: &Transfer,
         out: &mut Out,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, TransferFailure> {
         let now = cluster.now.mono;
         let waiting = |over| Progress::Waiting { until: now + KNOWN_WITHIN, over };
         let before = self.staging.remove(instance).filter(|staging| staging.transfer == open.id);
@@ -258,7 +261,7 @@ impl Transfers {
         let result = match &progress {
             Progress::Failed { error, retry_at } => {
                 self.wake_at(*retry_at);
-                Err(error.clone())
+                Err(TransferFailure(error.clone()))
             }
             progress => Ok(matches!(progress, Progress::Complete(_))),
         };
@@ -314,16 +317,16 @@ impl ClusterState {
     }
 
     /// Fails if a transfer has lost its purpose or a node that it needs.
-    fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), String> {
+    fn check_transfer(&self, instance: &InstanceId, open: &Transfer) -> Result<(), TransferFailure> {
         let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == open.origin);
-        let service = service.ok_or("the service was deleted")?;
+        let service = service.ok_or_else(|| TransferFailure("the service was deleted".to_owned()))?;
         let needed = [Some(open.to), open.from.filter(|_| open.kind == Kind::Move)];
         if let Some(lost) = needed.iter().flatten().find(|node| self.is_lost(node)) {
-            return Err(format!("`{}` is down", self.shown(lost)));
+            return Err(TransferFailure(format!("`{}` is down", self.shown(lost))));
         }
         let is_held = || self.holders_of(service, instance.index).contains(&self.me);
         match open.kind == Kind::Move && open.from == Some(self.me) && !is_held() {
-            true => Err(format!("`{}` no longer has the current volumes", self.config.name)),
+            true => Err(TransferFailure(format!("`{}` no longer has the current volumes", self.config.name))),
             false => Ok(()),
         }
     }

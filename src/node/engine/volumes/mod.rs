@@ -12,17 +12,19 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
-use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report};
+use narun_crdt::roster::{HeldVolume, InstanceReport, Volumes as Report};
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
+use crate::ClusterState;
+use crate::catalog::unsynced::Unsynced;
 use crate::compat::Feature;
 use crate::effect::{Effect, VolumeChange};
 use crate::out::Out;
 use crate::services::eligibility::Obstacle;
 use crate::services::placement::Incumbent;
 use crate::services::{Rev, Service};
+use crate::transfers::Transfers;
 use crate::view::{NodeStatus, VolumeState, VolumeView};
-use crate::{ClusterState, Engine};
 
 /// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
 pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
@@ -46,6 +48,28 @@ impl Volumes {
         self.is_due = true;
     }
 
+    /// Starts a scan if one is due, or else the `changes`.
+    pub(crate) fn settle(&mut self, changes: Vec<(VolumeId, VolumeChange)>, out: &mut Out) {
+        if self.is_asked {
+            return;
+        }
+        if !self.is_current() {
+            (self.is_asked, self.is_due) = (true, false);
+            out.act(Effect::ListVolumes);
+        } else if !changes.is_empty() {
+            self.is_asked = true;
+            let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
+            self.removing = moved.map(|(id, _)| id.clone()).collect();
+            out.act(Effect::ChangeVolumes(changes));
+        }
+    }
+
+    /// Notes the end of a scan, and returns the services that have waited. Changes that have failed are due again.
+    pub(crate) fn scanned(&mut self) -> impl Iterator<Item = ServiceName> + use<> {
+        (self.is_asked, self.is_known) = (false, true);
+        std::mem::take(&mut self.removing).into_iter().map(|id| id.instance.service)
+    }
+
     /// Whether this node's report has every volume on its disk.
     pub(crate) fn is_current(&self) -> bool {
         self.is_known && !self.is_due && !self.is_asked
@@ -66,50 +90,29 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
     }
 }
 
-impl Engine {
-    pub(crate) fn settle_volumes(&mut self, out: &mut Out) {
-        if self.cluster.volumes.is_asked {
-            return;
-        }
-        if !self.cluster.volumes.is_known || self.cluster.volumes.is_due {
-            (self.cluster.volumes.is_asked, self.cluster.volumes.is_due) = (true, false);
-            return out.act(Effect::ListVolumes);
-        }
-        // A user may have undone a deletion while this node was down.
-        let changes = if self.cluster.instances.is_known() && self.cluster.caught_up {
-            self.volume_changes()
-        } else {
-            Vec::new()
-        };
-        if !changes.is_empty() {
-            self.cluster.volumes.is_asked = true;
-            let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
-            self.cluster.volumes.removing = moved.map(|(id, _)| id.clone()).collect();
-            out.act(Effect::ChangeVolumes(changes));
-        }
-    }
-
+impl ClusterState {
     /// The changes to this node's volumes that are due.
-    fn volume_changes(&self) -> Vec<(VolumeId, VolumeChange)> {
-        let (me, settings, here) =
-            (&self.cluster.me, &self.cluster.node_settings, self.cluster.reports.volumes_on(&self.cluster.me));
+    pub(crate) fn volume_changes(&self, transfers: &Transfers, unsynced: &Unsynced) -> Vec<(VolumeId, VolumeChange)> {
+        // A user may have undone a deletion while this node was down.
+        if !self.volumes.is_current() || !self.instances.is_known() || !self.caught_up {
+            return Vec::new();
+        }
+        let (me, settings, here) = (&self.me, &self.node_settings, self.reports.volumes_on(&self.me));
         let is_used = |id: &VolumeId| {
             let InstanceId { service, index } = &id.instance;
-            self.cluster.instances.is_active(service, *index) || self.cluster.runs.has_attempts(service)
+            self.instances.is_active(service, *index) || self.runs.has_attempts(service)
         };
         let discarded = settings.discarded(me).iter().filter(|held| here.contains(held) && !is_used(&held.id));
         let deletions = discarded.map(|held| match settings.purged(me).contains(held) || bug!(DeletedVolumeWiped) {
             true => (held.id.clone(), VolumeChange::Remove),
-            false => (held.id.clone(), VolumeChange::SetAside(self.cluster.now.wall)),
+            false => (held.id.clone(), VolumeChange::SetAside(self.now.wall)),
         });
         let replaced = here.iter().filter(|held| !settings.discarded(me).contains(held) && !is_used(&held.id));
-        let replaced = replaced.filter_map(|held| {
-            Some((held.id.clone(), VolumeChange::SetAside(self.components.transfers.makes_way(&self.cluster, held)?)))
-        });
-        let of_deleted = self.cluster.reports.deleted_volumes_on(me).iter().filter_map(|held| {
+        let replaced = replaced
+            .filter_map(|held| Some((held.id.clone(), VolumeChange::SetAside(transfers.makes_way(self, held)?))));
+        let of_deleted = self.reports.deleted_volumes_on(me).iter().filter_map(|held| {
             let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
-            let is_expired =
-                || self.cluster.now.wall.since(held.since) >= DELETED_KEPT && !self.cluster.is_kept_aside(me, held);
+            let is_expired = || self.now.wall.since(held.since) >= DELETED_KEPT && !self.is_kept_aside(me, held);
             let change = if settings.undeleted(me).contains(held) && is_free() {
                 VolumeChange::Restore(held.since)
             } else if settings.purged(me).contains(held) || is_expired() {
@@ -119,27 +122,24 @@ impl Engine {
             };
             Some((held.id.clone(), change))
         });
-        let changes =
-            deletions.chain(replaced).chain(self.components.transfers.installations(&self.cluster)).chain(of_deleted);
-        changes
-            .filter(|(id, _)| !self.components.unsynced.waits_for_sync(&self.cluster, &id.instance.service))
-            .collect()
+        let changes = deletions.chain(replaced).chain(transfers.installations(self)).chain(of_deleted);
+        changes.filter(|(id, _)| !unsynced.waits_for_sync(self, &id.instance.service)).collect()
     }
 
-    /// Handles the result of a scan. Changes that have failed are due again afterwards.
-    pub(crate) fn found_volumes(&mut self, present: &BTreeSet<VolumeId>, deleted: BTreeSet<HeldVolume>, out: &mut Out) {
-        (self.cluster.volumes.is_asked, self.cluster.volumes.is_known) = (false, true);
-        let changed = std::mem::take(&mut self.cluster.volumes.removing);
-        self.dirty.services.extend(changed.into_iter().map(|id| id.instance.service));
-        let before = self.cluster.reports.volumes_on(&self.cluster.me);
+    /// The report of a scan, and the instances whose volumes have vanished since the last one.
+    pub(crate) fn scanned_volumes(
+        &self,
+        present: &BTreeSet<VolumeId>,
+        deleted: BTreeSet<HeldVolume>,
+    ) -> (Option<Report>, Vec<InstanceId>) {
+        let before = self.reports.volumes_on(&self.me);
         let held = |id: &VolumeId| {
             let known = before.iter().find(|held| held.id == *id);
-            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.cluster.now.wall })
+            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
         };
         let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
         let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
-        self.components.transfers.volumes_vanished(&self.cluster, vanished.collect());
-        self.publish(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
+        (Some(report).filter(|report| *report != Report::default()), vanished.collect())
     }
 }
 

@@ -18,12 +18,13 @@ use narun_spec::workflow::outline::Outline;
 use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
 
+use crate::ClusterState;
 use crate::compat::Feature;
+use crate::editor::Editor;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::WorkflowView;
-use crate::{ClusterState, Engine};
 
 /// The maximum number of workflows in a cluster.
 const WORKFLOWS_MAX: usize = 1_000;
@@ -41,7 +42,7 @@ pub(crate) fn read(name: &WorkflowName, document: &Content, before: Option<Workf
     Some(WorkflowView { name: name.clone(), file: Arc::new(file), outline })
 }
 
-impl Engine {
+impl Editor<'_> {
     /// Stores a validated workflow file.
     pub(crate) fn put_workflow(
         &mut self,
@@ -50,12 +51,12 @@ impl Engine {
         (by, deployer): (String, Option<Deployer>),
         out: &mut Out,
     ) -> Answer {
-        self.cluster.all_know("workflows", Feature::Workflows)?;
+        self.cluster().all_know("workflows", Feature::Workflows)?;
         let limit = |text: String| Err(Refusal::limit(text));
         if text.len() > TEXT_LEN_MAX {
             return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));
         }
-        let before = self.cluster.workflows.get(name);
+        let before = self.cluster().workflows.get(name);
         let known = before.map(|before| &before.file);
         let is_paused = is_paused.or_else(|| known.map(|known| known.is_paused)).unwrap_or_default();
         // An administrator gives a token's workflow all rights by deploying it again.
@@ -63,7 +64,9 @@ impl Engine {
         let is_handed_over = match (known.and_then(|known| known.deployer.as_ref()), &deployer) {
             (Some(_), None) => true,
             // Another token resumes suspended `deploy` steps in the same way, or gives them its own rights.
-            (Some(old), Some(new)) => deploys && old != new && (self.cluster.is_revoked(old) || old.grant != new.grant),
+            (Some(old), Some(new)) => {
+                deploys && old != new && (self.cluster().is_revoked(old) || old.grant != new.grant)
+            }
             (None, _) => false,
         };
         let is_same = known.is_some_and(|known| known.text == text && known.images == images);
@@ -71,50 +74,50 @@ impl Engine {
             Some(known) if is_same && known.is_paused == is_paused && !is_handed_over => {
                 return Ok(Response::Revised { revision: known.number, changed: false });
             }
-            None if self.cluster.workflows.len() >= WORKFLOWS_MAX => {
+            None if self.cluster().workflows.len() >= WORKFLOWS_MAX => {
                 return limit(format!("too many workflows: the limit is {WORKFLOWS_MAX}"));
             }
             _ => {}
         }
         let parsed = Workflow::parse(&text).ok();
         if !is_same {
-            self.cluster.check_workflow_images(parsed.as_ref(), &images)?;
+            self.cluster().check_workflow_images(parsed.as_ref(), &images)?;
         }
         let has_rule = |step: &Step| matches!(&step.work, Work::Approval(approval) if approval.rule.is_some());
         if parsed.as_ref().is_some_and(|parsed| parsed.steps.iter().any(has_rule)) {
-            self.cluster.all_know("`approvers`, `approvalsRequired` and `selfApproval`", Feature::ApprovalRules)?;
+            self.cluster().all_know("`approvers`, `approvalsRequired` and `selfApproval`", Feature::ApprovalRules)?;
         }
         if parsed.as_ref().is_some_and(|parsed| parsed.has_short_variables) {
-            self.cluster
+            self.cluster()
                 .all_know("`NAME=value` and `{secret: NAME}` in a workflow's `env`", Feature::ShortVariables)?;
         }
         if parsed.as_ref().is_some_and(|parsed| !parsed.empty_variables.is_empty()) {
-            self.cluster.all_know("variables without a value in a workflow's `env`", Feature::EmptyVariables)?;
+            self.cluster().all_know("variables without a value in a workflow's `env`", Feature::EmptyVariables)?;
         }
         if let Some(feature) = parsed.as_ref().and_then(|parsed| parsed.ci_feature) {
-            self.cluster.all_know(feature, Feature::CiWorkflows)?;
+            self.cluster().all_know(feature, Feature::CiWorkflows)?;
         }
         for step in parsed.iter().flat_map(|parsed| &parsed.steps) {
             let Work::Job { spec, .. } = &step.work else { continue };
             for (field, since) in spec.gated_fields() {
-                self.cluster.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
+                self.cluster().all_know(&format!("`{field}`"), Feature::SpecField(since))?;
             }
         }
         let outline = parsed.as_ref().map(Outline::of).unwrap_or_default();
         if outline.has_tools {
-            self.cluster.all_know("`terraform`, `helm` and `kubernetes` steps", Feature::ToolSteps)?;
+            self.cluster().all_know("`terraform`, `helm` and `kubernetes` steps", Feature::ToolSteps)?;
         }
         if outline.deploys {
-            self.cluster.all_know("`deploy` steps", Feature::DeploySteps)?;
+            self.cluster().all_know("`deploy` steps", Feature::DeploySteps)?;
         }
         if outline.selects_node {
-            self.cluster.all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
+            self.cluster().all_know("`NARUN_API` and `NARUN_TOKEN` in `env`", Feature::DeploySteps)?;
         }
         if outline.triggers.cron.as_ref().is_some_and(|cron| cron.is_quartz()) {
-            self.cluster.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
+            self.cluster().all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
         }
         if outline.triggers.webhook.as_ref().is_some_and(|webhook| webhook.is_for_forges()) {
-            self.cluster
+            self.cluster()
                 .all_know("the secret, filters, `commit` and `status` of `on.webhook`", Feature::ForgeWebhooks)?;
         }
         let cron = parsed.and_then(|parsed| parsed.triggers.cron);
@@ -124,27 +127,25 @@ impl Engine {
         let scheduled_since = firing.filter(|(_, was)| cron.as_ref() == Some(was)).map(|(it, _)| it.scheduled_since());
         let resumed_at = firing.map(|(before, _)| before.resumed_at()).filter(|at| Some(*at) != scheduled_since);
         let earlier = before.filter(|_| cron.is_some()).map(|before| timetables(before, scheduled_since.is_none()));
-        let (key, at, earlier) = (DocKey::workflow(name), self.cluster.now.wall, earlier.unwrap_or_default());
+        let (key, at, earlier) = (DocKey::workflow(name), self.cluster().now.wall, earlier.unwrap_or_default());
         let file = |number| {
             WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at, earlier }
                 .encode()
         };
-        let (id, delta) = self.cluster.catalog.put_revision(&key, self.cluster.actor(), file);
-        self.write_delta(delta, out);
-        Ok(Response::Revised { revision: id.number, changed: true })
+        Ok(Response::Revised { revision: self.put_revision(&key, file, out).number, changed: true })
     }
 
     /// The workflow keeps its deployer, and with that its rights.
     pub(crate) fn pause_workflow(&mut self, name: &WorkflowName, is_paused: bool, out: &mut Out) -> Answer {
         let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let WorkflowFile { text, by, deployer, images, .. } =
-            (*self.cluster.workflows.get(name).ok_or_else(missing)?.file).clone();
+            (*self.cluster().workflows.get(name).ok_or_else(missing)?.file).clone();
         self.put_workflow(name, (text, images, Some(is_paused)), (by, deployer), out)
     }
 
     pub(crate) fn delete_workflow(&mut self, name: &WorkflowName, out: &mut Out) -> Answer {
         let key = DocKey::workflow(name);
-        Ok(Response::Deleted { existed: self.cluster.delete_document(&key, out) })
+        Ok(Response::Deleted { existed: self.cluster().delete_document(&key, out) })
     }
 }
 

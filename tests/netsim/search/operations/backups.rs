@@ -14,7 +14,12 @@ use crate::search::names::BUCKETS;
 use crate::search::script::Area;
 use crate::search::user::User;
 
+/// Takes a snapshot of some volumes, or now and then of all of them as a backup of the cluster.
 pub(super) async fn take_snapshot(mut user: User) -> Option<()> {
+    if user.setup.has(Area::Buckets) && user.dares(0.25) {
+        let target = TargetName::new(user.pick(&BUCKETS)).unwrap();
+        return user.ask(Request::BackupTargets(Box::new(backups::Request::BackUp(target)))).await;
+    }
     let which = any_volumes(&mut user)?;
     let to = (user.setup.has(Area::Buckets) && user.dares(0.5)).then(|| TargetName::new(user.pick(&BUCKETS)).unwrap());
     let consistency = user.pick(&[None, None, Some(Consistency::None), Some(Consistency::Stop)]);

@@ -14,9 +14,9 @@ use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::run::{Run, Trigger};
 
 use super::{ANSWERED_WITHIN, CONTENT_LEN, PreDeploys, Request, SKIPS_MAX, has_succeeded, request, skips_before};
+use crate::ClusterState;
 use crate::out::Out;
 use crate::services::{Rev, Service};
-use crate::{ClusterState, Engine};
 
 /// The delay before the history is read again if it lacks the claimed run. A follower is milliseconds behind.
 const READ_AGAIN: Duration = Duration::from_millis(50);
@@ -90,10 +90,10 @@ pub(crate) fn requested<'a>(service: &'a Service, run: &Run) -> Option<&'a Rev> 
     (is_requested && !bug!(PreDeployForAnyRequest)).then_some(current)
 }
 
-impl Engine {
+impl PreDeploys {
     /// Reads the history for each `preDeploy` run that is waiting to start on this node.
-    pub(crate) fn settle_permits(&mut self, waiting: Vec<(ServiceName, RunId, Trigger)>, out: &mut Out) {
-        let (now, PreDeploys { permits, asked, .. }) = (self.cluster.now.mono, &mut self.cluster.pre_deploys);
+    pub(crate) fn settle_permits(&mut self, now: Mono, waiting: Vec<(ServiceName, RunId, Trigger)>, out: &mut Out) {
+        let Self { permits, asked, .. } = self;
         permits.claimed.retain(|claimed, _| waiting.iter().any(|(_, run, _)| run == claimed));
         for (name, run, trigger) in waiting {
             let Trigger::Asked(request) = trigger else { continue };
@@ -104,7 +104,7 @@ impl Engine {
                 Claimed { request, skip_at, earlier: Earlier::Unknown { question: None, due: now } }
             });
             if matches!(claimed.earlier, Earlier::Unknown { due, .. } if due <= now) {
-                let id = PreDeploys::ask(
+                let id = Self::ask(
                     asked,
                     Question::History { cron_job: CronKey { is_workflow: false, name, node: None } },
                     out,

@@ -53,6 +53,8 @@ pub(super) struct Leading {
     /// The start for the first workflow of the first event.
     attempt: Option<Attempt>,
     attempt_at: Mono,
+    /// Whether the queue had no room for the events of the last change.
+    pub(super) is_full: bool,
 }
 
 struct Attempt {
@@ -78,6 +80,7 @@ impl Leading {
             first: VecDeque::new(),
             attempt: None,
             attempt_at: Mono::default(),
+            is_full: false,
         }
     }
 
@@ -190,6 +193,7 @@ impl Leading {
         let is_complete = page.as_ref().is_some_and(|page| page.accepted as usize == sent.added.len());
         self.send_at = cluster.now.mono + if is_complete { Duration::ZERO } else { RETRY_AFTER };
         let Some(page) = page else { return };
+        self.is_full = !is_complete;
         for accepted in sent.added.iter().take(page.accepted as usize) {
             match accepted.source {
                 Source::Ledger(_) => _ = self.unqueued.pop_front(),
@@ -280,5 +284,31 @@ impl Leading {
     fn end_attempt(&mut self) {
         self.done.extend(self.attempt.take().map(|attempt| (attempt.queued.id, attempt.workflow)));
         self.remove_done();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_ledger_core::event_queue::{Event, QUEUED_MAX};
+
+    use super::*;
+    use crate::tests::Node;
+
+    #[test]
+    fn a_full_queue_is_reported_until_it_has_accepted_every_event() {
+        let (node, name) = (Node::founder(), WorkflowName::new("w").unwrap());
+        let (mut leading, mut observer) = (Leading::new(1, Some(Wall(0))), Observer::default());
+        leading.unqueued.extend((1..=QUEUED_MAX as u64 + 1).map(|id| QueuedEvent {
+            id,
+            source: Source::Ledger(EventCursor { index: id, count: 1 }),
+            event: Event::default(),
+            workflows: vec![name.clone()],
+            is_late: false,
+        }));
+        leading.send_change(&node.engine.cluster, &mut observer, &mut Out::default());
+        assert_eq!((leading.is_full, leading.unqueued.len()), (true, 1));
+        leading.done.push((1, name));
+        leading.send_change(&node.engine.cluster, &mut observer, &mut Out::default());
+        assert_eq!((leading.is_full, leading.unqueued.len()), (false, 0));
     }
 }

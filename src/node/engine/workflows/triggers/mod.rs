@@ -13,13 +13,15 @@ use std::time::Duration;
 
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
+use narun_crdt::roster::HostProblem;
+use narun_ledger_core::event_queue::QUEUED_MAX;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::rules::Rules;
 use narun_ledger_core::runner::legacy_slots;
 use narun_ledger_core::workflow_run::WorkflowRunPage;
 
 use self::leading::Leading;
-use self::observer::Observer;
+use self::observer::{Observer, WAITING_MAX};
 use crate::ClusterState;
 use crate::components::Component;
 use crate::input::{Cause, StartWorkflow, Starter};
@@ -58,10 +60,27 @@ pub(crate) struct Triggers {
     /// When another node was last known to lead.
     followed_at: Option<Wall>,
     check_slots_at: Mono,
+    reports_backlog: bool,
 }
 
 impl Component for Triggers {
     fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
+        self.settle_events(cluster, out);
+        let is_full = self.leading.as_ref().is_some_and(|leading| leading.is_full);
+        // The problem is one of this node's facts.
+        out.dirty.cluster |= std::mem::replace(&mut self.reports_backlog, is_full) != is_full;
+    }
+
+    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
+        let leading = self.leading.as_ref().and_then(|leading| leading.next_deadline(cluster, &self.observer));
+        let slots = cluster.fires_legacy_slots().then_some(self.check_slots_at);
+        let due = [self.observer.next_deadline(cluster), leading, slots].into_iter().flatten().min()?;
+        Some(due.max(cluster.now.mono + Duration::from_millis(1)))
+    }
+}
+
+impl Triggers {
+    fn settle_events(&mut self, cluster: &ClusterState, out: &mut Out) {
         let (leader, is_leader) = (cluster.runs.leader(), cluster.runs.leader() == Some(cluster.me));
         if leader.is_some() && !is_leader {
             self.followed_at = Some(cluster.now.wall);
@@ -100,15 +119,16 @@ impl Component for Triggers {
         }
     }
 
-    fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
-        let leading = self.leading.as_ref().and_then(|leading| leading.next_deadline(cluster, &self.observer));
-        let slots = cluster.fires_legacy_slots().then_some(self.check_slots_at);
-        let due = [self.observer.next_deadline(cluster), leading, slots].into_iter().flatten().min()?;
-        Some(due.max(cluster.now.mono + Duration::from_millis(1)))
+    /// The problem that the leader reports while the queue is full.
+    pub(crate) fn problem(&self) -> Option<HostProblem> {
+        self.reports_backlog.then(|| HostProblem {
+            message: format!(
+                "more than {QUEUED_MAX} events are waiting to start workflows; beyond {WAITING_MAX} more, the oldest start none"
+            ),
+            hint: "`narun workflow runs` shows what is open; cancel runs, or narrow the workflows' `on.events`".to_owned(),
+        })
     }
-}
 
-impl Triggers {
     pub(crate) fn answered(&mut self, cluster: &ClusterState, query: Query, answer: Answer, out: &mut Out) {
         match (query.purpose, answer) {
             (Purpose::Slots, Answer::WorkflowRuns(page)) => cluster.start_legacy_slots(&page, out),

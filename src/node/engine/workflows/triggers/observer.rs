@@ -24,7 +24,7 @@ const COMPARE_EVERY: Duration = Duration::from_millis(100);
 const KEPT_FOR: Duration = SAME_WITHIN.saturating_mul(2);
 
 /// Maximum number of events that wait for the ledger. Beyond it, the oldest start no run.
-const WAITING_MAX: usize = 10_000;
+pub(super) const WAITING_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Observer {

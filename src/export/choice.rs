@@ -3,42 +3,33 @@
 use std::collections::BTreeMap;
 
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
-use narun_export::format::{Catalog, ExportedService};
 use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 
-use crate::console::failure::Failure;
+use crate::format::{Catalog, ExportedService};
 
 /// The restore of one instance's volumes from one snapshot.
-pub(super) struct Volumes<'a> {
-    pub(super) service: &'a ExportedService,
-    pub(super) instance: &'a str,
+pub struct PlannedRestore<'a> {
+    pub service: &'a ExportedService,
+    pub instance: &'a str,
     /// One volume, or all in the snapshot.
-    pub(super) volume: Option<&'a str>,
-    pub(super) snapshot: &'a StoredSnapshot,
+    pub volume: Option<&'a str>,
+    pub snapshot: &'a StoredSnapshot,
 }
 
 /// The requested backup, or the newest.
-pub(super) fn choose<'a>(
-    name: &str,
-    id: Option<&str>,
-    stored: &'a [StoredSnapshot],
-) -> Result<(&'a StoredSnapshot, &'a ClusterBackup), Failure> {
-    let backups = stored.iter().filter_map(|label| Some((label, label.backup.as_ref()?)));
-    let mut wanted = backups.filter(|(label, _)| id.is_none_or(|id| id.eq_ignore_ascii_case(&label.id)));
-    wanted.next_back().ok_or_else(|| {
-        Failure::failed(format!("`{name}` has no {}backup of a cluster", if id.is_some() { "such " } else { "" }))
-            .hint(format!("`narun backup-target snapshots {name}` lists its content"))
-    })
+pub fn choose<'a>(id: Option<&str>, stored: &'a [StoredSnapshot]) -> Option<(&'a StoredSnapshot, &'a ClusterBackup)> {
+    let mut backups = stored.iter().filter_map(|label| Some((label, label.backup.as_ref()?)));
+    backups.rfind(|(label, _)| id.is_none_or(|id| id.eq_ignore_ascii_case(&label.id)))
 }
 
 /// Plans the restores of a backup, or with `newest` of its cluster's newest snapshots. Also
 /// returns why some services cannot get all their volumes.
-pub(super) fn plan_volumes<'a>(
+pub fn plan_volumes<'a>(
     catalog: &'a Catalog,
     (label, backup): (&StoredSnapshot, &ClusterBackup),
     stored: &'a [StoredSnapshot],
     newest: bool,
-) -> (Vec<Volumes<'a>>, BTreeMap<String, String>) {
+) -> (Vec<PlannedRestore<'a>>, BTreeMap<String, String>) {
     let is_wanted = |it: &&StoredSnapshot| backup.snapshots.contains(&it.id) || (newest && it.key == label.key);
     let mut chosen = BTreeMap::new();
     for snapshot in stored.iter().filter(is_wanted) {
@@ -49,10 +40,10 @@ pub(super) fn plan_volumes<'a>(
         if spec.volumes.iter().any(|it| it.name.as_str() == volume) {
             // The list is oldest first, so the newest snapshot stays.
             let key = (instance, snapshot.node.as_ref().filter(|_| is_per_node(service)), volume);
-            chosen.insert(key, Volumes { service, instance, volume: Some(volume), snapshot });
+            chosen.insert(key, PlannedRestore { service, instance, volume: Some(volume), snapshot });
         }
     }
-    let mut volumes: Vec<Volumes<'_>> = chosen.into_values().collect();
+    let mut volumes: Vec<PlannedRestore<'_>> = chosen.into_values().collect();
     let lacking = backup.incomplete.iter().filter(|name| volumes.iter().all(|it| it.service.name != **name) || !newest);
     let why = "the backup lacks some of its volumes; try --newest, or an earlier --backup";
     let mut problems: BTreeMap<_, _> = lacking.map(|name| (name.clone(), why.to_owned())).collect();
@@ -62,7 +53,7 @@ pub(super) fn plan_volumes<'a>(
         problems.extend(catalog.services.iter().filter(has_volumes).map(|it| (it.name.clone(), why.clone())));
     }
     // The volumes of one snapshot are restored together.
-    let has_one_source = |instance: &str, volumes: &[Volumes<'_>]| {
+    let has_one_source = |instance: &str, volumes: &[PlannedRestore<'_>]| {
         let mut ids = volumes.iter().filter(|it| it.instance == instance).map(|it| &it.snapshot.id);
         ids.next().is_some_and(|first| ids.all(|id| id == first))
     };
@@ -73,7 +64,7 @@ pub(super) fn plan_volumes<'a>(
 }
 
 /// Returns whether several nodes have instances with the same name.
-pub(super) fn is_per_node(service: &ExportedService) -> bool {
+pub fn is_per_node(service: &ExportedService) -> bool {
     ServiceSpec::from_yaml(&service.spec).is_ok_and(|spec| match (&spec.mode, &spec.placement) {
         (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
         (_, Placement::EachNode { .. }) => !spec.singleton,
@@ -104,8 +95,8 @@ mod tests {
         let services = [json!({ "name": "db", "spec": spec, "stopped": false, "images": [] })];
         let catalog = json!({ "format": 1, "narun": "", "at": "", "services": services, "files": [], "secrets": [] });
         let catalog: Catalog = serde_json::from_value(catalog).unwrap();
-        let (volumes, problems) = plan_volumes(&catalog, choose("s3", None, stored).ok().unwrap(), stored, newest);
-        let shown = |it: &Volumes<'_>| {
+        let (volumes, problems) = plan_volumes(&catalog, choose(None, stored).unwrap(), stored, newest);
+        let shown = |it: &PlannedRestore<'_>| {
             format!(
                 "{}{}={}",
                 it.instance,
@@ -119,7 +110,7 @@ mod tests {
     #[test]
     fn the_newest_backup_is_chosen_unless_one_is_named() {
         let stored = [backup("aa", &[], &[]), backup("bb", &[], &[]), snapshot("cc", "db-0/a", "n1", "own")];
-        let chosen = |id| choose("s3", id, &stored).ok().map(|(label, _)| label.id.as_str());
+        let chosen = |id| choose(id, &stored).map(|(label, _)| label.id.as_str());
         assert_eq!([None, Some("AA"), Some("cc")].map(chosen), [Some("bb"), Some("aa"), None]);
     }
 
