@@ -1,7 +1,7 @@
 //! The queue of events that have yet to start their workflow runs. Pure.
 //!
-//! The leader's engine adds events and removes them once their runs exist. Every change can be repeated, by the same
-//! node or by a later leader, so an event is queued once however often it is reported.
+//! The voters' engines add events, and the leader removes them once their runs exist. Every change can be repeated, by
+//! the same node or by another, so an event is queued once however often it is reported.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +18,10 @@ const PAGE_MAX: usize = 16;
 /// How many events of views are remembered, so that a new leader does not add them again.
 const RECENT_MAX: usize = 2_000;
 
-/// How far apart the times may be at which two nodes observe the same event.
+/// How many observers of one event are remembered: every voter, before and after a restart.
+const REPORTS_MAX: usize = 10;
+
+/// How long after an event was queued another node may observe the same one.
 pub const SAME_WITHIN: Duration = Duration::from_secs(60);
 
 /// That limit for an event that names its revision or run, and so cannot be mistaken for a later one.
@@ -85,9 +88,9 @@ pub struct QueuedEvent {
     pub event: Event,
     #[n(3)]
     pub workflows: Vec<WorkflowName>,
-    /// Whether its observer was catching up after a start, so that the event may be much older than its time.
+    /// Since when its observer was down or perhaps cut off, if it was. The event may be that old.
     #[n(4)]
-    pub is_late: bool,
+    pub unseen_since: Option<Wall>,
 }
 
 /// A change of the queue. An empty change reads it.
@@ -130,16 +133,16 @@ pub struct EventQueue {
     is_used: bool,
 }
 
-/// The last report of an event of views.
+/// An event of views that was queued.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 struct Recent {
+    /// The ID under which each observer has reported it.
     #[n(0)]
-    id: u64,
+    reports: Vec<(u64, Source)>,
     #[n(1)]
-    source: Source,
-    #[n(2)]
     fingerprint: u64,
-    #[n(3)]
+    /// When it was queued. Other nodes may learn of it only then, if its observer was cut off.
+    #[n(2)]
     at: Wall,
 }
 
@@ -157,12 +160,16 @@ impl EventQueue {
         Self { cursor: EventCursor { index, count: u32::MAX }, ..Self::default() }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.queued.is_empty()
+    }
+
     /// The first log index whose events a leader may have yet to add.
     pub fn needs_events_from(&self) -> Option<u64> {
         self.is_used.then_some(self.cursor.index)
     }
 
-    pub fn change(&mut self, change: &QueueChange) -> QueuePage {
+    pub fn change(&mut self, change: &QueueChange, now: Wall) -> QueuePage {
         self.is_used = true;
         for (id, workflow) in &change.done {
             if let Some(queued) = self.queued.iter_mut().find(|queued| queued.id == *id) {
@@ -175,7 +182,7 @@ impl EventQueue {
             if self.queued.len() >= QUEUED_MAX {
                 break;
             }
-            if self.record(added) && !added.workflows.is_empty() {
+            if self.record(added, now) && !added.workflows.is_empty() {
                 self.queued.push_back(added.clone());
             }
             accepted += 1;
@@ -184,27 +191,28 @@ impl EventQueue {
     }
 
     /// Remembers an event, and returns whether it is new.
-    fn record(&mut self, added: &QueuedEvent) -> bool {
+    fn record(&mut self, added: &QueuedEvent, now: Wall) -> bool {
         let QueuedEvent { id, source, event, .. } = added;
         if let Source::Ledger(cursor) = *source {
             let is_new = cursor > self.cursor;
             self.cursor = self.cursor.max(cursor);
             return is_new;
         }
-        if self.recent.iter().any(|known| known.id == *id) {
+        if self.recent.iter().flat_map(|known| &known.reports).any(|(known, _)| known == id) {
             return false;
         }
-        let report = Recent { id: *id, source: *source, fingerprint: event.fingerprint(), at: event.at };
+        let report = Recent { reports: vec![(*id, *source)], fingerprint: event.fingerprint(), at: now.max(event.at) };
         let within = if event.revision.is_some() || event.run.is_some() { NAMED_SAME_WITHIN } else { SAME_WITHIN };
+        let earliest = added.unseen_since.map_or(event.at, |since| since.min(event.at));
+        // An observer reports an event once, so its next such event counts as new.
         let is_same = |known: &&mut Recent| {
-            let distance = Duration::from_millis(known.at.0.abs_diff(report.at.0));
-            known.source != report.source
-                && known.fingerprint == report.fingerprint
-                && (distance <= within || added.is_late)
+            known.fingerprint == report.fingerprint
+                && earliest.since(known.at) <= within
+                && known.reports.iter().all(|(_, reporter)| reporter != source)
         };
-        // The report replaces the earlier one, so that the same observer's next such event counts as new.
         if let Some(known) = self.recent.iter_mut().find(is_same) {
-            *known = report;
+            known.reports.drain(..known.reports.len().saturating_sub(REPORTS_MAX - 1));
+            known.reports.push((*id, *source));
             return false;
         }
         if self.recent.len() == RECENT_MAX {
@@ -221,11 +229,17 @@ mod tests {
 
     fn event(id: u64, source: Source, seconds: u64) -> QueuedEvent {
         let event = Event { at: Wall(seconds * 1_000), kind: "node-down".into(), ..Event::default() };
-        QueuedEvent { id, source, event, workflows: vec!["a".parse().unwrap(), "b".parse().unwrap()], is_late: false }
+        QueuedEvent {
+            id,
+            source,
+            event,
+            workflows: vec!["a".parse().unwrap(), "b".parse().unwrap()],
+            unseen_since: None,
+        }
     }
 
     fn add(queue: &mut EventQueue, added: impl IntoIterator<Item = QueuedEvent>) -> Vec<u64> {
-        let page = queue.change(&QueueChange { added: added.into_iter().collect(), done: Vec::new() });
+        let page = queue.change(&QueueChange { added: added.into_iter().collect(), done: Vec::new() }, Wall(0));
         page.first.iter().map(|queued| queued.id).collect()
     }
 
@@ -246,7 +260,16 @@ mod tests {
         assert_eq!(add(&mut queue, later.clone()), [1, 2, 5]);
         assert_eq!(add(&mut queue, later), [1, 2, 5]);
         assert_eq!(add(&mut queue, [seen(6, 3, 100)]), [1, 2, 5, 6]);
-        assert_eq!(add(&mut queue, [QueuedEvent { is_late: true, ..seen(7, 4, 9_000) }]), [1, 2, 5, 6]);
+        assert_eq!(add(&mut queue, [QueuedEvent { unseen_since: Some(Wall(0)), ..seen(7, 4, 9_000) }]), [1, 2, 5, 6]);
+        let cut_off = QueuedEvent { unseen_since: Some(Wall(8_000_000)), ..seen(8, 5, 9_000) };
+        assert_eq!(add(&mut queue, [cut_off]), [1, 2, 5, 6, 8]);
+    }
+
+    #[test]
+    fn an_event_recurs_after_several_voters_have_reported_it() {
+        let seen = |id, node, seconds| event(id, Source::View(NodeKey([node; 32]), 1), seconds);
+        let reports = [seen(1, 1, 10), seen(2, 2, 10), seen(3, 3, 10), seen(4, 2, 20)];
+        assert_eq!(add(&mut EventQueue::default(), reports), [1, 4]);
     }
 
     #[test]
@@ -256,7 +279,7 @@ mod tests {
         add(&mut queue, (1..=QUEUED_MAX as u64).map(at));
         for (workflow, accepted) in [("a", 0), ("b", 1)] {
             let change = QueueChange { added: vec![at(5_000)], done: vec![(1, workflow.parse().unwrap())] };
-            assert_eq!(queue.change(&change).accepted, accepted);
+            assert_eq!(queue.change(&change, Wall(0)).accepted, accepted);
         }
     }
 }

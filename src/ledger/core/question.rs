@@ -173,6 +173,9 @@ pub struct HappeningPage {
     /// Whether nothing is missing at the beginning.
     #[n(2)]
     pub is_whole: bool,
+    /// Whether events wait to start workflows.
+    #[cbor(n(3), skip_if = "crate::is_default")]
+    pub has_queued_events: bool,
 }
 
 /// An event of a slot, a run or a job.

@@ -208,6 +208,9 @@ fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
         }
         let complete: Vec<Backup> = stored(world).into_iter().map(|(backup, _)| backup).collect();
         assert!(matches!(&complete[..], [backup] if backup.snapshots.len() == 1), "{complete:?}");
+        let is_listed = |world: &World| world.view(0).snapshots.with_id(complete[0].snapshots[0]).next().is_some();
+        let listed = |world: &World| is_listed(world).then_some(()).ok_or_else(|| "it is not listed".to_owned());
+        world.until(Duration::from_secs(30), "the backup's snapshot", listed).await;
         let of_complete = Some(vec![complete[0].snapshots[0].to_string()]);
         assert_eq!(chosen_snapshots(world, false), of_complete);
 

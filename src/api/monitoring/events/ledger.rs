@@ -34,7 +34,7 @@ pub(super) struct Told {
 /// Queries the events after a log index, omitting those before `not_before`. The error is a message for users.
 pub(super) async fn ask(state: &ApiState, since: u64, not_before: Wall) -> Result<Told, ShellError> {
     let answer = state.ledger.ask_within(Question::Happened { since }, ASK_WITHIN).await;
-    let Answer::Happened(HappeningPage { told, upto, is_whole }) = answer else {
+    let Answer::Happened(HappeningPage { told, upto, is_whole, .. }) = answer else {
         return Err(temporary!("no ledger voter has responded: events of schedules and jobs are missing"));
     };
     let (view, is_last) = (state.node.view(), told.is_empty());

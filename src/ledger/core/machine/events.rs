@@ -80,6 +80,7 @@ impl Machine {
         // One entry may produce many events, which are returned together.
         let told: Vec<Happening> = rest.take_while(|one| cut.is_none_or(|cut| one.index <= cut)).cloned().collect();
         let upto = cut.unwrap_or(self.state.applied);
-        HappeningPage { told, upto, is_whole: since >= self.news.floor || since > self.state.applied }
+        let is_whole = since >= self.news.floor || since > self.state.applied;
+        HappeningPage { told, upto, is_whole, has_queued_events: !self.state.event_queue.is_empty() }
     }
 }

@@ -169,7 +169,9 @@ impl Machine {
                 self.state.grace_seconds = Some(*seconds);
                 Ok(Reply::Done)
             }
-            Command::QueueEvents(change) => Ok(Reply::EventQueue(Box::new(self.state.event_queue.change(change)))),
+            Command::QueueEvents(change) => {
+                Ok(Reply::EventQueue(Box::new(self.state.event_queue.change(change, entry.wall))))
+            }
             Command::UpdateQueue { queue, update } => self.update_queue(entry, queue, *update),
             Command::SubmitWorkflowRun { run, steps } => self.submit_workflow_run(entry, run, steps),
             Command::ResealPlan(plan) => self.reseal_plan(entry, plan),

@@ -57,3 +57,50 @@ fn each_event_starts_one_run_while_leaders_crash() {
         assert_eq!(sorted(second.into_iter().map(|(_, run)| run)), sorted(first.into_iter().map(|(id, _)| id)));
     });
 }
+
+/// Sets a secret on a node, and returns its name.
+async fn set_secret(world: &mut World, node: usize, name: String) -> String {
+    let (at, secret) = (Operator::at(world, node), name.clone());
+    world.answer(tokio::spawn(async move { at.set_secret(&secret, BTreeSet::new()).await })).await.unwrap();
+    name
+}
+
+#[test]
+fn each_event_starts_one_run_after_an_outage_of_the_ledger_or_a_partition() {
+    scenario_with_ledger(
+        "each_event_starts_one_run_after_an_outage_of_the_ledger_or_a_partition",
+        3,
+        async |mut world| {
+            let (world, mut secrets) = (&mut world, Vec::new());
+            let at = Operator::at(world, 0);
+            world.answer(tokio::spawn(async move { at.deploy_workflow("first", ON_SECRETS).await })).await.unwrap();
+            world.run_for(Duration::from_secs(2)).await;
+            // Any voter may lead afterwards, also one that was down during the events.
+            for (round, outage_ms) in [300, 8_000, 8_000, 200_000].into_iter().enumerate() {
+                let leader = leader(world).expect("there is a leader");
+                let (other, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+                world.crash(leader).await;
+                world.crash(other).await;
+                secrets.push(set_secret(world, survivor, format!("early-{round}")).await);
+                world.run_for(Duration::from_millis(outage_ms)).await;
+                secrets.push(set_secret(world, survivor, format!("late-{round}")).await);
+                world.start(leader).await;
+                world.start(other).await;
+                until_voters(world, 3).await;
+                world.run_for(Duration::from_secs(20)).await;
+            }
+            // The node that was cut off sees the other side's event long after its run.
+            let leader = leader(world).expect("there is a leader");
+            let alone = (leader + 1) % 3;
+            split(world, &[alone]);
+            for (node, name) in [(leader, "majority"), (alone, "minority")] {
+                secrets.push(set_secret(world, node, name.to_owned()).await);
+            }
+            world.run_for(Duration::from_secs(200)).await;
+            world.fabric.heal_all();
+            world.run_for(Duration::from_secs(90)).await;
+            let started = runs(world, "first").await.into_iter().map(|(_, secret)| secret);
+            assert_eq!(sorted(started), sorted(secrets.into_iter()));
+        },
+    );
+}

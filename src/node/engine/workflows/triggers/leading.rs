@@ -16,22 +16,15 @@ use narun_ledger_core::workflow_run::WorkflowRunQuery;
 
 use super::causes::Records;
 use super::observer::Observer;
-use super::{Purpose, Query};
+use super::{Purpose, Query, RETRY_AFTER, batch};
 use crate::ClusterState;
-use crate::events::LEDGER_KINDS;
 use crate::events::ledger::event_of;
 use crate::ledger_calls::Call;
 use crate::mutation::Mutation;
-use crate::out::{Out, encode};
+use crate::out::Out;
 
 /// The interval between two queries for the ledger's events. A voter responds from memory.
 const READ_EVERY: Duration = Duration::from_millis(250);
-
-/// The delay before a request that has failed is repeated.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// The size at which a change takes no further event. A request to the ledger may have twice as much.
-const CHANGE_LEN_MAX: usize = 256 << 10;
 
 pub(super) struct Leading {
     /// Distinguishes the responses to this period of leadership from those to earlier ones.
@@ -55,6 +48,8 @@ pub(super) struct Leading {
     attempt_at: Mono,
     /// Whether the queue had no room for the events of the last change.
     pub(super) is_full: bool,
+    /// Whether the queue has events that are not in `first`, because another voter has added them.
+    is_outdated: bool,
 }
 
 struct Attempt {
@@ -81,6 +76,7 @@ impl Leading {
             attempt: None,
             attempt_at: Mono::default(),
             is_full: false,
+            is_outdated: false,
         }
     }
 
@@ -98,7 +94,7 @@ impl Leading {
         if self.has_change(observer) && self.send_at <= now {
             self.send_change(cluster, observer, out);
         }
-        if let Some(cursor) = self.cursor.filter(|_| self.may_read(cluster))
+        if let Some(cursor) = self.cursor.filter(|_| self.may_read())
             && self.read_at.take_if(|at| *at <= now).is_some()
         {
             // The entry of the cursor may have further events.
@@ -110,20 +106,19 @@ impl Leading {
         }
     }
 
-    pub(super) fn next_deadline(&self, cluster: &ClusterState, observer: &Observer) -> Option<Mono> {
+    pub(super) fn next_deadline(&self, observer: &Observer) -> Option<Mono> {
         let send = self.has_change(observer).then_some(self.send_at);
-        let read = self.read_at.filter(|_| self.cursor.is_some() && self.may_read(cluster));
+        let read = self.read_at.filter(|_| self.cursor.is_some() && self.may_read());
         [send, read, self.may_attempt().then_some(self.attempt_at)].into_iter().flatten().min()
     }
 
     fn has_change(&self, observer: &Observer) -> bool {
         let has_events = !self.unqueued.is_empty() || observer.waiting().next().is_some();
-        self.sent.is_none() && (self.cursor.is_none() || has_events || !self.done.is_empty())
+        self.sent.is_none() && (self.cursor.is_none() || self.is_outdated || has_events || !self.done.is_empty())
     }
 
-    fn may_read(&self, cluster: &ClusterState) -> bool {
-        let is_wanted = |kind| cluster.workflows.values().any(|workflow| workflow.listens_to(kind));
-        self.unqueued.is_empty() && LEDGER_KINDS.into_iter().any(is_wanted)
+    fn may_read(&self) -> bool {
+        self.unqueued.is_empty()
     }
 
     fn may_attempt(&self) -> bool {
@@ -135,18 +130,12 @@ impl Leading {
     }
 
     fn send_change(&mut self, cluster: &ClusterState, observer: &mut Observer, out: &mut Out) {
-        let mut len = 0;
-        let fits = |queued: &&QueuedEvent| {
-            let before = len;
-            len += encode(queued).len();
-            before < CHANGE_LEN_MAX
-        };
-        let added = observer.waiting().chain(&self.unqueued).take_while(fits).cloned().collect();
+        let added = batch(observer.waiting().chain(&self.unqueued));
         let change = QueueChange { added, done: self.done.clone() };
         self.sent = Some(change.clone());
         match &mut self.local {
             Some((queue, _)) => {
-                let page = queue.change(&change);
+                let page = queue.change(&change, cluster.now.wall);
                 self.changed(cluster, Some(page), observer);
             }
             None => self.ask(Purpose::Change, Question::Propose(Command::QueueEvents(Box::new(change))), out),
@@ -183,7 +172,7 @@ impl Leading {
             }
             // Without the records, a workflow could trigger itself.
             (Purpose::Record, _) => (self.attempt, self.attempt_at) = (None, cluster.now.mono + RETRY_AFTER),
-            (Purpose::Slots, _) => {}
+            (Purpose::Slots | Purpose::Orphans, _) => {}
         }
     }
 
@@ -193,7 +182,7 @@ impl Leading {
         let is_complete = page.as_ref().is_some_and(|page| page.accepted as usize == sent.added.len());
         self.send_at = cluster.now.mono + if is_complete { Duration::ZERO } else { RETRY_AFTER };
         let Some(page) = page else { return };
-        self.is_full = !is_complete;
+        (self.is_full, self.is_outdated) = (!is_complete, false);
         for accepted in sent.added.iter().take(page.accepted as usize) {
             match accepted.source {
                 Source::Ledger(_) => _ = self.unqueued.pop_front(),
@@ -228,12 +217,13 @@ impl Leading {
                         source,
                         event,
                         workflows,
-                        is_late: false,
+                        unseen_since: None,
                     });
                 }
             }
         }
         self.cursor = self.cursor.max(Some(EventCursor { index: page.upto, count: u32::MAX }));
+        self.is_outdated = page.has_queued_events && !self.is_local() && !self.is_busy();
         self.read_at = Some(cluster.now.mono + if page.told.is_empty() { READ_EVERY } else { Duration::ZERO });
     }
 
@@ -303,7 +293,7 @@ mod tests {
             source: Source::Ledger(EventCursor { index: id, count: 1 }),
             event: Event::default(),
             workflows: vec![name.clone()],
-            is_late: false,
+            unseen_since: None,
         }));
         leading.send_change(&node.engine.cluster, &mut observer, &mut Out::default());
         assert_eq!((leading.is_full, leading.unqueued.len()), (true, 1));

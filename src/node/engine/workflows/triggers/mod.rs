@@ -1,10 +1,12 @@
 //! Starts workflow runs on events. Pure.
 //!
 //! The ledger's leader adds each event that triggers a workflow to the ledger's queue, starts the run with the event's
-//! ID as its idempotency key, and then removes the event. A new leader continues from the queue, so an event starts one
-//! run. While a member runs an earlier release, the queue is in the leader's memory.
+//! ID as its idempotency key, and then removes the event. A new leader continues from the queue, and the other voters
+//! add what its predecessor has missed, so an event starts one run.
+//! While a member runs an earlier release, the queue is in the leader's memory.
 
 pub(crate) mod causes;
+mod following;
 mod leading;
 mod observer;
 
@@ -14,12 +16,13 @@ use std::time::Duration;
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::roster::HostProblem;
-use narun_ledger_core::event_queue::QUEUED_MAX;
+use narun_ledger_core::event_queue::{QUEUED_MAX, QueuedEvent};
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::rules::Rules;
 use narun_ledger_core::runner::legacy_slots;
 use narun_ledger_core::workflow_run::WorkflowRunPage;
 
+use self::following::Following;
 use self::leading::Leading;
 use self::observer::{Observer, WAITING_MAX};
 use crate::ClusterState;
@@ -27,10 +30,16 @@ use crate::components::Component;
 use crate::input::{Cause, StartWorkflow, Starter};
 use crate::ledger_calls::Call;
 use crate::mutation::Mutation;
-use crate::out::Out;
+use crate::out::{Out, encode};
 
 /// How often the slots of workflows are checked under the rules of 0.12.1.
 const CHECK_SLOTS_EVERY: Duration = Duration::from_secs(1);
+
+/// The delay before a request that has failed is repeated.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The size at which a change takes no further event. A request to the ledger may have twice as much.
+const CHANGE_LEN_MAX: usize = 256 << 10;
 
 /// A request to the ledger.
 #[derive(Debug)]
@@ -49,12 +58,15 @@ enum Purpose {
     Record,
     /// The decided slots, under the rules of 0.12.1.
     Slots,
+    /// A change of the queue by a voter that does not lead.
+    Orphans,
 }
 
 #[derive(Default)]
 pub(crate) struct Triggers {
     observer: Observer,
     leading: Option<Leading>,
+    following: Following,
     /// How often this node has become the leader.
     periods: u64,
     /// When another node was last known to lead.
@@ -72,9 +84,10 @@ impl Component for Triggers {
     }
 
     fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
-        let leading = self.leading.as_ref().and_then(|leading| leading.next_deadline(cluster, &self.observer));
+        let leading = self.leading.as_ref().and_then(|leading| leading.next_deadline(&self.observer));
+        let following = self.following.next_deadline(&self.observer).filter(|_| cluster.follows_queue());
         let slots = cluster.fires_legacy_slots().then_some(self.check_slots_at);
-        let due = [self.observer.next_deadline(cluster), leading, slots].into_iter().flatten().min()?;
+        let due = [self.observer.next_deadline(cluster), leading, following, slots].into_iter().flatten().min()?;
         Some(due.max(cluster.now.mono + Duration::from_millis(1)))
     }
 }
@@ -95,6 +108,11 @@ impl Triggers {
             self.observer.observe(cluster, out);
         } else {
             self.observer = Observer::default();
+        }
+        if cluster.follows_queue() {
+            self.following.settle(cluster.now.mono, &self.observer, out);
+        } else if cluster.runs.runner().rules().is_some_and(|rules| rules < Rules::V0_14) {
+            self.observer.abandon_orphans();
         }
         let has_work = has_triggers || self.leading.as_ref().is_some_and(Leading::is_busy);
         let rules = cluster.runs.runner().rules().filter(|_| !cluster.awaits_upgrade());
@@ -132,6 +150,7 @@ impl Triggers {
     pub(crate) fn answered(&mut self, cluster: &ClusterState, query: Query, answer: Answer, out: &mut Out) {
         match (query.purpose, answer) {
             (Purpose::Slots, Answer::WorkflowRuns(page)) => cluster.start_legacy_slots(&page, out),
+            (Purpose::Orphans, answer) => self.following.answered(cluster.now.mono, &answer, &mut self.observer),
             (purpose, answer) => {
                 if let Some(leading) = self.leading.as_mut().filter(|leading| leading.period == query.period) {
                     leading.answered(cluster, purpose, answer, &mut self.observer, out);
@@ -147,7 +166,23 @@ impl Triggers {
     }
 }
 
+/// As many events as one change of the queue takes.
+fn batch<'a>(events: impl Iterator<Item = &'a QueuedEvent>) -> Vec<QueuedEvent> {
+    let mut len = 0;
+    let fits = |queued: &&QueuedEvent| {
+        let before = len;
+        len += encode(queued).len();
+        before < CHANGE_LEN_MAX
+    };
+    events.take_while(fits).cloned().collect()
+}
+
 impl ClusterState {
+    /// Whether another node leads a ledger that has a queue of events.
+    fn follows_queue(&self) -> bool {
+        self.runs.leader().is_some_and(|leader| leader != self.me) && self.runs.runner().rules() >= Some(Rules::V0_14)
+    }
+
     fn has_event_triggers(&self) -> bool {
         // A workflow that a later version has written has no outline, and is left to nodes that can parse it.
         self.workflows.values().filter_map(|it| it.outline.as_ref()).any(|outline| !outline.triggers.events.is_empty())

@@ -1,6 +1,6 @@
 //! Collects the events of this node's views until the ledger has them. Pure.
 //!
-//! Every voter does this, because it may become the leader before the present one has reported an event.
+//! Every voter does this, because the leader may fail before it has reported an event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::{Mono, Wall};
 use narun_ledger_core::event_queue::{Event, QueuedEvent, SAME_WITHIN, Source};
 
 use crate::ClusterState;
@@ -33,6 +34,10 @@ pub(super) struct Observer {
     compare_at: Mono,
     /// Whether the node had caught up with the cluster at the time of that view.
     was_caught_up: bool,
+    /// The leader at the last observation, and when its process has started.
+    leader: Option<(NodeKey, Option<Wall>)>,
+    /// When this node last knew a leader.
+    led_at: Wall,
     waiting: VecDeque<Observed>,
 }
 
@@ -42,6 +47,10 @@ struct Observed {
     covered_since: Option<Mono>,
     /// Whether this node knew no leader at the time, and may thus have been cut off.
     was_leaderless: bool,
+    /// Whether this node was catching up after a start.
+    is_late: bool,
+    /// Whether the leader of its time has failed or there was none, so that this node reports it to the next one.
+    is_orphaned: bool,
 }
 
 impl Observer {
@@ -62,15 +71,39 @@ impl Observer {
                 let (workflows, source) = (cluster.triggered_by(&event), Source::View(cluster.me, cluster.boot));
                 // An outage without workflows is kept too, because it shows whether the next `node-up` is news.
                 if !workflows.is_empty() || (is_outage(&event) && leader.is_none()) {
-                    let queued = QueuedEvent { id: out.rng.random(), source, event, workflows, is_late };
-                    self.waiting.push_back(Observed { queued, covered_since: None, was_leaderless: leader.is_none() });
+                    let was_leaderless = leader.is_none();
+                    let unseen_since = if is_late { Some(Wall(0)) } else { was_leaderless.then_some(self.led_at) };
+                    let queued = QueuedEvent { id: out.rng.random(), source, event, workflows, unseen_since };
+                    let (covered_since, is_orphaned) = (None, false);
+                    self.waiting.push_back(Observed { queued, covered_since, was_leaderless, is_late, is_orphaned });
                 }
             }
             self.waiting.drain(..self.waiting.len().saturating_sub(WAITING_MAX));
         }
-        if leader.is_some_and(|leader| leader != cluster.me) {
-            self.waiting.retain_mut(|it| now.mono.since(*it.covered_since.get_or_insert(now.mono)) < KEPT_FOR);
+        // A leader that restarts quickly resumes its term without an election.
+        let process = leader.map(|leader| (leader, cluster.reports.facts(&leader).map(|facts| facts.started_at)));
+        if std::mem::replace(&mut self.leader, process) != process {
+            // Only the leader judges the health of members, because this node may have been cut off.
+            let is_certain = |it: &&mut Observed| !it.is_late && !is_about_health(&it.queued.event);
+            self.waiting.iter_mut().filter(is_certain).for_each(|it| it.is_orphaned = true);
         }
+        if leader.is_some() {
+            self.led_at = now.wall;
+        }
+        if leader.is_some_and(|leader| leader != cluster.me) {
+            let is_recent = |it: &mut Observed| now.mono.since(*it.covered_since.get_or_insert(now.mono)) < KEPT_FOR;
+            self.waiting.retain_mut(|it| is_recent(it) || it.is_orphaned);
+        }
+    }
+
+    /// The events that the leader may not have observed, oldest first.
+    pub(super) fn orphaned(&self) -> impl Iterator<Item = &QueuedEvent> {
+        self.waiting.iter().filter(|it| it.is_orphaned).map(|it| &it.queued)
+    }
+
+    /// Lets all events expire, for a ledger that has no queue.
+    pub(super) fn abandon_orphans(&mut self) {
+        self.waiting.iter_mut().for_each(|it| it.is_orphaned = false);
     }
 
     /// A node that is cut off sees all others fail. If `event` ends an outage that this node has observed without a
@@ -102,10 +135,14 @@ impl Observer {
 
     /// Forgets the events that another leader may have handled, for a queue that cannot tell.
     pub(super) fn forget_uncertain(&mut self) {
-        self.waiting.retain(|it| it.covered_since.is_none() && !it.queued.is_late);
+        self.waiting.retain(|it| it.covered_since.is_none() && !it.is_late);
     }
 }
 
 fn is_outage(event: &Event) -> bool {
     matches!(event.kind.as_str(), "node-suspect" | "node-down")
+}
+
+fn is_about_health(event: &Event) -> bool {
+    is_outage(event) || event.kind == "node-up"
 }
