@@ -20,6 +20,7 @@ mod forward;
 mod jobs;
 mod operations;
 pub mod proof;
+mod proxies;
 mod proxy;
 mod releases;
 pub mod remote;

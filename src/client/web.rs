@@ -5,7 +5,6 @@
 //! the HTTP proxy that `HTTPS_PROXY`, `HTTP_PROXY` or `ALL_PROXY` names, unless `NO_PROXY` lists the host.
 
 use std::error::Error;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +15,7 @@ use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATI
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::TokioIo;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -25,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
+use crate::proxies::{Proxies, unbracketed};
 use crate::{Sender, chain, empty, full, shake_hands};
 
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +58,12 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 #[derive(Clone)]
 pub struct Web {
     tls: TlsConnector,
-    proxies: Arc<Matcher>,
+    proxies: Arc<Proxies>,
 }
 
 impl Web {
     pub fn trusting(roots: Vec<CertificateDer<'static>>) -> Result<Self, String> {
-        Ok(Self { tls: connector(roots)?, proxies: Arc::new(Matcher::from_env()) })
+        Ok(Self { tls: connector(roots)?, proxies: Arc::new(Proxies::new(|name| std::env::var(name).ok())) })
     }
 
     /// Sends a request with an absolute URL, and returns the response whatever its status. The caller sets the time
@@ -96,7 +96,9 @@ impl Web {
             .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
             .header(HOST, authority.as_str())
             .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")));
-        let Some(proxy) = self.proxy_for(uri) else { return Ok((self.connect(uri).await?, request)) };
+        let Some(proxy) = self.proxies.choose(uri).map_err(failed)? else {
+            return Ok((self.connect(uri).await?, request));
+        };
         let of_proxy =
             |error| WebError::NoResponse(format!("the proxy `{}` has failed: {error}", host_of(proxy.uri())));
         let sender = self.connect(proxy.uri()).await.map_err(of_proxy)?;
@@ -105,15 +107,6 @@ impl Web {
         }
         let tunnel = tunnel(sender, uri, &proxy).await.map_err(of_proxy)?;
         Ok((self.shake_hands_securely(uri, tunnel).await?, request))
-    }
-
-    /// A proxy on another host could not reach this host's loopback interface. SOCKS proxies are ignored.
-    fn proxy_for(&self, uri: &Uri) -> Option<Intercept> {
-        let host = host_of(uri);
-        let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-        self.proxies
-            .intercept(uri)
-            .filter(|proxy| !is_loopback && matches!(proxy.uri().scheme_str(), Some("http" | "https")))
     }
 
     async fn connect(&self, uri: &Uri) -> Result<Sender, WebError> {
@@ -147,7 +140,7 @@ fn invalid() -> WebError {
 }
 
 fn host_of(uri: &Uri) -> &str {
-    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+    unbracketed(uri.host().unwrap_or_default())
 }
 
 fn authorized(request: Builder, proxy: &Intercept) -> Builder {
@@ -206,7 +199,7 @@ mod tests {
     use super::*;
 
     fn through(proxy: &str) -> Web {
-        let proxies = Arc::new(Matcher::builder().all(proxy).no("direct.invalid").build());
+        let proxies = Arc::new(Proxies::new(|name| (name == "ALL_PROXY").then(|| proxy.to_owned())));
         Web { tls: connector(Vec::new()).unwrap(), proxies }
     }
 
@@ -250,16 +243,6 @@ mod tests {
         let (result, _, next) = proxied("https://ca.invalid/directory", 407).await;
         assert!(matches!(result, Err(WebError::NoResponse(text)) if text.contains("407") && !text.contains("word")));
         assert_eq!(next, None);
-    }
-
-    #[test]
-    fn loopback_and_listed_hosts_bypass_the_proxy() {
-        let is_proxied = |proxy: &str, url: &str| through(proxy).proxy_for(&url.parse().unwrap()).is_some();
-        for url in ["http://localhost:4318/", "https://127.0.0.1/", "https://[::1]/", "https://direct.invalid/"] {
-            assert!(!is_proxied("proxy.invalid:3128", url), "{url}");
-        }
-        assert!(is_proxied("proxy.invalid:3128", "https://ca.invalid/"));
-        assert!(!is_proxied("socks5://proxy.invalid", "https://ca.invalid/"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Finds the binaries of an upgrade and their signatures, in files or at URLs. Shell.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use hyper::header::LOCATION;
@@ -9,7 +9,7 @@ use hyper::{Request, StatusCode};
 use tempfile::TempDir;
 use url::Url;
 
-use narun_client::web::Web;
+use narun_client::web::{Web, retry_after};
 use narun_core::shell_error::ShellError;
 use narun_core::temporary;
 
@@ -26,6 +26,10 @@ const SIGNATURE_LEN_MAX: usize = 16 << 10;
 
 /// The time limit of a download: a release at half a megabit per second.
 const DOWNLOADED_WITHIN: Duration = Duration::from_secs(600);
+
+/// How often a download is repeated at the server's request, and the longest pause that is accepted.
+const RETRIES_MAX: usize = 3;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Forges redirect once or twice.
 const REDIRECTS_MAX: usize = 5;
@@ -119,16 +123,50 @@ pub(super) async fn fetch(binary: &str, signature: Option<&str>, has_digest: boo
 /// Follows redirects to any server, because the content is verified afterwards.
 async fn download(url: &Url, len_max: usize) -> Result<Bytes, ShellError> {
     let (web, mut url) = (Web::trusting(Vec::new())?, url.clone());
-    for _ in 0..=REDIRECTS_MAX {
+    let (mut redirects, mut retries) = (0, 0);
+    while redirects <= REDIRECTS_MAX {
         let request = Request::get(url.as_str()).body(Vec::new()).map_err(ShellError::temporary)?;
         let late = |_| temporary!("it did not finish in {} s", DOWNLOADED_WITHIN.as_secs());
         let response = tokio::time::timeout(DOWNLOADED_WITHIN, web.request(request, len_max)).await.map_err(late)??;
         let next = response.headers().get(LOCATION).and_then(|next| url.join(next.to_str().ok()?).ok());
+        let pause = retry_after(response.headers(), SystemTime::now()).filter(|pause| *pause <= PAUSE_MAX);
         match (response.status(), next) {
             (StatusCode::OK, _) => return Ok(response.into_body()),
-            (status, Some(next)) if status.is_redirection() => url = next,
+            (status, Some(next)) if status.is_redirection() => (url, redirects) = (next, redirects + 1),
+            (status @ (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE), _)
+                if let Some(pause) = pause.filter(|_| retries < RETRIES_MAX) =>
+            {
+                note(format!("HTTP status {status}; trying again in {} s", pause.as_secs()));
+                retries += 1;
+                tokio::time::sleep(pause).await;
+            }
             (status, _) => return Err(temporary!("HTTP status {status}")),
         }
     }
     Err(temporary!("more than {REDIRECTS_MAX} redirects"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_download_is_repeated_a_few_times_if_the_server_asks_for_that() {
+        use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+        for refusals in [RETRIES_MAX, RETRIES_MAX + 1] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/narun", listener.local_addr().unwrap()).parse().unwrap();
+            let server = async {
+                for number in 0..=RETRIES_MAX {
+                    let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                    while stream.read_line(&mut head).await.unwrap() > 2 {}
+                    let status = if number < refusals { 429 } else { 200 };
+                    let response = format!("HTTP/1.1 {status} X\r\nRetry-After: 0\r\nContent-Length: 0\r\n\r\n");
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+            };
+            assert_eq!(tokio::join!(download(&url, 1), server).0.is_ok(), refusals == RETRIES_MAX);
+        }
+    }
 }
