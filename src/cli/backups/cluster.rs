@@ -142,9 +142,16 @@ impl Rebuild {
         })?;
         note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
+        if !backup.incomplete.is_empty() {
+            let complete = stored.iter().filter_map(|it| it.backup.as_ref()).rfind(|it| it.incomplete.is_empty());
+            let instead = complete.map(|it| format!("; `--backup {}` selects the newest complete one", it.id));
+            let services = backup.incomplete.join("`, `");
+            note(format!("warning: the backup lacks volumes of `{services}`{}", instead.unwrap_or_default()));
+        }
+        note("note: a backup has no logs, jobs, run history or settings of queues, and no volumes of deleted services");
         let export = download(&client, name, label, EXPORT).await?;
         let identity = download(&client, name, label, IDENTITY).await?;
-        let import = Import::of_backup(export.path(), identity.path(), self.nodes.clone());
+        let import = Import::of_backup(export.path(), identity.path(), self.nodes.clone(), !self.stopped);
         let (mut package, mut changes) = import.plan(&client).await?;
         let mut configuration = Configuration::list(&client, name, &label.id, &self.nodes).await?;
         if self.stopped {

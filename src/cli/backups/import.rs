@@ -76,6 +76,9 @@ pub(crate) struct Import {
     /// Do not import secrets and Terraform states
     #[arg(long)]
     no_secrets: bool,
+    /// Whether the caller starts what this imports stopped.
+    #[arg(skip)]
+    starts_later: bool,
 }
 
 /// An opened and indexed export.
@@ -136,7 +139,7 @@ impl Import {
     }
 
     /// The import of a backup's export. It starts nothing.
-    pub(super) fn of_backup(export: &Path, identity: &Path, nodes: Vec<String>) -> Self {
+    pub(super) fn of_backup(export: &Path, identity: &Path, nodes: Vec<String>, starts_later: bool) -> Self {
         let (from, identity) = (export.to_owned(), Some(identity.to_owned()));
         Self {
             from,
@@ -147,6 +150,7 @@ impl Import {
             identity,
             passphrase_file: None,
             no_secrets: false,
+            starts_later,
         }
     }
 
@@ -224,7 +228,7 @@ impl Import {
             let there = there.get(&one.name);
             let is_same = there.is_some_and(|there| there.as_ref() == Some(&one.spec));
             let change = of("workflow", &one.name, there.is_some(), is_same);
-            let is_paused = (self.stopped || one.paused) && there.is_none();
+            let is_paused = ((self.stopped && !self.starts_later) || one.paused) && there.is_none();
             let limits = one.deployer.as_ref().filter(|_| !is_same).map(|deployer| match is_admin {
                 true => format!("keeps the limits of the token `{}`", deployer.token_id),
                 false => format!("gets the limits of this token, not those of `{}`", deployer.token_id),
@@ -628,7 +632,7 @@ pub(super) fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
     match failures.len() {
         0 => Ok(()),
         count => Err(Failure::failed(format!("{count} of the items {what}:{}", failures.concat()))
-            .hint("fix the errors and repeat the command; items already imported are left unchanged")),
+            .hint("fix the errors and repeat the command; `--dry-run` shows what it would change again")),
     }
 }
 
