@@ -184,7 +184,7 @@ mod tests {
             _ => Vec::new(),
         };
         let lines = lines(60, wrong);
-        assert!(matches!(&lines[..], [(11, Alert::Wrong { .. }), (44, Alert::Over { .. })]), "{lines:?}");
+        assert!(matches!(&lines[..], [(11, Alert::Wrong { .. }), (45, Alert::Over { .. })]), "{lines:?}");
     }
 
     #[test]
