@@ -65,7 +65,7 @@ pub(super) const KNOWN: &[Known] = &[
         checks: &[Check::LossesAreReported],
         symptoms: &[],
         needs: &[],
-        seed: 4012,
+        seed: 4050,
     },
     Known {
         name: "a command that hangs before a snapshot is no problem",

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::faults::FAULTS;
-use super::known::{KNOWN, Known};
+use super::known::KNOWN;
 use super::operations::{Kind, OPERATIONS};
 use super::outcome::{Outcome, STEPS_VARIABLE, run};
 use super::script::Script;
@@ -24,6 +24,9 @@ const FAILURES_MAX: usize = 5;
 
 /// How many scripts are tried for a known failure. Any change of the engine can shift the seed that finds it.
 const KNOWN_SCRIPTS_MAX: usize = 100;
+
+/// How many scripts may miss their known failure in total. More would take minutes on a busy machine.
+const KNOWN_MISSES_MAX: usize = 10;
 
 const PROGRESS_EVERY: u64 = 25;
 
@@ -102,14 +105,20 @@ fn seeds() {
 /// A known failure that no longer occurs must leave the list.
 #[test]
 fn the_known_failures_still_occur() {
-    let is_found = |known: &Known| {
+    let (mut gone, mut misses) = (Vec::new(), 0);
+    for known in KNOWN {
         let scripts = (known.seed..).map(Script::of).filter(|script| script.has_all(known.needs));
-        let finds = |script: &Script| run(script.clone()).known().any(|found| found.name == known.name);
-        let found = scripts.take(KNOWN_SCRIPTS_MAX).find(finds);
-        found.inspect(|script| eprintln!("seed {}: {}", script.seed(), known.name)).is_some()
-    };
-    let gone: Vec<&str> = KNOWN.iter().filter(|known| !is_found(known)).map(|known| known.name).collect();
+        let finds = |(_, script): &(usize, Script)| run(script.clone()).known().any(|found| found.name == known.name);
+        match scripts.take(KNOWN_SCRIPTS_MAX).enumerate().find(finds) {
+            Some((missed, script)) => {
+                eprintln!("seed {}, after {missed} misses: {}", script.seed(), known.name);
+                misses += missed;
+            }
+            None => gone.push(known.name),
+        }
+    }
     assert_eq!(gone, [""; 0], "remove these from the list if they are fixed, or else give them new seeds");
+    assert!(misses <= KNOWN_MISSES_MAX, "put the seeds that are printed above into the list");
 }
 
 #[test]
