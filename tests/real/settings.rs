@@ -42,7 +42,7 @@ fn settings_apply_without_a_restart_and_survive_one() {
     node.ok(&["notify", "add", "chat", "--url", &format!("http://{}/", receiver.local_addr().unwrap())]);
     let archive = cluster.dir().join("export.tar").display().to_string();
     let omitted = node.run(&["export", &archive, "--no-secrets"]).stderr;
-    for what in ["the setting `jobs.slots`", "the setting `otlp.headers`", "the notification target `chat`"] {
+    for what in ["the setting `jobs.slots on n2`", "the setting `otlp.headers`", "the notification target `chat`"] {
         assert!(omitted.contains(what) && !omitted.contains("store.limit"), "{omitted}");
     }
     node.ok(&["notify", "delete", "chat"]);
