@@ -10,7 +10,7 @@ pub(super) const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// How long a problem must be absent to count as resolved.
 pub(super) const QUIET: Duration = Duration::from_secs(5);
 
-/// The same for instances, which may run for a while before they fail again: the longest backoff plus a margin.
+/// The quiet time of instances, which may run for a while before they fail again: the longest backoff plus a margin.
 const INSTANCES_QUIET: Duration = Duration::from_secs(90);
 
 /// The history of one problem. A problem that returns within its quiet time is still the same one.
