@@ -28,7 +28,10 @@ const PAUSE_MIN = 100;
 const PAUSE_FACTOR = 4;
 
 /** The longest such pause. A response also seems slow if the browser was busy or suspended. */
-const PAUSE_MAX = EVERY;
+const PAUSE_MAX = 10_000;
+
+/** A past event of at most this age may have happened after the first responses of a page, in milliseconds. */
+const RECENT = 10_000;
 
 /** The shortest pause after an error. */
 const AGAIN_AFTER = 2_000;
@@ -53,6 +56,7 @@ class Live {
     this.isStale = false;
     this.isUrgent = false;
     this.pause = PAUSE_MIN;
+    this.answeredAt = 0;
     /** @type {number | undefined} */
     this.timer = undefined;
     /** @type {AbortController | undefined} */
@@ -80,7 +84,8 @@ class Live {
     }
     this.isAsking = false;
     // A node that waits for a change is not busy.
-    const elapsed = performance.now() - began;
+    this.answeredAt = performance.now();
+    const elapsed = this.answeredAt - began;
     if (path === this.path) this.pause = Math.min(PAUSE_MAX, Math.max(PAUSE_MIN, PAUSE_FACTOR * elapsed));
     if (!this.isSeen) return;
     const { every = EVERY, when } = this.interest;
@@ -112,7 +117,7 @@ class Live {
     if (this.isAsking) this.isStale = true;
     else if (!this.isStale && !this.isForbidden()) {
       this.isStale = true;
-      this.later(this.pause === PAUSE_MIN ? 0 : this.pause);
+      this.later(this.pause === PAUSE_MIN ? 0 : this.answeredAt + this.pause - performance.now());
     }
   }
 
@@ -236,7 +241,8 @@ export const link = { isOpen: false, wasOpen: false };
 /** Follows the cluster. @returns {() => void} ends that */
 export function listen() {
   if (isPolling()) return () => {};
-  const since = now() - 24 * 3600 * 1000;
+  const began = now();
+  const since = began - 24 * 3600 * 1000;
   let last = "";
   let isLive = false;
   return follow(
@@ -253,7 +259,7 @@ export function listen() {
       last = line.id;
       events.unshift(line);
       if (events.length > EVENTS_MAX) events.length = EVENTS_MAX;
-      if (!isLive) return;
+      if (!isLive && Date.parse(line.timestamp) < began - RECENT) return;
       for (const live of all.values()) {
         const { when, of } = live.interest;
         if (live.isSeen && when?.test(line.type) && (!of || !line.service || of === line.service)) live.touch();

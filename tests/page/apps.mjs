@@ -66,11 +66,13 @@ git("init", "-q");
 // All instances start on the first node, so that there is something to rebalance.
 await command(node, "node", "drain", other.name);
 
-// The Now view follows events. Its polling interval is longer than this timeout.
-await title.getByText("Nothing is deployed yet").waitFor();
+// The Now view follows events.
+const follower = await open(node, { polls: false });
+await follower.getByText("Nothing is deployed yet").first().waitFor();
 const first = commit("v1");
 const deployed = command(node, "up", shop, "--tag", "v1");
-await page.getByText("2 services").waitFor({ timeout: 10_000 });
+await follower.getByText("2 services").waitFor();
+await follower.context().close();
 
 // A rollout shows its progress.
 await link("shop").first().click();

@@ -52,10 +52,13 @@ export async function ask(deed) {
   assert.equal(value, "done");
 }
 
-/** Opens the page of a node as somebody with that role. `url` is for those who come through a proxy. */
+/**
+ * Opens the page of a node as somebody with that role. `url` is for those who come through a proxy. Without `polls`, the
+ * page changes only by events.
+ */
 export async function open(
   node,
-  { width = 1440, scheme = /** @type {any} */ ("light"), words = [], url = node.url } = {},
+  { width = 1440, scheme = /** @type {any} */ ("light"), words = [], url = node.url, polls = true } = {},
 ) {
   const context = await browser.newContext({
     viewport: { width, height: width > 500 ? 900 : 740 },
@@ -63,6 +66,12 @@ export async function open(
     acceptDownloads: true,
     ignoreHTTPSErrors: true,
   });
+  if (!polls) {
+    await context.addInitScript(() => {
+      const schedule = globalThis.setTimeout;
+      Object.assign(globalThis, { setTimeout: (action, delay) => (delay >= 15_000 ? 0 : schedule(action, delay)) });
+    });
+  }
   const page = await context.newPage();
   page.setDefaultTimeout(30_000);
   page.on("pageerror", (error) => wrong.push(error.stack));
