@@ -52,14 +52,16 @@ pub async fn serve(
 pub(crate) fn router(state: ApiState, ending: &Ending) -> Router {
     let (table, rules) = routes::table();
     let gate = Arc::new(Gate::new(rules.clone(), state.clone(), ending));
-    table
+    let routed = table
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(gate, access::guard))
         .layer(middleware::from_fn_with_state(state, jobs::legacy::in_form))
         .layer(middleware::from_fn(server::complete::to_completion))
         .layer(Extension(ending.clone()))
-        .layer(Extension(Arc::new(rules)))
+        .layer(Extension(Arc::new(rules)));
+    // The layers of a router run after it has chosen the route.
+    Router::new().fallback_service(routed).layer(middleware::map_request(crate::states::protocol::translate))
 }
 
 async fn no_such_resource(request: Request) -> ApiError {

@@ -3,11 +3,12 @@
 //! A state is encrypted here as soon as it arrives, so the engine and the disks never see its content.
 
 mod file;
+pub(crate) mod protocol;
 
 use axum::Json;
 use axum::extract::Path;
-use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -76,12 +77,14 @@ pub(crate) async fn push(
     State(state): State<ApiState>,
     Path(name): Path<String>,
     Params(how): Params<StateWrite>,
+    headers: HeaderMap,
     body: axum::body::Body,
 ) -> Result<Response, ApiError> {
     let name = name_of(&name)?;
     let file = axum::body::to_bytes(body, STATE_LEN_MAX).await;
     let file = file
         .map_err(|error| Refusal::invalid(format!("cannot read a state of at most {STATE_LEN_MAX} bytes: {error}")))?;
+    protocol::verify_checksum(&headers, &file)?;
     let (key_name, key) = key_for_writing(&state, &name).await?;
     let (size, digest) = (file.len() as u64, BlobHash::of(&file));
     let converted = blocking(move || Ok::<_, Refusal>((Outline::of(&file)?, file::to_blob(&file, &key)?))).await;
@@ -89,7 +92,7 @@ pub(crate) async fn push(
     let (blob, blob_size) = state.blobs.import(futures::stream::iter([Ok(Bytes::from(blob))]).boxed()).await?;
     let (resources, Outline { serial, lineage, .. }) = (outline.resources(), outline);
     let content = StateContent { blob, blob_size, key: key_name, digest, size, serial, lineage, resources };
-    write(&state, name, Some(content), how).await
+    write(&state, name, Some(content), how, protocol::is_from_tool(&headers)).await
 }
 
 /// `DELETE /v1/states/{name}`: deletes a state with all its versions
@@ -98,7 +101,7 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(how): Params<StateWrite>,
 ) -> Result<Response, ApiError> {
-    write(&state, name_of(&name)?, None, how).await
+    write(&state, name_of(&name)?, None, how, false).await
 }
 
 async fn write(
@@ -106,10 +109,11 @@ async fn write(
     name: StateName,
     content: Option<StateContent>,
     StateWrite { lock, force }: StateWrite,
+    is_from_tool: bool,
 ) -> Result<Response, ApiError> {
     let lock = lock.filter(|id| !id.is_empty());
     check_word("`ID`", lock.as_deref().unwrap_or_default())?;
-    let write = Write { content, lock, force, by: state.access.person() };
+    let write = Write { content, lock, force, is_from_tool, by: state.access.person() };
     match state.node.write_state(name.clone(), write).await? {
         Ok((number, changed)) => {
             let detail = Detail(format!("version {number}{}", if force { ", forced" } else { "" }));
@@ -124,13 +128,18 @@ async fn write(
 pub(crate) async fn lock(
     State(state): State<ApiState>,
     Path(name): Path<String>,
+    headers: HeaderMap,
     Body(StateLocking { id, operation }): Body<StateLocking>,
 ) -> Result<Response, ApiError> {
     check_word("`ID`", &id).and_then(|()| check_word("`Operation`", &operation))?;
     if id.is_empty() {
         return Err(Refusal::invalid("`ID` is missing").into());
     }
-    let (name, operation) = (name_of(&name)?, operation.trim_start_matches("OperationType").to_ascii_lowercase());
+    let name = match name_of(&name) {
+        Err(refusal) if protocol::is_from_tool(&headers) => return Ok(refused_as_lock(refusal, json!({"ID": ""}))),
+        name => name?,
+    };
+    let operation = operation.trim_start_matches("OperationType").to_ascii_lowercase();
     match state.node.lock_state(name.clone(), id, operation, state.access.person()).await {
         Ok(Some(lock)) => Ok(locked(&name, &lock)),
         Ok(None) => Ok(Json(StateLocked { name: name.to_string(), locked: true }).into_response()),

@@ -427,7 +427,10 @@ mod tests {
     #[test]
     fn a_plan_cannot_change_its_state_and_no_step_can_delete_it() {
         let write = |content, force| {
-            StateRequest::Write("prod".parse().unwrap(), Write { content, lock: None, force, by: String::new() })
+            StateRequest::Write(
+                "prod".parse().unwrap(),
+                Write { content, lock: None, force, is_from_tool: false, by: String::new() },
+            )
         };
         let content = || Some(crate::states::tests::content(1));
         for (plans, may_write) in [(true, false), (false, true)] {

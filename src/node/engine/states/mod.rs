@@ -89,6 +89,8 @@ pub struct Write {
     /// Whether to accept another lineage or an older serial, to discard unsaved versions, or to delete a
     /// state that has resources.
     pub force: bool,
+    /// Whether the writer is Terraform or OpenTofu, which has changed the resources before it writes.
+    pub is_from_tool: bool,
     pub by: String,
 }
 

@@ -21,7 +21,13 @@ pub(crate) fn content(serial: u8) -> StateContent {
 fn write(solo: &mut SoloCluster, content: StateContent, lock: Option<&str>) -> bool {
     let id = (1 << 32) + u64::from(content.blob.0[0]);
     solo.node.input(Input::Blob(BlobEvent::Uploaded(content.blob, content.blob_size)));
-    let write = Write { content: Some(content), lock: lock.map(str::to_owned), force: false, by: String::new() };
+    let write = Write {
+        content: Some(content),
+        lock: lock.map(str::to_owned),
+        force: false,
+        is_from_tool: false,
+        by: String::new(),
+    };
     let request = Request::States(Box::new(StateRequest::Write("prod".parse().unwrap(), write)));
     solo.node.input(Input::Request { id, request });
     solo.wait(Duration::from_secs(1));

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! No version is current before other nodes have its blob, so a node may be lost at any point. If the write of a step
-//! fails, its version is kept as *unsaved*, because the step's own files are removed with it.
+//! fails, its version is kept as *unsaved*, because the step's own files are removed with it. So is the version of a tool
+//! that has applied changes without the lock while another client had it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,8 +76,10 @@ impl StateRequests {
         let history = cluster.states.of.get(&name).cloned().unwrap_or_default();
         let last = row.map_or(0, |row| row.number).max(history.number);
         let current = history.versions.first().map(|version| &version.content);
-        let Write { content, lock, force, by } = write;
-        let discards = match lock.is_none() && step.is_none() {
+        let Write { content, lock, force, is_from_tool, by } = write;
+        let ignores_lock =
+            is_from_tool && lock.is_none() && step.is_none() && row.is_some_and(|row| row.lock.is_some());
+        let discards = match lock.is_none() && step.is_none() && !ignores_lock {
             true => history.discarded_by_push(&name, content.as_ref().map(|content| content.digest), force)?,
             false => BTreeSet::new(),
         };
@@ -105,6 +108,15 @@ impl StateRequests {
         };
         let (number, author, at, job) = (last + 1, cluster.me, cluster.now.wall, step.map(|step| step.job));
         match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
+            (Some(version), Some(objection)) if ignores_lock => {
+                // An apply writes several times, and each version includes the earlier ones.
+                let is_earlier = |it: &Version| it.job.is_none() && it.by == version.by;
+                if !history.unsaved.iter().any(|it| is_earlier(it) && it.content.digest == version.content.digest) {
+                    record_version(cluster, &name, version.clone(), Standing::Unsaved, out);
+                    discard_unsaved(cluster, &name, is_earlier, out);
+                }
+                return objection.map(Some);
+            }
             (Some(version), Some(objection)) => {
                 return self.fail_write(cluster, &name, version, step, objection, out).map(Some);
             }

@@ -66,7 +66,13 @@ pub(super) async fn apply(user: User) -> Option<()> {
     user.node().shelf.import(blob, BLOB_SIZE).await;
     let content =
         StateContent { blob, blob_size: BLOB_SIZE, key, digest: blob, size: 1, serial, lineage, resources: None };
-    let write = Write { content: Some(content.clone()), lock: Some(id.clone()), force: false, by: id.clone() };
+    let write = Write {
+        content: Some(content.clone()),
+        lock: Some(id.clone()),
+        force: false,
+        is_from_tool: false,
+        by: id.clone(),
+    };
     if let Ok(StateResponse::Written { .. }) = ask(&user, StateRequest::Write(name(), write)).await {
         written(&user, content);
     }
