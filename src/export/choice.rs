@@ -22,6 +22,11 @@ pub fn choose<'a>(id: Option<&str>, stored: &'a [StoredSnapshot]) -> Option<(&'a
     backups.rfind(|(label, _)| id.is_none_or(|id| id.eq_ignore_ascii_case(&label.id)))
 }
 
+/// The newest backup of each cluster that has any.
+pub fn newest_by_cluster(stored: &[StoredSnapshot]) -> BTreeMap<&str, &ClusterBackup> {
+    stored.iter().filter_map(|label| Some((label.cluster.as_deref()?, label.backup.as_ref()?))).collect()
+}
+
 /// Plans the restores of a backup, or with `newest` of its cluster's newest snapshots. Also
 /// returns why some services cannot get all their volumes.
 pub fn plan_volumes<'a>(
@@ -48,9 +53,14 @@ pub fn plan_volumes<'a>(
     let why = "the backup lacks some of its volumes; try --newest, or an earlier --backup";
     let mut problems: BTreeMap<_, _> = lacking.map(|name| (name.clone(), why.to_owned())).collect();
     if let Some(id) = backup.snapshots.iter().find(|id| stored.iter().all(|it| it.id != **id)) {
-        let has_volumes = |it: &&ExportedService| ServiceSpec::from_yaml(&it.spec).is_ok_and(|spec| spec.has_volumes());
         let why = format!("snapshot {id} of the backup is missing, and may be of this service");
-        problems.extend(catalog.services.iter().filter(has_volumes).map(|it| (it.name.clone(), why.clone())));
+        problems.extend(
+            catalog
+                .services
+                .iter()
+                .filter(|it| may_lack_volumes(it, &volumes))
+                .map(|it| (it.name.clone(), why.clone())),
+        );
     }
     // The volumes of one snapshot are restored together.
     let has_one_source = |instance: &str, volumes: &[PlannedRestore<'_>]| {
@@ -61,6 +71,19 @@ pub fn plan_volumes<'a>(
     volumes.iter_mut().zip(whole).filter(|(_, is_whole)| *is_whole).for_each(|(it, _)| it.volume = None);
     volumes.dedup_by(|a, b| a.volume.is_none() && a.instance == b.instance);
     (volumes, problems)
+}
+
+/// Whether a service may have had a volume that `planned` does not restore.
+fn may_lack_volumes(service: &ExportedService, planned: &[PlannedRestore<'_>]) -> bool {
+    let Some(spec) = ServiceSpec::from_yaml(&service.spec).ok().filter(ServiceSpec::has_volumes) else { return false };
+    let replicas = match &spec.placement {
+        _ if is_per_node(service) => return true,
+        _ if spec.singleton || spec.mode != RunMode::Service => 1,
+        Placement::Cluster { replicas } | Placement::EachNode { replicas } => *replicas,
+        Placement::Named(places) => places.iter().map(|place| place.replicas).sum(),
+    };
+    let count = |instance: String| planned.iter().filter(|it| it.instance == instance).count();
+    (0..replicas).any(|index| count(format!("{}-{index}", service.name)) < spec.volumes.len())
 }
 
 /// Returns whether several nodes have instances with the same name.
@@ -140,5 +163,9 @@ mod tests {
         assert_eq!(planned("", &incomplete, false).1, ["db"]);
         assert_eq!(planned("", &incomplete, true), (vec!["db-0=1".to_owned()], Vec::new()));
         assert_eq!(planned("", &[backup("b", &["1"], &[])], false).1, ["db"]);
+        let whole =
+            [snapshot("1", "db-0/a", "n1", "own"), snapshot("1", "db-0/b", "n1", "own"), backup("b", &["1", "2"], &[])];
+        assert!(planned("", &whole, false).1.is_empty(), "the missing snapshot is of another service");
+        assert_eq!(planned("replicas: 2", &whole, false).1, ["db"]);
     }
 }

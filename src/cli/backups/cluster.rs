@@ -4,19 +4,21 @@
 //! volumes cannot be restored stays stopped, so that it never starts on empty ones. The command can be repeated.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use futures::TryStreamExt;
 use serde::Serialize;
-use tempfile::NamedTempFile;
 
 use narun_client::Client;
 use narun_client::wire::targets::{BackupTarget, ClusterBackup, RestoreStage, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
 use narun_describe::backups::{EXPORT, IDENTITY};
-use narun_export::choice::{PlannedRestore, choose, is_per_node, plan_volumes};
+use narun_export::choice::{PlannedRestore, choose, is_per_node, newest_by_cluster, plan_volumes};
 use narun_export::format::Catalog;
 
 use super::configuration::Configuration;
@@ -105,7 +107,7 @@ fn warn_of_omissions(backup: &ClusterBackup) {
 /// The options of a restore from a target.
 #[derive(Args, Debug)]
 pub(crate) struct Rebuild {
-    /// ID of the backup [default: the newest]
+    /// ID of the backup [default: the newest, if all are of one cluster]
     #[arg(long, value_name = "ID", requires = "target")]
     backup: Option<String>,
     /// Give each volume its newest snapshot in the target, even if that is later than the backup
@@ -135,12 +137,16 @@ impl Rebuild {
     pub(super) async fn run(self, name: &str, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let stored = client.stored_snapshots(name).await?;
+        if self.backup.is_none() {
+            check_one_origin(name, &stored)?;
+        }
         let (label, backup) = choose(self.backup.as_deref(), &stored).ok_or_else(|| {
             let such = if self.backup.is_some() { "such " } else { "" };
             Failure::failed(format!("`{name}` has no {such}backup of a cluster"))
                 .hint(format!("`narun backup-target snapshots {name}` lists its content"))
         })?;
-        note(format!("backup {} of {}", backup.id, words::seconds(&backup.taken_at)));
+        let cluster = words::short(label.cluster.as_deref().unwrap_or_default());
+        note(format!("backup {} of cluster {cluster}, taken at {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
         if !backup.incomplete.is_empty() {
             let complete = stored.iter().filter_map(|it| it.backup.as_ref()).rfind(|it| it.incomplete.is_empty());
@@ -151,7 +157,7 @@ impl Rebuild {
         note("note: a backup has no logs, jobs, run history or settings of queues, and no volumes of deleted services");
         let export = download(&client, name, label, EXPORT).await?;
         let identity = download(&client, name, label, IDENTITY).await?;
-        let import = Import::of_backup(export.path(), identity.path(), self.nodes.clone(), !self.stopped);
+        let import = Import::of_backup(&path_of(&export), &path_of(&identity), self.nodes.clone(), !self.stopped);
         let (mut package, mut changes) = import.plan(&client).await?;
         let mut configuration = Configuration::list(&client, name, &label.id, &self.nodes).await?;
         if self.stopped {
@@ -162,6 +168,7 @@ impl Rebuild {
         let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
         let running: BTreeSet<String> = running.map(|service| service.service).collect();
         let catalog = package.catalog.clone();
+        keep_running(&mut changes, &catalog, &running);
         let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
         for service in running.iter().filter(|name| volumes.iter().any(|it| it.service.name == **name)) {
             note(format!("warning: `{service}` is running and keeps its volumes; stop it to restore them"));
@@ -260,12 +267,48 @@ async fn start(client: &Client, catalog: &Catalog, may_start: impl Fn(&String) -
     Ok(())
 }
 
-/// Downloads a file of a backup to a private temporary file.
-async fn download(client: &Client, target: &str, label: &StoredSnapshot, name: &str) -> Result<NamedTempFile, Failure> {
+/// Fails if several clusters have backups in a target.
+fn check_one_origin(name: &str, stored: &[StoredSnapshot]) -> Result<(), Failure> {
+    let newest = newest_by_cluster(stored);
+    if newest.len() < 2 {
+        return Ok(());
+    }
+    let line = |(cluster, backup): (&str, &ClusterBackup)| {
+        let (at, remark) =
+            (words::seconds(&backup.taken_at), if backup.incomplete.is_empty() { "" } else { ", incomplete" });
+        format!("\n  cluster {}: backup {} of {at}{remark}", words::short(cluster), backup.id)
+    };
+    let lines: String = newest.into_iter().map(line).collect();
+    Err(Failure::failed(format!("`{name}` has backups of several clusters; the newest of each is:{lines}"))
+        .hint("select one with `--backup ID`"))
+}
+
+/// Leaves the running services and apps alone. Their data may be ahead of the backup's code.
+fn keep_running(changes: &mut [Change], catalog: &Catalog, running: &BTreeSet<String>) {
+    for change in changes.iter_mut().filter(|change| change.change == "changed") {
+        let mut parts = catalog.apps.iter().filter(|app| app.name == change.name).flat_map(|app| catalog.parts(app));
+        let is_running = match change.kind.as_str() {
+            "service" => running.contains(&change.name),
+            "app" => parts.any(|(_, part)| running.contains(&part.name)),
+            _ => false,
+        };
+        if is_running {
+            let note = "it differs from the backup, and is running; stop it to restore it".to_owned();
+            (change.change, change.note, change.error) = ("unchanged", Some(note), None);
+        }
+    }
+}
+
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Downloads a file of a backup to a temporary file without a name, which no end of this process leaves behind.
+async fn download(client: &Client, target: &str, label: &StoredSnapshot, name: &str) -> Result<File, Failure> {
     let failed =
         |error| Failure::failed(format!("cannot download `{name}` to `{}`: {error}", std::env::temp_dir().display()));
     let (mut content, progress) = (client.backup_file(target, &label.id, name).await?, Progress::new(name, label.size));
-    let mut file = NamedTempFile::with_prefix("narun-restore-").map_err(failed)?;
+    let mut file = tempfile::tempfile().map_err(failed)?;
     while let Some(piece) = content.try_next().await.map_err(failed)? {
         file.write_all(&piece).map_err(failed)?;
         progress.sent(piece.len());
