@@ -8,6 +8,8 @@ pub(crate) mod rebalance;
 pub(crate) mod text;
 pub(crate) mod usage_text;
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -288,6 +290,14 @@ impl Service {
                 finish(connection, &client, output, &revised, WaitArgs::default(), "is reloading").await
             }
             Self::Scale(Scale { service, replicas, node, wait }) => {
+                let volumes = client.volumes().await.unwrap_or_default();
+                let instances: BTreeSet<_> =
+                    volumes.iter().filter(|it| it.service == service).map(|it| &it.instance).collect();
+                if (1..replicas as usize).contains(&instances.len()) {
+                    note(format!(
+                        "warning: each new instance of `{service}` gets its own, empty volumes; instances share no data"
+                    ));
+                }
                 let revised = client.scale(&service, &ScaleRequest { replicas, node }).await?;
                 let done = format!("scaled to {}", words::count(replicas as usize, "instance"));
                 finish(connection, &client, output, &revised, wait, &done).await
