@@ -184,6 +184,11 @@ impl Layout {
         self.volumes().join(folder_of(&id.instance, id.origin)).join(id.name.as_str())
     }
 
+    /// The file that identifies the data of a volume.
+    pub fn volume_mark(&self, id: &VolumeId) -> PathBuf {
+        self.volume(id).with_file_name(format!(".{}.mark", id.name))
+    }
+
     /// The events and the audit log.
     pub fn journal(&self) -> PathBuf {
         self.root.join("journal")

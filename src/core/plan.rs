@@ -217,13 +217,16 @@ pub struct GivenVolume {
     /// The path seen by the program: absolute or relative to the working directory, without `.` or `..`.
     #[n(1)]
     pub path: String,
-    /// The volume's directory on the host, created if missing.
+    /// The volume's directory on the host.
     #[n(2)]
     #[cbor(with = "path")]
     pub folder: PathBuf,
     /// The size limit in bytes, if any.
     #[n(3)]
     pub len_max: Option<u64>,
+    /// Whether the node has had the volume, so that the launch must fail instead of creating it.
+    #[cbor(n(4), default)]
+    pub must_exist: bool,
 }
 
 /// A secret for a program.

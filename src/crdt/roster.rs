@@ -290,6 +290,12 @@ pub struct Volumes {
     /// The deleted volumes that can still be restored. Their `since` is the time of the deletion.
     #[cbor(n(1), skip_if = "Vec::is_empty")]
     pub deleted: Vec<HeldVolume>,
+    /// The marks that identify the data of the `volumes`. A volume that has always been empty has none.
+    #[cbor(n(2), skip_if = "Vec::is_empty")]
+    pub marks: Vec<(VolumeId, Wall)>,
+    /// The `volumes` whose data is not on the disk, although the node has not deleted it.
+    #[cbor(n(3), skip_if = "Vec::is_empty")]
+    pub missing: Vec<VolumeId>,
 }
 
 /// The most recent audit entries of a node.

@@ -173,6 +173,26 @@ pub struct Report {
     #[n(3)]
     #[cbor(default)]
     pub unpruned: BTreeMap<VolumeId, String>,
+    #[n(4)]
+    #[cbor(default)]
+    pub findings: BTreeMap<TargetName, Findings>,
+}
+
+/// What checks have found in a backup target. Of the members' records, the one with the highest number counts.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
+#[cbor(map)]
+pub struct Findings {
+    #[n(0)]
+    pub number: u64,
+    /// The snapshots and the backups of the cluster that cannot be restored from the target, each with the reason.
+    #[n(1)]
+    pub damaged: BTreeMap<SnapshotId, String>,
+    /// How many shares of the data have been read. It selects the next share.
+    #[n(2)]
+    pub shares_read: u64,
+    /// When the last share was read, or else when the checks began.
+    #[n(3)]
+    pub read_at: Wall,
 }
 
 /// An attempt to take a snapshot of some of an instance's volumes.

@@ -21,6 +21,9 @@ pub const AREA: &str = "bucket";
 /// The area of the keys that encrypt snapshots.
 pub const KEY_AREA: &str = "snapshots";
 
+/// The start of the name of a cluster's series. The name of a volume has no space.
+pub const SERIES: &str = "cluster ";
+
 /// The region of servers that have none.
 const REGION_DEFAULT: &str = "us-east-1";
 
@@ -30,6 +33,11 @@ const TEXT_LEN_MAX: usize = 512;
 /// The secret that holds a target.
 pub fn secret_of(name: &TargetName) -> SecretName {
     SecretName::internal(AREA, name.as_str())
+}
+
+/// The series of a cluster's backups. Each cluster has its own, so that it never deletes those of another.
+pub fn series_of(cluster: impl fmt::Display) -> String {
+    format!("{SERIES}{cluster}")
 }
 
 /// A directory in an S3 bucket.

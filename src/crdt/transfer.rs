@@ -70,6 +70,17 @@ pub struct Transfer {
     #[n(13)]
     #[cbor(default)]
     pub lost: Vec<SnapshotId>,
+    /// For a failover, the snapshots that it or its failed predecessors could not read.
+    #[n(14)]
+    #[cbor(default)]
+    pub unreadable: Vec<SnapshotId>,
+    /// For a failover, the time of its oldest snapshot. Later writes are lost.
+    #[n(15)]
+    pub data_at: Option<Wall>,
+    /// Whether `from` was still a member at the release, so that the instance may have returned to the volumes there.
+    #[n(16)]
+    #[cbor(default)]
+    pub may_return: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
@@ -240,6 +251,9 @@ mod tests {
             displaced: Vec::new(),
             reason: None,
             lost: Vec::new(),
+            unreadable: Vec::new(),
+            data_at: None,
+            may_return: false,
         })
     }
 

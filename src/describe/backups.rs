@@ -4,7 +4,7 @@ use narun_client::wire::Hidden;
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::Snapshot;
-use narun_crdt::target::Backup;
+use narun_crdt::target::{Backup, SERIES};
 use narun_snapshots::bucket::{Credentials, Label};
 
 /// The files of a backup.
@@ -19,9 +19,6 @@ pub const NO_CONFIGURATION: [&str; 3] = [
     "settings, targets, labels and tokens",
     "0.13.0 does not back up or restore them; set them again",
 ];
-
-/// The start of the name of a cluster's series. The name of a volume has no space.
-pub const SERIES: &str = "cluster ";
 
 /// The length limit of a key or passphrase, in bytes.
 pub const KEY_LEN_MAX: usize = 1_024;
@@ -70,11 +67,6 @@ pub fn record_of(label: &Label) -> Option<Snapshot> {
 
 pub fn backup_of(label: &Label) -> Option<Backup> {
     cluster_of(label).and_then(|_| minicbor::decode(&label.record).ok())
-}
-
-/// The series of a cluster's backups. Each cluster has its own, so that it never deletes those of another.
-pub fn series_of(cluster: impl std::fmt::Display) -> String {
-    format!("{SERIES}{cluster}")
 }
 
 /// The backups among the labels of a series.

@@ -16,10 +16,10 @@ use narun_core::layout::Layout;
 use narun_core::shell_error::ShellError;
 use narun_core::temporary;
 use narun_engine::input::Input;
-use narun_engine::transfers::{Staged, StagedVolume, StagingTask};
+use narun_engine::transfers::{Staged, StagedVolume, StagingTask, Unread};
 use narun_folders::beneath::Folder;
 use narun_secrets::vault::Vault;
-use narun_snapshots::{Progress, Restore, Snapshot};
+use narun_snapshots::{Error, Progress, Restore, Snapshot};
 
 use crate::handle::WeakHandle;
 use crate::host_files::{put_one_aside, remove_gone};
@@ -77,9 +77,10 @@ impl Staging for StagingShell {
                 }
                 return;
             }
-            let error = stage(&layout, reader, volumes, &own).await.err();
+            let (error, unread) = stage(&layout, reader, volumes, &own).await.err().unzip();
+            let staged = Staged { id, error: error.map(|error| error.to_string()), unread: unread.flatten() };
             // Fails only if the runtime has stopped.
-            let _ = inputs.send(Input::Staged(Staged { id, error: error.map(|error| error.to_string()) })).await;
+            let _ = inputs.send(Input::Staged(staged)).await;
         });
         self.latest.insert(instance, (progress, task));
     }
@@ -103,21 +104,27 @@ async fn stage(
     reader: Reader,
     volumes: Vec<StagedVolume>,
     progress: &Arc<Progress>,
-) -> Result<(), ShellError> {
+) -> Result<(), (ShellError, Option<Unread>)> {
     let mut opened = Vec::new();
     for StagedVolume { id, source, over } in volumes {
-        let snapshot = reader.open(&source).await?;
+        let unread = |is_damaged| Some(Unread { snapshot: source.snapshot.id, is_damaged });
+        let snapshot = reader.try_open(&source).await.map_err(|it| (it.refusal.into(), unread(it.is_damaged)))?;
         // If the earlier snapshot cannot be read any more, everything is unpacked again.
         let over = match over {
             Some(over) => reader.open(&over).await.ok(),
             None => None,
         };
-        opened.push((id, snapshot, over));
+        opened.push((id, source.snapshot.id, snapshot, over));
     }
     drop(reader);
-    for (id, snapshot, over) in opened {
+    for (id, snapshot_id, snapshot, over) in opened {
         let unpacked = unpack(layout, &id, (snapshot, over), progress.clone()).await;
-        unpacked.map_err(|error| temporary!("cannot unpack `{}`: {error}", id.name))?;
+        unpacked.map_err(|error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
+            let cause = cause.filter(|it| it.is_damage() || matches!(it, Error::Bucket { .. } | Error::Holders { .. }));
+            let unread = cause.map(|cause| Unread { snapshot: snapshot_id, is_damaged: cause.is_damage() });
+            (temporary!("cannot unpack `{}`: {error}", id.name), unread)
+        })?;
         tracing::info!(volume = %id, "unpacked a snapshot");
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
@@ -32,7 +32,21 @@ pub(crate) fn list(layout: &Layout) -> FilesEvent {
         let id = VolumeId { instance, origin, name: VolumeName::new(name).ok()? };
         Some(HeldVolume { id, since: Wall(at.parse().ok()?) })
     });
-    FilesEvent::Volumes { present: volumes(layout), deleted: deleted.collect() }
+    let present = volumes(layout);
+    let marks = present.iter().filter_map(|id| Some((id.clone(), mark(layout, id)?))).collect();
+    FilesEvent::Volumes { present, marks, deleted: deleted.collect() }
+}
+
+/// Reads the mark of a volume, or writes one if the volume has any data.
+fn mark(layout: &Layout, id: &VolumeId) -> Option<Wall> {
+    let path = layout.volume_mark(id);
+    if let Some(at) = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()) {
+        return Some(Wall(at));
+    }
+    names(&layout.volume(id)).next()?;
+    let now = narun_sys::clock::now();
+    let write = |mut file: File| writeln!(file, "{}", now.0).and_then(|()| file.sync_all());
+    File::create(&path).and_then(write).ok().map(|()| now)
 }
 
 /// Carries out the changes, and lists the volumes afterwards.
@@ -43,10 +57,15 @@ pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> F
         let done = match change {
             VolumeChange::Remove => put_one_aside(&present, &layout.volumes()),
             VolumeChange::Purge(at) => put_one_aside(&deleted(at), &layout.volumes()),
+            VolumeChange::SetAside(_) if !present.exists() => Ok(()),
             VolumeChange::SetAside(at) => move_volume(&present, &deleted(at)),
             VolumeChange::Install => install(&layout.staged_volume(id), &present),
             VolumeChange::Restore(at) => move_volume(&deleted(at), &present),
         };
+        if done.is_ok() && !matches!(change, VolumeChange::Purge(_)) {
+            // A volume that has always been empty has no mark.
+            let _ = fs::remove_file(layout.volume_mark(id));
+        }
         match done {
             Ok(()) => tracing::info!(volume = %id, ?change, "changed a volume"),
             Err(error) => {
@@ -107,9 +126,31 @@ mod tests {
         VolumeId { instance, origin, name: VolumeName::new(name).unwrap() }
     }
 
-    fn found(present: &[VolumeId], deleted: &[(VolumeId, u64)]) -> FilesEvent {
+    type Found = (BTreeSet<VolumeId>, BTreeSet<HeldVolume>);
+
+    fn found(present: &[VolumeId], deleted: &[(VolumeId, u64)]) -> Found {
         let deleted = deleted.iter().map(|(id, at)| HeldVolume { id: id.clone(), since: Wall(*at) });
-        FilesEvent::Volumes { present: present.iter().cloned().collect(), deleted: deleted.collect() }
+        (present.iter().cloned().collect(), deleted.collect())
+    }
+
+    fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> Found {
+        let FilesEvent::Volumes { present, deleted, .. } = super::change(layout, changes) else { unreachable!() };
+        (present, deleted)
+    }
+
+    #[test]
+    fn a_volume_has_one_mark_from_its_first_data_until_it_is_removed() {
+        let (root, data) = (tempfile::tempdir().unwrap(), id(0, "data"));
+        let layout = Layout::new(root.path());
+        fs::create_dir_all(layout.volume(&data)).unwrap();
+        assert_eq!(mark(&layout, &data), None);
+        fs::write(layout.volume(&data).join("orders"), "one").unwrap();
+        let first = mark(&layout, &data).unwrap();
+        fs::remove_file(layout.volume(&data).join("orders")).unwrap();
+        assert_eq!(mark(&layout, &data), Some(first));
+        fs::remove_dir(layout.volume(&data)).unwrap();
+        assert_eq!(change(&layout, &[(data.clone(), VolumeChange::SetAside(Wall(7)))]), found(&[], &[]));
+        assert_eq!(mark(&layout, &data), None);
     }
 
     #[test]
@@ -122,7 +163,7 @@ mod tests {
         fs::write(layout.volumes().join("db-0/note"), "").unwrap();
         let [old, data, wal] = all.clone();
         fs::write(layout.volume(&data).join("orders"), "one").unwrap();
-        assert_eq!(list(&layout), found(&all, &[]));
+        assert_eq!(change(&layout, &[]), found(&all, &[]));
 
         let changes = [(data.clone(), VolumeChange::SetAside(Wall(7))), (old, VolumeChange::Remove)];
         assert_eq!(change(&layout, &changes), found(std::slice::from_ref(&wal), &[(data.clone(), 7)]));

@@ -33,14 +33,16 @@ pub enum Error {
     UnknownKey,
     #[error(transparent)]
     Blobs(#[from] BlobError),
+    /// `is_explained` means that the server has sent an error document that does not blame the object's content.
     #[error("cannot {what} `{bucket}`: {cause}")]
-    Bucket { what: &'static str, bucket: String, cause: String },
+    Bucket { what: &'static str, bucket: String, cause: String, is_explained: bool },
     #[error("`{0}` contains no narun backups")]
     NoBackups(String),
     #[error("cannot decrypt the backups in `{bucket}`: {cause}")]
     Passphrase { bucket: String, cause: String },
     #[error(
-        "the key in `{0}` is missing or was replaced, so the passphrase cannot restore from it; add the target again"
+        "the key in `{0}` is missing or was replaced, so the passphrase cannot restore from it; \
+         `narun backup-target add --replace` writes it again"
     )]
     KeyReplaced(String),
     #[error("`{bucket}` has no snapshot `{id}`")]
@@ -61,6 +63,10 @@ impl Error {
     /// Returns whether stored data is lost, as opposed to unreachable.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged(_) | Self::Label { .. })
+    }
+
+    pub(crate) fn of_bucket(what: &'static str, bucket: String, cause: String) -> Self {
+        Self::Bucket { what, bucket, cause, is_explained: false }
     }
 
     /// Recovers the error of a reader of this crate. Any other error belongs to the stream.

@@ -2,6 +2,7 @@
 //!
 //! `format` defines the stored bytes, and `keys` encrypts them. `write` turns a directory into packs, and `read` turns
 //! packs into a directory or a stream. Both work on a [`Store`], which `nodes` and `bucket` implement.
+//! `copies` combines several stores.
 //!
 //! All calls block. In a node, they belong on a blocking thread.
 
@@ -13,6 +14,7 @@ mod read;
 mod write;
 
 pub mod bucket;
+mod copies;
 mod nodes;
 
 mod error;

@@ -9,6 +9,9 @@ use narun_core::ids::BlobHash;
 
 use crate::Error;
 
+/// More copies than a snapshot can have: on this node, on its holders, and in each bucket.
+const COPIES_MAX: usize = 8;
+
 /// A pack or a root.
 pub type Object = narun_core::release::Blob;
 
@@ -26,16 +29,19 @@ pub trait Store: Send + Sync {
     }
 }
 
-/// Repeats a read of an object once if the first copy is damaged.
+/// Repeats a read of an object while the copy is damaged and the store has another.
 pub(crate) fn from_any_copy<T>(
     store: &dyn Store,
     object: Object,
     mut read: impl FnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    match read() {
-        Err(Error::Damaged(_)) if store.discard(object) => read(),
-        result => result,
+    for _ in 1..COPIES_MAX {
+        match read() {
+            Err(Error::Damaged(_)) if store.discard(object) => {}
+            result => return result,
+        }
     }
+    read()
 }
 
 /// Reads a whole object and verifies its hash.

@@ -35,7 +35,7 @@ pub(crate) struct Memory {
 impl Store for Memory {
     fn put(&self, bytes: Bytes) -> Result<BlobHash, Error> {
         if self.is_full.load(Ordering::Relaxed) {
-            return Err(Error::Bucket { what: "write to", bucket: "memory".into(), cause: "full".into() });
+            return Err(Error::of_bucket("write to", "memory".into(), "full".into()));
         }
         let hash = hash_of(&bytes);
         self.objects.lock().insert(hash, bytes);

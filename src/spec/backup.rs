@@ -37,6 +37,7 @@ const WORDS_MAX: usize = 256;
 
 const COMMAND: Shape = Shape::List(&Shape::Text(&words::TEXT), WORDS_MAX);
 
+const SECONDS: Shape = Shape::Whole(1, crate::SECONDS_MAX);
 const COUNT: Shape = Shape::Whole(0, KEEP_MAX);
 
 pub(crate) const FIELDS: &[Field] = &[
@@ -68,12 +69,10 @@ pub(crate) const FIELDS: &[Field] = &[
     field("after", COMMAND, Absent::Empty, "a command to run beside the instance after each snapshot"),
 ];
 
-pub(crate) const FAILOVER_FIELDS: &[Field] = &[field(
-    "afterSeconds",
-    Shape::Whole(1, crate::SECONDS_MAX),
-    Absent::Refused,
-    "how long the volumes' node must be down",
-)];
+pub(crate) const FAILOVER_FIELDS: &[Field] = &[
+    field("afterSeconds", SECONDS, Absent::Refused, "how long the volumes' node must be down"),
+    field("maxAgeSeconds", SECONDS, Absent::Unlike, "how old a snapshot may be when that node is lost"),
+];
 
 /// How snapshots of a volume are taken, stored and retained.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,6 +122,8 @@ pub enum Consistency {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Failover {
     pub after_seconds: u64,
+    /// The longest interval of writes that a failover may lose.
+    pub max_age_seconds: Option<u64>,
 }
 
 impl Default for Backup {
@@ -248,7 +249,16 @@ pub(crate) fn write(backup: &Backup) -> Map<String, Value> {
 }
 
 pub(crate) fn failover(top: &Fields) -> Option<Failover> {
-    Some(Failover { after_seconds: tree::whole(tree::field(top, "failover")?.fields()?, "afterSeconds")? })
+    let given = tree::field(top, "failover")?.fields()?;
+    Some(Failover {
+        after_seconds: tree::whole(given, "afterSeconds")?,
+        max_age_seconds: tree::whole(given, "maxAgeSeconds"),
+    })
+}
+
+pub(crate) fn write_failover(&Failover { after_seconds, max_age_seconds }: &Failover) -> Value {
+    let fields = [("afterSeconds", Some(after_seconds)), ("maxAgeSeconds", max_age_seconds)];
+    Value::Object(tree::present(fields.map(|(name, seconds)| (name, seconds.map(Value::from)))))
 }
 
 /// Checks that every schedule fires, and that a failover has snapshots to start from.
@@ -303,12 +313,13 @@ mod tests {
         let backup = "{schedule: '@daily', timezone: Europe/Berlin, keep: 2, keepDaily: 3, keepWeekly: 4, \
                       keepMonthly: 5, to: [s3, nodes, s3], consistency: stop, freezeMaxSeconds: 6, before: [a, b], \
                       after: [c]}";
-        let spec = parse(backup, "singleton: true, failover: {afterSeconds: 60}, logs: {copyMB: 3}").unwrap();
+        let spec = parse(backup, "singleton: true, failover: {afterSeconds: 60, maxAgeSeconds: 9}, logs: {copyMB: 3}")
+            .unwrap();
         assert_eq!(spec.volumes[0].backup.as_ref().unwrap().to.words(), ["nodes", "s3"]);
         assert_eq!(ServiceSpec::from_stored(&spec.to_stored()).unwrap(), spec);
         assert!(!spec.replaces(&parse("null", "singleton: true").unwrap()));
         let gated: Vec<_> = spec.gated_fields().map(|(name, _)| name).collect();
-        assert_eq!(gated, ["failover", "logs", "volumes[].backup"]);
+        assert_eq!(gated, ["failover", "logs", "volumes[].backup", "failover.maxAgeSeconds"]);
     }
 
     #[test]

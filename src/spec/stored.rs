@@ -216,7 +216,10 @@ impl ServiceSpec {
         let has_udp = self.ports.iter().any(|port| port.protocol == Protocol::Udp).then_some("ports[].protocol");
         let has_target = self.ports.iter().any(|port| port.target.is_some()).then_some("ports[].target");
         let has_backup = self.volumes.iter().any(|volume| volume.backup.is_some()).then_some("volumes[].backup");
-        gated.chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
+        let has_max_age = self.failover.and_then(|it| it.max_age_seconds).map(|_| ("failover.maxAgeSeconds", (0, 14)));
+        gated
+            .chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
+            .chain(has_max_age)
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
@@ -293,7 +296,7 @@ impl ServiceSpec {
         }
         fields.extend(volumes::write(volumes));
         if let Some(failover) = failover {
-            fields.insert("failover".to_owned(), json!({ "afterSeconds": failover.after_seconds }));
+            fields.insert("failover".to_owned(), crate::backup::write_failover(failover));
         }
         fields.extend(logs::write(logs));
         fields.extend(ports::write(ports, metrics.as_ref()));

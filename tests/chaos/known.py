@@ -11,7 +11,6 @@ UP = "deploy.*|broken-.*|change-.*|rename-.*|wrong-.*|rollback"
 REPLACES_WEB = "deploy.*|broken-worker|change-.*|rename-.*|rollback|restart|rotate-secret"
 
 EMPTY_DATABASE = r"\d+ of \d+ rows are missing, including the oldest"
-FAILOVER_LOSS = r"a failover has dropped \d+ rows, and no notification has the time of its snapshot"
 NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
 WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
@@ -30,14 +29,6 @@ DATA = (
         repeat=None,
     ),
     KnownFailure(
-        "empty-volume-after-unmounted-disk",
-        "If `volumes/` is empty after a reboot, the database starts on an empty volume.",
-        Match("rows", EMPTY_DATABASE, ANY, "unmounted-disk"),
-        # A restore fills the empty volume, which the disk hides when it returns.
-        Match("rows", r"\d+ of \d+ rows are missing, but not the oldest", "restore", "unmounted-disk"),
-        repeat="--seed 6013 --steps 1",
-    ),
-    KnownFailure(
         "renamed-volume-starts-empty",
         "A deploy that renames a volume and keeps its path starts on a new, empty one.",
         Match("rows", EMPTY_DATABASE, "rename-volume"),
@@ -50,64 +41,10 @@ DATA = (
         repeat="--seed 1851 --steps 1",
     ),
     KnownFailure(
-        "scaled-volume-splits-data",
-        "`service scale` starts a second, empty database without a warning.",
-        Match("rows", EMPTY_DATABASE, "scale-database"),
-        repeat="--seed 1092 --steps 1",
-    ),
-    KnownFailure(
-        "failover-loss-is-not-notified",
-        "No notification reports the writes that a failover has dropped.",
-        Match("rows", FAILOVER_LOSS, ANY, ".+", is_transient=True),
-        Match("rows", FAILOVER_LOSS, "replace-lost-host", is_transient=True),
-        repeat="--seed 33514 --steps 1",
-    ),
-    KnownFailure(
-        "clean-stop-drops-writes",
-        "`narun stop` takes no last snapshot, so the failover that follows drops writes.",
-        Match("rows", FAILOVER_LOSS, "stop-host", is_transient=True),
-        repeat="--seed 2248 --steps 1",
-    ),
-    KnownFailure(
-        "first-bucket-blocks-second",
-        "While the first bucket of `backup.to` fails, the second gets no snapshot either.",
-        Match(
-            "targets",
-            r"while `first` fails, `second` has had no snapshot for \d+ s",
-            ANY,
-            "bucket-.*",
-            is_transient=True,
-        ),
-        repeat="--seed 107 --steps 2",
-    ),
-    KnownFailure(
-        "damaged-backup-is-no-problem",
-        "Snapshots whose objects the bucket has lost stay listed, and are no problem even after a check.",
-        Match(
-            "backups",
-            "a listed snapshot cannot be restored, and `status` has no problem: .*",
-            ANY,
-            "bucket-loses-objects",
-        ),
-        repeat="--seed 1128 --steps 1",
-    ),
-    KnownFailure(
-        "rehearsal-writes-stale-snapshots",
-        "A cluster that was restored with `--stopped` uploads its stale copy into the original's series.",
-        Match("backups", r"the snapshot \w+ of node spare lacks rows that were acknowledged before it", "rehearse"),
-        repeat="--seed 1121 --steps 1",
-    ),
-    KnownFailure(
         "rebuild-repeats-migration",
         "`restore --target` runs a `preDeploy` again that had succeeded.",
         Match("migrations", r"the migration of release \d+ ran again", "rebuild", is_transient=True),
         repeat="--seed 1472 --steps 1",
-    ),
-    KnownFailure(
-        "rebuild-loses-adopted-snapshot",
-        "`restore --target` on several nodes sometimes loses the record of a snapshot that it has adopted.",
-        Match("progress", ".*no node that has the snapshot `[0-9a-f]+` is up.*", "rebuild"),
-        repeat=None,
     ),
 )
 

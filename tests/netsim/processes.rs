@@ -316,9 +316,12 @@ impl Keeper {
         if state.generation != generation {
             return;
         }
-        if program == Program::Fails {
+        let mut given = state.runs.get(&run).into_iter().flat_map(|held| &held.kept.plan.volumes);
+        let is_missing = given.any(|volume| volume.must_exist && !state.volumes.present.contains_key(&volume.id));
+        if program == Program::Fails || is_missing {
             state.runs.remove(&run);
-            let error = "cannot run the program: exec format error".to_owned();
+            let error =
+                if is_missing { "a volume is missing" } else { "cannot run the program: exec format error" }.to_owned();
             return self.tell(&state, ProcessEvent::LaunchFailed { run, error });
         }
         let Some(held) = state.runs.get_mut(&run).filter(|held| held.lives()) else { return };

@@ -1,18 +1,18 @@
 //! A host's fake writer of snapshots. It invents packs, shares some with the parent, and sometimes fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 
-use narun_core::ids::BlobHash;
+use narun_core::ids::{BlobHash, TargetName};
 use narun_core::plan::ProcessEvent;
 use narun_core::release::Blob;
 use narun_core::shell_error::ShellError;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
-use narun_engine::snapshots::task::{Event, FailedUpload, Part, Step, Task};
+use narun_engine::snapshots::task::{ACCEPTED_WITHIN, Check, Event, FailedUpload, Part, Step, Task};
 use narun_node::shells::Snapshots;
 
 use crate::blobs::Shelf;
@@ -38,7 +38,9 @@ impl SimSnapshots {
     /// Reads the volumes of an open snapshot.
     fn pass(&mut self, id: SnapshotId) -> (Duration, Event) {
         let read = self.open.get_mut(&id).into_iter().flatten().try_for_each(|(part, rows)| {
-            part.bucket.iter().try_for_each(|bucket| self.buckets.reach(bucket))?;
+            let within = if part.has_alternative { ACCEPTED_WITHIN } else { Duration::MAX };
+            let reached = part.bucket.iter().try_for_each(|bucket| self.buckets.reach(bucket));
+            reached.map_err(|failure| Failure { after: failure.after.min(within), ..failure })?;
             let found = self.keeper.with_volumes(|volumes| Some(volumes.present.get(&part.volume)?.rows.clone()));
             *rows = found.ok_or(Failure { after: Duration::ZERO, error: format!("cannot open `{}`", part.volume) })?;
             Ok(())
@@ -68,15 +70,30 @@ impl SimSnapshots {
         Content { root, blobs: [new, shared].concat(), files: 1, size: added, added }
     }
 
-    fn upload(&self, id: SnapshotId, snapshots: &[Snapshot]) -> (Duration, Event) {
+    fn upload(&self, id: SnapshotId, snapshots: &[Snapshot], bucket: &TargetName) -> (Duration, Event) {
         let (mut time, mut failed) = (Duration::ZERO, Vec::new());
-        for (snapshot, bucket) in snapshots.iter().flat_map(|it| it.buckets.iter().map(move |bucket| (it, bucket))) {
+        for snapshot in snapshots.iter().filter(|it| it.buckets.contains(bucket)) {
             if let Err(Failure { after, error }) = self.buckets.upload(bucket, snapshot) {
                 time += after;
-                failed.push(FailedUpload { volume: snapshot.volume.clone(), bucket: bucket.clone(), error });
+                failed.push(FailedUpload { volume: snapshot.volume.clone(), error });
             }
         }
-        (time, Event::Uploaded(id, failed))
+        (time, Event::Uploaded(id, bucket.clone(), failed))
+    }
+
+    fn check(&self, Check { bucket, snapshots, .. }: Check) -> (Duration, Event) {
+        let (after, reached) = split(self.buckets.reach(&bucket));
+        let mut damaged = BTreeMap::new();
+        for source in snapshots.iter().filter(|it| reached.is_ok() && !self.buckets.has(&bucket, &it.snapshot)) {
+            let snapshot = &source.snapshot;
+            let has_copy = (snapshot.on_nodes
+                && snapshot.content.blobs.iter().all(|it| self.shelf.can_read(&it.hash, &source.holders)))
+                || source.buckets.iter().any(|other| self.buckets.serves(other, snapshot));
+            if !has_copy || self.buckets.upload(&bucket, snapshot).is_err() {
+                damaged.insert(snapshot.id, "the bucket does not have it".to_owned());
+            }
+        }
+        (after, Event::Checked(bucket, reached.map(|()| damaged).map_err(ShellError::Temporary)))
     }
 }
 
@@ -106,16 +123,23 @@ impl Snapshots for SimSnapshots {
                 let contents = parts.into_iter().map(|(part, rows)| self.write(id, &part, rows)).collect();
                 (Duration::ZERO, Event::Written(id, Ok(contents)))
             }
-            Task::Continue(id, Step::Upload(snapshots)) => self.upload(id, &snapshots),
+            Task::Continue(id, Step::Upload(snapshots)) => {
+                for bucket in snapshots.iter().flat_map(|it| &it.buckets).collect::<BTreeSet<_>>() {
+                    let (after, event) = self.upload(id, &snapshots, bucket);
+                    self.outbox.put_after(after + random::millis(&mut self.stream, 1, 300), Input::Snapshots(event));
+                }
+                return;
+            }
+            Task::Check(check) => self.check(*check),
             Task::Close(id) => return drop(self.open.remove(&id)),
             Task::Freeze { name, .. } | Task::Thaw { name, .. } => {
                 let checked = Input::Process(ProcessEvent::Checked { run: name, error: None });
                 return self.outbox.put_after(random::millis(&mut self.stream, 1, 10), checked);
             }
-            Task::Forget { id, volume, buckets } => {
-                let results = buckets.iter().map(|bucket| self.buckets.forget(bucket, id, &volume));
-                let (after, result) = split(results.fold(Ok(()), Result::and));
-                (after, Event::Forgotten(result.map_err(ShellError::Temporary)))
+            Task::Forget { bucket, volume, ids } => {
+                let (after, result) =
+                    split(ids.into_iter().try_for_each(|id| self.buckets.forget(&bucket, id, &volume)));
+                (after, Event::Forgotten(bucket, result.map_err(ShellError::Temporary)))
             }
         };
         self.outbox.put_after(after + random::millis(&mut self.stream, 1, 300), Input::Snapshots(event));

@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use narun_engine::input::Input;
-use narun_engine::transfers::{Staged, StagedVolume, StagingTask};
+use narun_engine::transfers::{Staged, StagedVolume, StagingTask, Unread};
 use narun_node::shells::Staging;
 
 use crate::blobs::Shelf;
@@ -21,11 +21,14 @@ pub(crate) struct SimStaging {
 }
 
 impl SimStaging {
-    fn unpack(&self, StagedVolume { id, source, .. }: StagedVolume) -> Result<(), String> {
+    fn unpack(&self, StagedVolume { id, source, .. }: StagedVolume) -> Result<(), (String, Option<Unread>)> {
         let snapshot = &source.snapshot;
         let is_on_nodes = snapshot.content.blobs.iter().all(|blob| self.shelf.can_read(&blob.hash, &source.holders));
         if !is_on_nodes && !source.buckets.iter().any(|bucket| self.buckets.serves(bucket, snapshot)) {
-            return Err(format!("no holder and no bucket serves snapshot `{}`", snapshot.id));
+            let is_damaged =
+                source.holders.is_empty() && source.buckets.iter().all(|it| self.buckets.reach(it).is_ok());
+            let unread = Unread { snapshot: snapshot.id, is_damaged };
+            return Err((format!("no holder and no bucket serves snapshot `{}`", snapshot.id), Some(unread)));
         }
         self.keeper.with_volumes(|volumes| volumes.stage(id, self.buckets.rows(snapshot)));
         Ok(())
@@ -38,9 +41,11 @@ impl Staging for SimStaging {
             return self.keeper.with_volumes(|volumes| volumes.unstage(&instance));
         }
         let error = match self.stream.random_bool(0.05) {
-            true => Some("no space left on device".to_owned()),
+            true => Some(("no space left on device".to_owned(), None)),
             false => volumes.into_iter().try_for_each(|volume| self.unpack(volume)).err(),
         };
-        self.outbox.put_after(random::millis(&mut self.stream, 1, 3_000), Input::Staged(Staged { id, error }));
+        let (error, unread) = error.unzip();
+        let staged = Staged { id, error, unread: unread.flatten() };
+        self.outbox.put_after(random::millis(&mut self.stream, 1, 3_000), Input::Staged(staged));
     }
 }

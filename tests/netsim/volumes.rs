@@ -70,6 +70,6 @@ impl Volumes {
     /// The result of a scan.
     pub(crate) fn listed(&self) -> FilesEvent {
         let (present, deleted) = (self.present.keys().cloned().collect(), self.deleted.keys().cloned().collect());
-        FilesEvent::Volumes { present, deleted }
+        FilesEvent::Volumes { present, marks: BTreeMap::new(), deleted }
     }
 }

@@ -140,7 +140,13 @@ async fn limits_hold_in(quotas: PathBuf) {
     ];
     let mut plan = host.script("db", &script.join("\n"));
     let id = VolumeId { instance: plan.instance.clone(), origin: 0, name: VolumeName::new("data").unwrap() };
-    let volume = |len_max| GivenVolume { id: id.clone(), path: "data".into(), folder: quotas.join("db"), len_max };
+    let volume = |len_max| GivenVolume {
+        id: id.clone(),
+        path: "data".into(),
+        folder: quotas.join("db"),
+        len_max,
+        must_exist: false,
+    };
     plan.work_dir = quotas.join("work");
     plan.volumes = vec![volume(Some(4 * MEBIBYTE))];
     plan.confinement.limits.disk_max = 4 * MEBIBYTE;

@@ -3,6 +3,7 @@
 pub(crate) mod configuration;
 mod lookup;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +19,11 @@ use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_crdt::snapshot::{Cause, Snapshot};
-use narun_crdt::target::{Backup, Location, RunState, TargetKeys, merged, secret_of};
-use narun_describe::backups::{
-    KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, series_of, stored,
-};
+use narun_crdt::target::{Backup, Location, RunState, TargetKeys, merged, secret_of, series_of};
+use narun_describe::backups::{KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, stored};
 use narun_engine::backups::TargetView;
 use narun_engine::view::View;
+use narun_node::snapshots::ABSENT;
 use narun_node::targets::bucket;
 use narun_snapshots::bucket::{Checked, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
@@ -59,11 +59,20 @@ pub(crate) async fn add(
         return Err(Refusal::invalid(format!("the passphrase must have between 1 and {KEY_LEN_MAX} bytes")).into());
     }
     state.node.put_backup_target(name.clone(), may_replace, None).await?;
-    let (at, with, exists) =
-        (location.clone(), credentials.clone(), state.node.view().backup_targets.contains_key(&name));
-    let (bucket, initialized) = blocking(move || match exists {
-        true => Bucket::unlock(&at, &with, asked.passphrase.expose()).map(|bucket| (bucket, false)),
-        false => Bucket::unlock_or_create(&at, &with, asked.passphrase.expose()),
+    let known = state.node.view().backup_targets.get(&name).map(|known| known.target.location == location);
+    // Without the known key, a bucket can still be opened with its key file.
+    let key = bucket(&state.node, &state.vault, name.as_str()).await.ok().map(|bucket| bucket.key().clone());
+    let (at, with) = (location.clone(), credentials.clone());
+    let (bucket, initialized) = blocking(move || {
+        let passphrase = asked.passphrase.expose();
+        let Some(is_same_location) = known else { return Bucket::unlock_or_create(&at, &with, passphrase) };
+        match (Bucket::unlock(&at, &with, passphrase), key) {
+            (Err(Error::NoBackups(_)), Some(key)) => {
+                let bucket = Bucket::new(&at, &with, key)?;
+                bucket.restore_key(passphrase, is_same_location).map(|()| (bucket, true))
+            }
+            (unlocked, _) => unlocked.map(|bucket| (bucket, false)),
+        }
     })
     .await?;
     let value = |bytes: &[u8]| SecretValue::new(bytes.to_vec());
@@ -214,7 +223,15 @@ pub(crate) async fn check(
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
     let (bucket, progress) = (bucket(&state.node, &state.vault, &name).await?, Arc::<Progress>::default());
-    let running = Some((Cancels(progress.clone()), Box::pin(blocking(move || checked(&bucket, &progress)))));
+    let (node, target, cancels) = (state.node.clone(), parse_name::<TargetName>(&name)?, Cancels(progress.clone()));
+    let work = async move {
+        let (reader, name) = (node.clone(), target.clone());
+        let rows = blocking(move || checked(&bucket, &progress, || expected(&reader.view(), &name))).await?;
+        let damaged = rows.iter().filter_map(|row| Some((row.id.parse().ok()?, row.damage.clone()?)));
+        node.report_damage(target, damaged.collect()).await?;
+        Ok::<_, Refusal>(rows)
+    };
+    let running = Some((cancels, Box::pin(work)));
     let events = futures::stream::unfold(running, async |running| {
         let (progress, mut work) = running?;
         let result = tokio::time::timeout(REPORT_EVERY, &mut work).await.ok();
@@ -222,8 +239,7 @@ pub(crate) async fn check(
         let running = result.is_none().then_some((progress, work));
         match result {
             Some(Ok(snapshots)) => event.snapshots = Some(snapshots),
-            Some(Err(error)) => {
-                let Refusal { code, message, hint } = error.into();
+            Some(Err(Refusal { code, message, hint })) => {
                 event.error = Some(ErrorWords { code: code.word().into(), message, hint });
             }
             None => {}
@@ -233,10 +249,33 @@ pub(crate) async fn check(
     Ok(form.answer(events, (ending.0, state.access), |_| TargetCheckEvent::default()))
 }
 
-/// Checks a bucket. A backup of a cluster also counts as damaged if one of its snapshots is missing or damaged.
-fn checked(bucket: &Bucket, progress: &Progress) -> Result<Vec<CheckedSnapshot>, Error> {
+/// The series and IDs of the snapshots and backups that the catalog has in a target.
+fn expected(view: &View, target: &TargetName) -> Vec<(String, String)> {
+    let snapshots = view.snapshots.kept_in(target).into_iter();
+    let snapshots = snapshots.flat_map(|(series, ids)| ids.into_iter().map(move |id| (series.clone(), id)));
+    // A run deletes expired backups before it records that.
+    let is_settled = view.backup_targets.get(target).is_some_and(|known| known.open_run().is_none());
+    let backups = cataloged(view, target).into_iter().filter(|_| is_settled);
+    snapshots.chain(backups.map(|backup| (series_of(&view.me.cluster), backup.id.to_string()))).collect()
+}
+
+/// Checks a bucket, and compares it with the catalog. A backup of a cluster also counts as damaged if one of its
+/// snapshots is missing or damaged.
+fn checked(
+    bucket: &Bucket,
+    progress: &Progress,
+    expected: impl Fn() -> Vec<(String, String)>,
+) -> Result<Vec<CheckedSnapshot>, Error> {
     let labels = bucket.snapshots()?;
-    let results = bucket.check(progress)?;
+    let mut results = bucket.check(progress)?;
+    let before = expected();
+    let absent = bucket.absent(&before)?;
+    let after: BTreeSet<_> = expected().into_iter().collect();
+    results.extend(absent.into_iter().filter(|it| after.contains(*it)).map(|(series, id)| Checked {
+        id: id.clone(),
+        series: Some(series.clone()),
+        damage: Some(ABSENT.to_owned()),
+    }));
     let is_sound = |id: &str| {
         let mut found = results.iter().filter(|result| result.id == id).peekable();
         found.peek().is_some() && found.all(|result| result.damage.is_none())

@@ -147,7 +147,7 @@ impl Restore {
             None => note("the original node must not run again: two nodes cannot share a key"),
         }
         note("warning: tokens that were revoked after the backup can be valid again; check `narun token list`");
-        note("warning: a backup contains no volumes; put them back before `narun start`, or they start empty");
+        note("warning: a backup contains no volumes; put them back before `narun start`, or their instances wait");
         output.answer(&json!({ "restored": true, "data_dir": dir }), || match gone {
             Some(_) => format!("restored to {}\n", dir.display()),
             None => format!("restored to {0}; start the node with `narun start --data-dir {0}`\n", dir.display()),

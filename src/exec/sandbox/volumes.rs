@@ -30,6 +30,8 @@ const OF_CHECK: &str = ".volumes";
 pub(crate) enum VolumeError {
     #[error("cannot create the volume `{name}`: {cause}")]
     Make { name: VolumeName, cause: String },
+    #[error("the data of the volume `{name}` is missing from `{}`", folder.display())]
+    Missing { name: VolumeName, folder: PathBuf },
     #[error(
         "cannot convert the existing directory `{path}` into a volume: {cause}\nhint: move its files to `{}` and remove it from the working directory",
         folder.display()
@@ -133,6 +135,9 @@ fn make(volume: &GivenVolume, work_dir: &Folder) -> Result<Folder, VolumeError> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         opened => return opened.map_err(failed),
     }
+    if volume.must_exist {
+        return Err(VolumeError::Missing { name: volume.id.name.clone(), folder: folder.clone() });
+    }
     if let Some(above) = folder.parent() {
         DirBuilder::new().recursive(true).mode(ABOVE_MODE).create(above).map_err(failed)?;
     }
@@ -200,7 +205,7 @@ mod tests {
     fn volume(path: &str, folder: &Path) -> GivenVolume {
         let instance = InstanceId { service: ServiceName::new("db").unwrap(), index: 0 };
         let id = VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() };
-        GivenVolume { id, path: path.into(), folder: folder.into(), len_max: None }
+        GivenVolume { id, path: path.into(), folder: folder.into(), len_max: None, must_exist: false }
     }
 
     #[test]
@@ -209,6 +214,8 @@ mod tests {
         let folder = dir.path().join("volumes/db-0/data");
         let volume = volume("/var/lib/db", &folder);
         let work_dir = Folder::open(dir.path()).unwrap();
+        let known = GivenVolume { must_exist: true, ..volume.clone() };
+        assert!(matches!(make(&known, &work_dir), Err(VolumeError::Missing { .. })));
         make(&volume, &work_dir).unwrap();
         fs::write(folder.join("file"), "x").unwrap();
         make(&volume, &work_dir).unwrap();

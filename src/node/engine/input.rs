@@ -14,6 +14,7 @@ use narun_core::ids::{
 use narun_core::image::Image;
 use narun_core::plan::{Limitation, ProcessEvent};
 use narun_core::terminal::Size;
+use narun_core::time::Wall;
 use narun_core::traffic::Status;
 use narun_crdt::access::{Grant, TokenRule};
 use narun_crdt::admission::{Role, Signed};
@@ -114,6 +115,8 @@ pub enum FilesEvent {
     /// The volumes that exist on this node.
     Volumes {
         present: BTreeSet<VolumeId>,
+        /// The marks of the present volumes that have had data: when the shell first found any.
+        marks: BTreeMap<VolumeId, Wall>,
         /// The deleted volumes that can be restored, each with the time of its deletion.
         deleted: BTreeSet<HeldVolume>,
     },

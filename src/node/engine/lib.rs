@@ -248,9 +248,9 @@ impl Engine {
                 self.components.leftovers.removed_data(&service, data, out);
                 self.cluster.volumes.look();
             }
-            Input::Files(FilesEvent::Volumes { present, deleted }) => {
-                self.dirty.services.extend(self.cluster.volumes.scanned());
-                let (report, vanished) = self.cluster.scanned_volumes(&present, deleted);
+            Input::Files(FilesEvent::Volumes { present, marks, deleted }) => {
+                let (report, vanished) = self.cluster.scanned_volumes(&present, marks, deleted);
+                self.dirty.services.extend(self.cluster.volumes.scanned(self.cluster.now.mono, report.as_ref()));
                 self.components.transfers.volumes_vanished(&self.cluster, vanished);
                 self.publish(Subject::volumes(), report.as_ref(), out);
             }
@@ -298,6 +298,7 @@ impl Engine {
             self.deadlines.values().min().copied(),
             self.node_drain_deadline(),
             self.cluster.placer.next_deadline(),
+            self.cluster.volumes.again_at,
             self.cluster.leases.next_deadline(),
             self.cluster.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.cluster.pre_deploys.next_deadline(),

@@ -31,7 +31,6 @@ use crate::runs::submission::prepare_submission;
 use crate::secrets::{ask_for_secret, change_secret, delete_secret, put_secret, renew_secret};
 use crate::services::releases::prepare_builds;
 use crate::settings::settings_request;
-use crate::snapshots::requests::snapshot_request;
 use crate::traffic::settings::{set_api_route, set_maintenance};
 use crate::transfers::requests::transfer_request;
 use crate::upgrades::requests::upgrade_request;
@@ -138,7 +137,7 @@ impl Engine {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::Snapshots(request) => snapshot_request(&self.cluster, request, out),
+            Request::Snapshots(request) => self.components.snapshots.request(&self.cluster, request, out),
             Request::BackupTargets(request) => {
                 backup_target_request(&self.cluster, *request, out).map(Response::BackupTargets)
             }

@@ -79,7 +79,7 @@ impl Engine {
         }
         out.act_all(self.cluster.programs.look(self.cluster.now.mono).map(Effect::LookFor));
         let changes = self.cluster.volume_changes(&self.components.transfers, &self.components.unsynced);
-        self.cluster.volumes.settle(changes, out);
+        self.cluster.volumes.settle(self.cluster.now.mono, changes, out);
         self.settle_node_drain(out);
         self.settle_traffic(out);
         self.tell_ledger(out);
@@ -385,6 +385,7 @@ impl Engine {
             || self.components.unsynced.waits_for_sync(&self.cluster, name)
             || self.components.leftovers.is_removing(name)
             || self.components.snapshots.is_paused_for_snapshot(&self.cluster, name)
+            || self.cluster.awaits_first_scan(name)
             || self.cluster.volumes.is_removing(name);
         if !waits && !self.cluster.is_ending && self.cluster.node_drain == NodeDrain::No {
             self.cluster.pre_deploys.settle(self.cluster.now, name, self.cluster.wanted_pre_deploy(name), out);
@@ -462,7 +463,7 @@ impl Engine {
         match self.cluster.instances.apply(self.cluster.now, event, before, &drain_times, out) {
             Concerns::All => self.dirty.services.extend(self.cluster.all_service_names()),
             Concerns::One(name) => {
-                if is_launched
+                if (is_launched || is_failed_launch)
                     && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.has_volumes())
                 {
                     self.cluster.volumes.look();

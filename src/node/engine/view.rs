@@ -623,6 +623,8 @@ pub enum ProblemCode {
     VolumesOutOfReach,
     /// A node does not run an instance, because a later generation of its volumes is elsewhere.
     VolumeOutdated,
+    /// The data of a volume is gone from its node.
+    VolumeMissing,
     /// A node that was lost has returned with data that a restore or a failover has replaced.
     VolumeKeptAside,
     /// An instance was started on a volume before its node learned that the volume is to be deleted.
@@ -675,6 +677,8 @@ pub enum ProblemCode {
     /// The last scheduled snapshot of a volume has failed.
     BackupFailed,
     BackupOverdue,
+    /// A check has found that a backup target cannot restore a snapshot.
+    BackupDamaged,
     /// Only a volume's own node holds its newest snapshot.
     BackupLocal,
     /// Deleted snapshots could not be removed from a bucket.
@@ -684,6 +688,8 @@ pub enum ProblemCode {
     /// The last backup of the cluster to a target with a schedule has failed.
     ClusterBackupFailed,
     ClusterBackupOverdue,
+    ClusterBackupDamaged,
+    ClusterBackupIncomplete,
     /// No member can decrypt a secret.
     SecretUnreadable,
     /// No member has a current binary or a shared file.
@@ -742,16 +748,20 @@ impl ProblemCode {
             Self::Finished => ("failed", "instance"),
             Self::Stopped => ("stopped", "instance"),
             Self::VolumeOutdated => ("volume-outdated", "volume"),
+            Self::VolumeMissing => ("volume-missing", "volume"),
             Self::VolumeKeptAside => ("volume-kept-aside", "volume"),
             Self::VolumeDeletionPending => ("volume-deletion-pending", "volume"),
             Self::TransferFailed => ("volume-transfer-failed", "volume"),
             Self::VolumesOutOfReach => ("volume-unreachable", "volume"),
             Self::BackupFailed => ("backup-failed", "volume"),
             Self::BackupOverdue => ("backup-overdue", "volume"),
+            Self::BackupDamaged => ("backup-damaged", "volume"),
             Self::BackupLocal => ("backup-local", "volume"),
             Self::BackupPruneFailed => ("backup-prune-failed", "volume"),
             Self::SnapshotLost => ("snapshot-lost", "volume"),
             Self::ClusterBackupFailed => ("cluster-backup-failed", "backup"),
+            Self::ClusterBackupDamaged => ("cluster-backup-damaged", "backup"),
+            Self::ClusterBackupIncomplete => ("cluster-backup-incomplete", "backup"),
             Self::ClusterBackupOverdue => ("cluster-backup-overdue", "backup"),
             Self::ClockRolledBack => ("clock-set-back", "schedule"),
             Self::ScheduleCannotRun => ("schedule-cannot-run", "schedule"),

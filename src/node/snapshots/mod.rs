@@ -1,5 +1,6 @@
 //! Carries out the engine's tasks for snapshots, and opens snapshots for reading. Shell.
 
+mod check;
 mod session;
 
 use std::collections::BTreeMap;
@@ -17,12 +18,13 @@ use narun_engine::snapshots::Source;
 use narun_engine::snapshots::task::{Event, Task};
 use narun_exec::keeper::client::KeeperClient;
 use narun_secrets::vault::Vault;
-use narun_snapshots::{Error, NodeStore, Series, Snapshot};
+use narun_snapshots::{Error, NodeStore, Series, Snapshot, Store};
 use narun_sys::blocking;
 
 use crate::handle::{NodeHandle, WeakHandle};
 use crate::shells::Snapshots;
 use crate::targets;
+pub use check::ABSENT;
 use session::Session;
 
 /// Reaches snapshots wherever they are stored.
@@ -33,24 +35,58 @@ pub struct Reader {
     pub exchange: Arc<Exchange>,
 }
 
+/// Why a snapshot cannot be opened.
+pub(crate) struct Unopened {
+    pub(crate) refusal: Refusal,
+    /// Whether the snapshot is lost, as opposed to out of reach.
+    pub(crate) is_damaged: bool,
+}
+
+impl From<Refusal> for Unopened {
+    fn from(refusal: Refusal) -> Self {
+        Self { refusal, is_damaged: false }
+    }
+}
+
+impl From<Error> for Unopened {
+    fn from(error: Error) -> Self {
+        Self { is_damaged: error.is_damage() || matches!(error, Error::NoSnapshot { .. }), refusal: error.into() }
+    }
+}
+
 impl Reader {
-    /// Opens a snapshot on its holders, or else in the first of its buckets that works.
+    /// Opens a snapshot on its holders, or else in the first of its buckets that works. A read that fails there
+    /// continues in the other copies.
     pub async fn open(&self, source: &Source) -> Result<Snapshot, Refusal> {
+        self.try_open(source).await.map_err(|unopened| unopened.refusal)
+    }
+
+    pub(crate) async fn try_open(&self, source: &Source) -> Result<Snapshot, Unopened> {
         let id = source.snapshot.id;
         let unreachable = format!("snapshot `{id}` is only on nodes that are down or gone");
-        let mut opened = Err(Refusal::unavailable(unreachable));
+        let mut opened = Err(Unopened { refusal: Refusal::unavailable(unreachable), is_damaged: source.is_readable() });
+        let mut others: Vec<Arc<dyn Store>> = Vec::new();
+        let on_nodes = || NodeStore::new(self.exchange.clone(), source.holders.clone(), drop);
         if !source.holders.is_empty() {
-            opened = self.open_on(NodeStore::new(self.exchange.clone(), source.holders.clone(), drop), source).await;
+            opened = self.open_on(on_nodes(), source).await;
+            others.extend(opened.is_err().then(|| Arc::new(on_nodes()) as _));
         }
         for bucket in &source.buckets {
-            if opened.is_err() {
-                opened = match self.series(bucket, &source.snapshot.volume).await {
-                    Ok(series) => blocking(move || series.open(&id.to_string())).await.map_err(Refusal::from),
-                    Err(refusal) => Err(refusal),
+            let series = self.series(bucket, &source.snapshot.volume).await;
+            let store = series.as_ref().ok().map(Series::store);
+            if let Err(Unopened { is_damaged, .. }) = opened {
+                opened = match series {
+                    Ok(series) => blocking(move || series.open(&id.to_string())).await.map_err(Unopened::from),
+                    Err(refusal) => Err(refusal.into()),
                 };
+                match &mut opened {
+                    Ok(_) => continue,
+                    Err(unopened) => unopened.is_damaged &= is_damaged,
+                }
             }
+            others.extend(store);
         }
-        opened
+        opened.map(|snapshot| snapshot.with_copies(others))
     }
 
     /// Like [`Reader::open`], but reads nothing from this node unless it is among the holders of `source`.
@@ -58,10 +94,12 @@ impl Reader {
         if source.holders.is_empty() || source.holders.contains(&self.node.view().me.key) {
             return self.open(source).await;
         }
-        self.open_on(NodeStore::remote(self.exchange.clone(), source.holders.clone()), source).await
+        self.open_on(NodeStore::remote(self.exchange.clone(), source.holders.clone()), source)
+            .await
+            .map_err(|it| it.refusal)
     }
 
-    async fn open_on(&self, store: NodeStore, source: &Source) -> Result<Snapshot, Refusal> {
+    async fn open_on(&self, store: NodeStore, source: &Source) -> Result<Snapshot, Unopened> {
         let content = &source.snapshot.content;
         let root = *content.blobs.iter().find(|blob| blob.hash == content.root).ok_or(Error::Missing(content.root))?;
         let keys = targets::keys(&self.node, &self.vault).await?;
@@ -72,19 +110,15 @@ impl Reader {
         Ok(targets::bucket(&self.node, &self.vault, bucket.as_str()).await?.series(&series(volume)))
     }
 
-    async fn forget(&self, id: SnapshotId, volume: &VolumeId, buckets: &[TargetName]) -> Result<(), Refusal> {
-        let mut result = Ok(());
-        for bucket in buckets {
-            result = result.and(self.forget_in(id, volume, bucket).await);
-        }
-        result
-    }
-
-    async fn forget_in(&self, id: SnapshotId, volume: &VolumeId, bucket: &TargetName) -> Result<(), Refusal> {
+    async fn forget(&self, bucket: &TargetName, volume: &VolumeId, ids: Vec<SnapshotId>) -> Result<(), Refusal> {
         let (node, target, name) = (self.node.clone(), bucket.clone(), series(volume));
         let kept = move || node.view().snapshots.kept_in(&target).remove(&name).unwrap_or_default();
         let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);
-        blocking(move || series.forget_own(&id.to_string(), &keys).and_then(|()| series.prune(kept))).await?;
+        blocking(move || {
+            ids.iter().try_for_each(|id| series.forget_own(&id.to_string(), &keys))?;
+            series.prune(kept)
+        })
+        .await?;
         Ok(())
     }
 }
@@ -126,14 +160,25 @@ impl Snapshots for SnapshotShell {
             Task::Close(id) => drop(self.sessions.remove(&id)),
             Task::Freeze { name, instance, limit } => self.keeper.freeze(name, instance, limit),
             Task::Thaw { name, instance } => self.keeper.thaw(name, instance),
-            Task::Forget { id, volume, buckets } => {
+            Task::Check(check) => {
                 let (Some(reader), inputs) = (self.reader(), self.inputs.clone()) else { return };
                 tokio::spawn(async move {
-                    let forgotten = reader.forget(id, &volume, &buckets).await;
-                    if let Err(refusal) = &forgotten {
-                        tracing::warn!(%id, %volume, error = refusal.message, "cannot remove a snapshot from a bucket");
+                    let (bucket, damaged) = (check.bucket.clone(), reader.check(check.into()).await);
+                    if let Err(refusal) = &damaged {
+                        tracing::warn!(%bucket, error = refusal.message, "cannot check a bucket");
                     }
-                    let event = Event::Forgotten(forgotten.map_err(Into::into));
+                    // Fails only if the runtime has stopped.
+                    let _ = inputs.send(Input::Snapshots(Event::Checked(bucket, damaged.map_err(Into::into)))).await;
+                });
+            }
+            Task::Forget { bucket, volume, ids } => {
+                let (Some(reader), inputs) = (self.reader(), self.inputs.clone()) else { return };
+                tokio::spawn(async move {
+                    let forgotten = reader.forget(&bucket, &volume, ids).await;
+                    if let Err(refusal) = &forgotten {
+                        tracing::warn!(%bucket, %volume, error = refusal.message, "cannot remove snapshots from a bucket");
+                    }
+                    let event = Event::Forgotten(bucket, forgotten.map_err(Into::into));
                     // Fails only if the runtime has stopped.
                     let _ = inputs.send(Input::Snapshots(event)).await;
                 });

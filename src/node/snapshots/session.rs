@@ -1,9 +1,11 @@
 //! One snapshot in progress: a task that keeps the writers of its volumes between the engine's steps. Shell.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -11,7 +13,7 @@ use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Content, Snapshot, SnapshotId};
 use narun_engine::input::Input;
-use narun_engine::snapshots::task::{Event, FailedUpload, Part, Step};
+use narun_engine::snapshots::task::{ACCEPTED_WITHIN, Event, FailedUpload, Part, Step};
 use narun_folders::beneath::Folder;
 use narun_snapshots::{Error, Keys, NodeStore, Progress, Store, Upload, Writer, Written};
 use narun_sys::blocking;
@@ -108,15 +110,10 @@ impl Work {
                     Event::Written(self.id, Ok(written.iter().zip(&destinations).map(content).collect()))
                 }
                 Step::Upload(snapshots) => {
-                    let mut failed = Vec::new();
-                    for ((snapshot, written), from) in snapshots.iter().zip(&written).zip(&destinations) {
-                        for bucket in &snapshot.buckets {
-                            let error = self.upload((snapshot, written), from, bucket, keys.clone()).await.err();
-                            let (volume, bucket) = (snapshot.volume.clone(), bucket.clone());
-                            failed.extend(error.map(|refusal| FailedUpload { volume, bucket, error: refusal.message }));
-                        }
-                    }
-                    Event::Uploaded(self.id, failed)
+                    let parts: Vec<_> = snapshots.iter().zip(&written).zip(&destinations).collect();
+                    let buckets: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.buckets).collect();
+                    join_all(buckets.into_iter().map(|bucket| self.upload_all(&parts, bucket, &keys))).await;
+                    continue;
                 }
             };
             self.tell(event).await;
@@ -125,7 +122,7 @@ impl Work {
     }
 
     async fn open(&self, part: Part, keys: Arc<Keys>) -> Result<(Destination, (Writer, Folder)), Refusal> {
-        let Part { volume, folder, bucket, mut parent } = part;
+        let Part { volume, folder, bucket, has_alternative, mut parent } = part;
         let (id, inputs, progress) = (self.id, self.inputs.clone(), self.progress.clone());
         let folder =
             Folder::open(&folder).map_err(|error| Refusal::unavailable(format!("cannot open `{volume}`: {error}")))?;
@@ -147,7 +144,9 @@ impl Work {
                     let is_sound = parent_id.map(|parent| upload.is_sound(&parent)).transpose()?;
                     Ok::<_, narun_snapshots::Error>((upload, is_sound))
                 });
-                let (upload, is_sound) = begun.await?;
+                let within = if has_alternative { ACCEPTED_WITHIN } else { Duration::MAX };
+                let late = |_| Refusal::unavailable(format!("`{bucket}` has not responded in {} s", within.as_secs()));
+                let (upload, is_sound) = tokio::time::timeout(within, begun).await.map_err(late)??;
                 parent.take_if(|_| is_sound == Some(false));
                 Destination { store: upload.clone(), upload: Some((bucket, upload)) }
             }
@@ -160,6 +159,15 @@ impl Work {
         let store = destination.store.clone();
         let writer = blocking(move || Writer::new(store, keys.current(), parent.as_ref(), progress)).await?;
         Ok((destination, (writer, folder)))
+    }
+
+    async fn upload_all(&self, parts: &[((&Snapshot, &Written), &Destination)], bucket: &TargetName, keys: &Arc<Keys>) {
+        let mut failed = Vec::new();
+        for &(part, from) in parts.iter().filter(|((snapshot, _), _)| snapshot.buckets.contains(bucket)) {
+            let error = self.upload(part, from, bucket, keys.clone()).await.err();
+            failed.extend(error.map(|refusal| FailedUpload { volume: part.0.volume.clone(), error: refusal.message }));
+        }
+        self.tell(Event::Uploaded(self.id, bucket.clone(), failed)).await;
     }
 
     async fn upload(

@@ -28,6 +28,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// How long a request may take with its retries, apart from the time for its bytes.
 const REQUEST_WITHIN: Duration = Duration::from_secs(120);
 
+/// The same for an upload, which also waits for a busy server.
+const UPLOAD_WITHIN: Duration = Duration::from_secs(180);
+
 /// The slowest transfer that counts as progress, in bytes per second.
 const RATE_MIN: u64 = 16 << 10;
 
@@ -88,7 +91,7 @@ impl Client {
             .with_secret_access_key(credentials.secret_key.as_str())
             .with_bucket_name(&location.bucket)
             .with_region(&location.region)
-            .with_http_connector(CorrectingConnector(connector))
+            .with_http_connector(CorrectingConnector { inner: connector, retry_after })
             .with_client_options(options.with_connect_timeout(CONNECT_WITHIN).with_timeout_disabled())
             .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: REQUEST_WITHIN })
             // Not every server has it.
@@ -96,7 +99,7 @@ impl Client {
         if let Some(endpoint) = &location.endpoint {
             builder = builder.with_endpoint(endpoint);
         }
-        let failed = |error| Error::Bucket { what: "use", bucket: location.to_string(), cause: cause_of(&error) };
+        let failed = |error| Error::of_bucket("use", location.to_string(), cause_of(&error).0);
         Ok(Self::of(Arc::new(builder.build().map_err(failed)?), location, credentials.access_key.clone()))
     }
 
@@ -111,7 +114,7 @@ impl Client {
 
     pub(super) fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
         let (len, path) = (bytes.len() as u64, self.path(path));
-        self.wait("write to", len, self.store.put(&path, bytes.into())).map(drop)
+        self.wait_for("write to", UPLOAD_WITHIN, len, self.store.put(&path, bytes.into())).map(drop)
     }
 
     /// Returns `None` if the object does not exist.
@@ -126,7 +129,7 @@ impl Client {
         let Some(found) = self.wait("read from", 0, if_found(self.store.get(&path)))? else { return Ok(None) };
         if found.meta.size > DOCUMENT_LEN_MAX {
             let cause = format!("`{path}` has more than {DOCUMENT_LEN_MAX} bytes");
-            return Err(Error::Bucket { what: "read from", bucket: self.name.clone(), cause });
+            return Err(Error::of_bucket("read from", self.name.clone(), cause));
         }
         self.wait("read from", found.meta.size, found.bytes()).map(Some)
     }
@@ -154,15 +157,28 @@ impl Client {
         len: u64,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, Error> {
-        let (limit, bucket) = (REQUEST_WITHIN + Duration::from_secs(len / RATE_MIN), || self.name.clone());
-        let cause = |error: &object_store::Error| cause_of(error).replace(self.access_key.as_str(), "(access key)");
+        self.wait_for(what, REQUEST_WITHIN, len, request)
+    }
+
+    fn wait_for<T>(
+        &self,
+        what: &'static str,
+        within: Duration,
+        len: u64,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, Error> {
+        let (limit, bucket) = (within + Duration::from_secs(len / RATE_MIN), self.name.clone());
         // The timer is a task, so that it also ends the wait when the runtime shuts down.
         let timer = AbortOnDropHandle::new(self.runtime.spawn(async move { tokio::time::sleep(limit).await }));
         match self.runtime.block_on(select(timer, pin!(request))) {
             Either::Right((Ok(value), _)) => Ok(value),
-            Either::Right((Err(error), _)) => Err(Error::Bucket { what, bucket: bucket(), cause: cause(&error) }),
+            Either::Right((Err(error), _)) => {
+                let (cause, is_explained) = cause_of(&error);
+                let cause = cause.replace(self.access_key.as_str(), "(access key)");
+                Err(Error::Bucket { what, bucket, cause, is_explained })
+            }
             Either::Left((Ok(()), _)) => {
-                Err(Error::Bucket { what, bucket: bucket(), cause: format!("no response in {} s", limit.as_secs()) })
+                Err(Error::of_bucket(what, bucket, format!("no response in {} s", limit.as_secs())))
             }
             Either::Left((Err(_), _)) => Err(Error::Cancelled),
         }
@@ -176,14 +192,18 @@ async fn if_found<T>(request: impl Future<Output = object_store::Result<T>>) -> 
     }
 }
 
-/// The innermost cause. Of an S3 error document it keeps the message and the code; the rest repeats the request.
-fn cause_of(error: &object_store::Error) -> String {
+/// The innermost cause, and `is_explained` of [`Error::Bucket`]. Of an S3 error document it keeps the message and the
+/// code; the rest repeats the request.
+fn cause_of(error: &object_store::Error) -> (String, bool) {
     let first: &dyn std::error::Error = error;
     let text = std::iter::successors(Some(first), |error| error.source()).last().unwrap_or(first).to_string();
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    match (element("Message"), element("Code")) {
+    // The first is the response for a truncated object, and the second is MinIO's for a damaged one.
+    let is_explained = element("Code").is_some_and(|code| !["InvalidRange", "SlowDownRead"].contains(&code));
+    let cause = match (element("Message"), element("Code")) {
         (Some(message), Some(code)) => format!("{} ({})", one_line(message.trim_end_matches('.')), one_line(code)),
         (None, Some(code)) => one_line(code),
         _ => one_line(&text),
-    }
+    };
+    (cause, is_explained)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::Method;
+use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ enum Fault {
     EmptyListing,
     NoContinuation,
     Omits(usize),
+    /// An error document with this status and code.
+    Refuses(u16, &'static str),
 }
 
 const FAULTS: [Fault; 10] = [
@@ -59,6 +62,7 @@ struct State {
     seen: BTreeMap<String, usize>,
     /// The request, and which of its repetitions get the wrong response.
     fault: Option<(String, std::ops::Range<usize>, Fault)>,
+    has_object_lock: bool,
 }
 
 impl State {
@@ -75,6 +79,7 @@ impl State {
             (Some(Fault::GatewayNotFound), _) => (404, "404 page not found".into()),
             (Some(Fault::NoSuchKey), _) => (404, error("NoSuchKey")),
             (Some(Fault::ErrorWithSuccess), _) => (200, error("InternalError")),
+            (Some(Fault::Refuses(status, code)), _) => (status, error(code)),
             (Some(Fault::EmptyBody), _) => (200, Bytes::new()),
             (_, "PUT") => {
                 self.objects.insert(key, body);
@@ -124,7 +129,13 @@ impl HttpService for Server {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = object_store::client::HttpResponseBody::new(body).bytes().await?;
-            let (status, content) = self.0.lock().respond(&head.method, &head.uri, body);
+            let checksum = data_encoding::BASE64.encode(&Md5::digest(&body));
+            let has_checksum = head.headers.get("content-md5").is_some_and(|given| *given == checksum);
+            let is_refused = self.0.lock().has_object_lock && head.method == Method::PUT && !has_checksum;
+            let (status, content) = match is_refused {
+                true => (400, "<Error><Code>InvalidRequest</Code></Error>".into()),
+                false => self.0.lock().respond(&head.method, &head.uri, body),
+            };
             let mut response = hyper::Response::builder().status(status).header("content-length", content.len());
             // These tests read ranges only of roots, which are read whole.
             if head.headers.contains_key("range") && !content.is_empty() {
@@ -242,5 +253,42 @@ fn a_missing_snapshot_blocks_the_pruning_of_its_series_only() {
     let pruned = bucket.prune(|| [(SERIES.to_owned(), ids(["a"]))].into());
     assert!(matches!(pruned, Err(Error::NotPruned { id, .. }) if id == "a"));
     scene.objects.remove(&unused);
+    assert_eq!(server.0.lock().objects, scene.objects);
+}
+
+#[test]
+fn an_upload_outlasts_temporary_errors_and_is_never_reported_without_its_label() {
+    let scene = Scene::new();
+    let label = format!("snapshots/{}/a", scene.key.hide(SERIES));
+    let temporary = [(400, "RequestTimeout"), (409, "OperationAborted"), (307, "TemporaryRedirect"), (503, "SlowDown")];
+    let temporary = temporary.map(|(status, code)| Fault::Refuses(status, code)).into_iter();
+    for fault in temporary.chain([Fault::ErrorWithSuccess, Fault::EmptyBody]) {
+        let (server, bucket) = scene.open();
+        let (series, snapshot) = (bucket.series(SERIES), bucket.series(SERIES).open("a").unwrap());
+        server.0.lock().objects.remove(&label);
+        server.0.lock().fault = Some((format!("PUT {label}"), 0..20, fault));
+        let is_stored = series.repair("a", &snapshot, (Wall(0), 0), Vec::new()).is_ok();
+        assert_eq!(is_stored, fault != Fault::EmptyBody, "{fault:?}");
+        assert_eq!(server.0.lock().objects.contains_key(&label), is_stored, "{fault:?}");
+    }
+}
+
+#[test]
+fn a_bucket_with_object_lock_gets_checksums() {
+    let scene = Scene::new();
+    let (server, bucket) = scene.open();
+    server.0.lock().has_object_lock = true;
+    bucket.client.put("object", "content".into()).unwrap();
+    assert_eq!(server.0.lock().objects["object"], "content");
+}
+
+#[test]
+fn an_object_that_the_server_refuses_to_send_is_not_damaged() {
+    let scene = Scene::new();
+    let (server, bucket) = scene.open();
+    let root = bucket.series(SERIES).label("a").unwrap().root.hash;
+    let request = format!("GET packs/{}/{root}", scene.key.hide(SERIES));
+    server.0.lock().fault = Some((request, 0..usize::MAX, Fault::Refuses(403, "InvalidObjectState")));
+    assert!(matches!(bucket.series(SERIES).open("a"), Err(Error::Bucket { .. })));
     assert_eq!(server.0.lock().objects, scene.objects);
 }

@@ -110,17 +110,32 @@ impl Bucket {
             return Ok((Self { client, key }, false));
         }
         let bucket = Self { client, key: Key::generate() };
-        let (client, lock) = (&bucket.client, export::Lock::Passphrase(passphrase.to_owned().into()));
-        let failed = |cause| Error::Bucket { what: "create the key of", bucket: client.name.clone(), cause };
-        client.put(
-            &bucket.key_path(),
-            export::lock(bucket.key.expose(), &lock).map_err(|error| failed(error.to_string()))?.into(),
-        )?;
+        let client = &bucket.client;
+        bucket.write_key(passphrase)?;
         if client.list("keys")?.iter().filter(|file| file.name.ends_with(".age")).count() > 1 {
             client.delete(&bucket.key_path())?;
-            return Err(failed("another client created one at the same time; try again".to_owned()));
+            return Err(bucket.key_failure("another client created one at the same time; try again"));
         }
         bucket.check_key().map(|()| (bucket, true))
+    }
+
+    /// Writes the key file that a bucket has lost. Fails unless the bucket has a snapshot that this key opens, or
+    /// `may_be_empty` is set.
+    pub fn restore_key(&self, passphrase: &str, may_be_empty: bool) -> Result<(), Error> {
+        if !may_be_empty && self.snapshots()?.is_empty() {
+            return Err(Error::NoBackups(self.client.name.clone()));
+        }
+        self.write_key(passphrase).and_then(|()| self.check_key())
+    }
+
+    fn write_key(&self, passphrase: &str) -> Result<(), Error> {
+        let lock = export::Lock::Passphrase(passphrase.to_owned().into());
+        let file = export::lock(self.key.expose(), &lock).map_err(|error| self.key_failure(error))?;
+        self.client.put(&self.key_path(), file.into())
+    }
+
+    fn key_failure(&self, cause: impl ToString) -> Error {
+        Error::of_bucket("create the key of", self.client.name.clone(), cause.to_string())
     }
 
     pub fn key(&self) -> &Key {
@@ -193,6 +208,19 @@ impl Bucket {
             progress.add_file()?;
         }
         Ok(results)
+    }
+
+    /// Of the `expected` snapshots, each a series and an ID, those whose label the bucket does not list.
+    pub fn absent<'a>(&self, expected: &'a [(String, String)]) -> Result<Vec<&'a (String, String)>, Error> {
+        let mut absent: Vec<_> = expected.iter().collect();
+        // One listing may omit a label.
+        for _ in 0..2 {
+            if !absent.is_empty() {
+                let listed: BTreeSet<String> = self.client.list("snapshots")?.into_iter().map(|it| it.name).collect();
+                absent.retain(|(series, id)| !listed.contains(&format!("{}/{id}", self.key.hide(series))));
+            }
+        }
+        Ok(absent)
     }
 
     /// Prunes every series, even after one has failed. `kept` has the IDs for [`Series::prune`] by the name of a

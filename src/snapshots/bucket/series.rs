@@ -123,6 +123,67 @@ impl Series {
         Snapshot::open(self.packs.clone(), &keys_of(&label)?, label.root)
     }
 
+    /// The objects of the series, for [`Snapshot::with_copies`].
+    pub fn store(&self) -> Arc<dyn Store> {
+        self.packs.clone()
+    }
+
+    /// Checks that the bucket has all objects of the snapshots `ids`, and reads those that `is_read` selects. Returns
+    /// the damage by ID.
+    pub fn verify(
+        &self,
+        ids: &[String],
+        is_read: impl Fn(&BlobHash) -> bool,
+    ) -> Result<BTreeMap<String, String>, Error> {
+        let found = parallel::map(ids, parallel::REQUESTS, |id| match self.objects(id) {
+            Err(error) if error.is_damage() || matches!(error, Error::NoSnapshot { .. }) => Ok(Err(error)),
+            objects => objects.map(Ok),
+        })?;
+        let by_hash: BTreeMap<_, _> = found.iter().flatten().flatten().map(|object| (object.hash, *object)).collect();
+        let all: Vec<Object> = by_hash.into_values().collect();
+        let mut lacking = self.packs.lacking(&all)?;
+        if !lacking.is_empty() {
+            // One listing may omit an object.
+            lacking = self.packs.lacking(&lacking.iter().map(|(object, _)| *object).collect::<Vec<_>>())?;
+        }
+        let mut damaged: BTreeSet<BlobHash> = lacking.iter().map(|(object, _)| object.hash).collect();
+        let share: Vec<Object> =
+            all.into_iter().filter(|it| is_read(&it.hash) && !damaged.contains(&it.hash)).collect();
+        let read = parallel::map(&share, parallel::TRANSFERS, |object| {
+            let read = || get_verified(&*self.packs, *object).map(drop);
+            match read().or_else(|_| read()) {
+                Err(error) if error.is_damage() => {
+                    self.packs.discard(*object);
+                    Ok(Some(object.hash))
+                }
+                read => read.map(|()| None),
+            }
+        })?;
+        damaged.extend(read.into_iter().flatten());
+        let damage = |objects: Result<Vec<Object>, Error>| match objects {
+            Ok(objects) => {
+                let first = objects.iter().find(|object| damaged.contains(&object.hash))?;
+                Some(format!("pack {} is missing or damaged", first.hash.short()))
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        Ok(ids.iter().zip(found).filter_map(|(id, objects)| Some((id.clone(), damage(objects)?))).collect())
+    }
+
+    /// Stores what the bucket lacks of a snapshot again, from another copy. `bytes` is the total size of its files.
+    pub fn repair(
+        &self,
+        id: &str,
+        from: &Snapshot,
+        (taken_at, bytes): (Wall, u64),
+        record: Vec<u8>,
+    ) -> Result<(), Error> {
+        let (upload, mut packs) = (self.begin(id)?, from.objects());
+        upload.copy_from(from.packs.store(), &packs, &Progress::default())?;
+        let root = packs.pop().ok_or(Error::Format)?;
+        upload.commit(from.key(), &Written { root, packs, files: 0, bytes, added: 0 }, taken_at, record)
+    }
+
     /// The packs and the root of a snapshot.
     fn objects(&self, id: &str) -> Result<Vec<Object>, Error> {
         let label = self.label(id)?;
@@ -237,6 +298,8 @@ impl Upload {
         let plain = SecretValue::new(minicbor::to_vec(&label).expect("writing to a vector cannot fail"));
         lock.check()?;
         series.client().put(&series.label_path(id), series.bucket.key.seal(Purpose::Label, plain.expose()).into())?;
+        // A gateway may acknowledge an upload that it has not stored.
+        series.label(id)?;
         lock.release();
         Ok(())
     }
@@ -286,8 +349,10 @@ impl Store for Packs {
         // A server that detects damage breaks off its response, which looks like a network fault. The object is to
         // blame if it fails both before and after a successful read of another one.
         let found = match read() {
-            Err(Error::Bucket { .. }) if self.is_bucket_readable() => match read() {
-                Err(Error::Bucket { .. }) if self.is_bucket_readable() => Err(Error::Damaged(object.hash)),
+            Err(Error::Bucket { is_explained: false, .. }) if self.is_bucket_readable() => match read() {
+                Err(Error::Bucket { is_explained: false, .. }) if self.is_bucket_readable() => {
+                    Err(Error::Damaged(object.hash))
+                }
                 second => second,
             },
             first => first,

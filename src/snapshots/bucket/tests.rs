@@ -110,11 +110,7 @@ fn a_damaged_pack_is_reported_avoided_and_repaired_by_the_next_copy() {
     fs::write(volume.at("db"), noise(1, 200_000)).unwrap();
     let (written, _) = volume.snapshot();
     upload(&series, "1", &*volume.store, &written);
-    let pack = written.packs[0];
-    let mut bytes = volume.store.get(pack, 0..pack.size).unwrap().to_vec();
-    bytes[9] ^= 1;
-    bucket.client.put(&format!("packs/{}/{}", bucket.key.hide("db-0/data"), pack.hash), bytes.into()).unwrap();
-
+    corrupt(&bucket, &volume, written.packs[0]);
     assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
     assert!(!series.begin("2").unwrap().is_sound("1").unwrap());
     upload(&series, "2", &*volume.store, &written);
@@ -136,4 +132,36 @@ fn nothing_is_committed_without_its_packs_or_pruned_beside_a_damaged_label() {
     assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
     bucket.client.delete(&bucket.key_path()).unwrap();
     assert!(matches!(series.begin("2"), Err(Error::KeyReplaced(_))));
+}
+
+/// Flips a bit in the bucket's copy of an object.
+fn corrupt(bucket: &Bucket, volume: &Volume, object: crate::Object) {
+    let mut bytes = volume.store.get(object, 0..object.size).unwrap().to_vec();
+    bytes[9] ^= 1;
+    bucket.client.put(&format!("packs/{}/{}", bucket.key.hide("db-0/data"), object.hash), bytes.into()).unwrap();
+}
+
+#[test]
+fn a_restore_and_a_repair_continue_in_another_copy() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let [first, second] = [(); 2].map(|()| bucket(&runtime));
+    let [damaged, intact] = [&first, &second].map(|bucket| bucket.series("db-0/data"));
+    fs::write(volume.at("db"), noise(1, 200_000)).unwrap();
+    let (written, _) = volume.snapshot();
+    [&damaged, &intact].into_iter().for_each(|series| upload(series, "1", &*volume.store, &written));
+    corrupt(&first, &volume, written.packs[0]);
+    let ids = ["1".to_owned()];
+    assert!(damaged.verify(&ids, |_| false).unwrap().is_empty(), "the size is right");
+    assert_eq!(damaged.verify(&ids, |_| true).unwrap().len(), 1);
+    assert_eq!(damaged.verify(&ids, |_| false).unwrap().len(), 1, "the mark stays");
+
+    assert!(restored(&damaged.open("1").unwrap()).is_err());
+    let both = damaged.open("1").unwrap().with_copies(vec![intact.store()]);
+    assert_eq!(described(restored(&both).unwrap().path()), described(volume.dir.path()));
+
+    damaged.forget("1").unwrap();
+    let expected = [("db-0/data".to_owned(), "1".to_owned())];
+    assert_eq!(first.absent(&expected).unwrap().len(), 1);
+    damaged.repair("1", &intact.open("1").unwrap(), (Wall(0), written.bytes), Vec::new()).unwrap();
+    assert!(first.absent(&expected).unwrap().is_empty() && damaged.verify(&ids, |_| true).unwrap().is_empty());
 }

@@ -21,6 +21,7 @@ pub use self::replace::receive_over;
 pub use self::restore::Restore;
 pub use self::stream::receive;
 use self::stream::{Content, InOrder};
+use crate::copies::Copies;
 use crate::format::Root;
 use crate::format::listing::{Body, Entry, Extent, Listing};
 use crate::keys::Purpose;
@@ -73,6 +74,17 @@ impl Snapshot {
         Content::new(&listing, &mut chunks).read_to_end(&mut bytes).map_err(Error::of_stream)?;
         drop(chunks);
         Ok(Self { root, listing: Arc::new(Listing::parse(bytes).ok_or(Error::Format)?), packs })
+    }
+
+    /// Makes reads continue in `others` if a pack is missing, damaged or unreachable.
+    #[must_use]
+    pub fn with_copies(self, others: Vec<Arc<dyn Store>>) -> Self {
+        if others.is_empty() {
+            return self;
+        }
+        let store = Copies::new([vec![self.packs.store.clone()], others].concat());
+        let packs = Packs::new(Arc::new(store), self.key().clone(), self.packs.all().to_vec());
+        Self { packs: Arc::new(packs), ..self }
     }
 
     pub fn key(&self) -> &Key {

@@ -15,7 +15,7 @@ use crate::{Error, Key, Progress, Store, parallel};
 const GAP_LEN_MAX: u64 = 128 << 10;
 
 pub(crate) struct Packs {
-    store: Arc<dyn Store>,
+    pub(super) store: Arc<dyn Store>,
     key: Key,
     packs: Vec<Pack>,
     tables: Vec<OnceLock<Vec<Chunk>>>,
@@ -48,6 +48,10 @@ pub(super) struct Decoder {
 impl Packs {
     pub(super) fn new(store: Arc<dyn Store>, key: Key, packs: Vec<Pack>) -> Self {
         Self { store, key, tables: packs.iter().map(|_| OnceLock::new()).collect(), packs }
+    }
+
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.store
     }
 
     pub(crate) fn key(&self) -> &Key {

@@ -161,7 +161,7 @@ fn the_snapshots_of_an_empty_replacement_do_not_displace_those_of_the_lost_data(
 
 #[test]
 fn a_failover_skips_a_snapshot_that_was_taken_without_the_declared_pause() {
-    let failover = Some(Failover { after_seconds: 10 });
+    let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
     with_backups("a_failover_skips_a_snapshot", "0 0 29 2 *", failover, async |world, home, other| {
         for (count, consistency) in [(1, None), (2, Some(Consistency::None))] {
             // A simulated last pass may fail.

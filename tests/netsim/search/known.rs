@@ -26,13 +26,6 @@ impl Known {
 
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        name: "a service starts on an empty volume after its disk has vanished",
-        checks: &[Check::NoEmptyVolume],
-        symptoms: &["after its directory has vanished"],
-        needs: &["vanished volumes"],
-        seed: 4004,
-    },
-    Known {
         name: "a deploy that renames a volume starts on an empty one without a warning",
         checks: &[Check::NoEmptyVolume],
         symptoms: &["in place of the volume"],
@@ -59,48 +52,6 @@ pub(super) const KNOWN: &[Known] = &[
         symptoms: &["was renamed"],
         needs: &["apps::up"],
         seed: 4097,
-    },
-    Known {
-        name: "nothing reports the rows that a failover has dropped",
-        checks: &[Check::LossesAreReported],
-        symptoms: &[],
-        needs: &[],
-        seed: 4050,
-    },
-    Known {
-        name: "a command that hangs before a snapshot is no problem",
-        checks: &[Check::BackupFailuresAreReported],
-        symptoms: &["while commands hang"],
-        needs: &["hung commands"],
-        seed: 4076,
-    },
-    Known {
-        name: "a command that hangs blocks the snapshots of other services",
-        checks: &[Check::BackupsAreTaken],
-        symptoms: &["while commands hang"],
-        needs: &["hung commands"],
-        seed: 4052,
-    },
-    Known {
-        name: "an upload that hangs blocks the snapshots of other services, and that is no problem",
-        checks: &[Check::BackupsAreTaken, Check::BackupFailuresAreReported],
-        symptoms: &["while a bucket is down", " reading\""],
-        needs: &["bucket outage"],
-        seed: 1288,
-    },
-    Known {
-        name: "a bucket that is down leaves the other targets without a snapshot",
-        checks: &[Check::BackupsAreTaken, Check::BackupFailuresAreReported],
-        symptoms: &["while another of its buckets is down"],
-        needs: &["bucket outage"],
-        seed: 4003,
-    },
-    Known {
-        name: "a bucket that has lost listed snapshots is no problem",
-        checks: &[Check::DamageIsReported],
-        symptoms: &[],
-        needs: &["emptied bucket"],
-        seed: 4156,
     },
     Known {
         name: "a failed deploy keeps its secrets",

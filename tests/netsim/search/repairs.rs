@@ -91,6 +91,18 @@ pub(super) async fn follow_hint(user: User, problem: Problem) -> Option<()> {
                 user.send(Request::DeleteVolumes { which, now: true }).await?;
             }
         }
+        "volume-missing" => {
+            let InstanceId { service, index } =
+                view.volumes.iter().map(|volume| volume.id.instance.clone()).find(is_about)?;
+            let node = view
+                .volumes
+                .iter()
+                .map(|it| it.node.clone())
+                .find(|node| problem.message.ends_with(&format!("`{node}`")));
+            user.with_history(|history| history.rewound.insert(service.clone()));
+            let which = WhichVolumes { service, index: Some(index), name: None, node, unused: false };
+            user.send(Request::DeleteVolumes { which, now: false }).await?;
+        }
         "volume-deletion-pending" => {
             let service = view.volumes.iter().map(|volume| volume.id.instance.clone()).find(is_about)?.service;
             user.send(Request::Stop { service }).await?;

@@ -34,7 +34,7 @@ use ledger::Told;
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// All event types.
-pub const TYPES: [&str; 34] = [
+pub const TYPES: [&str; 35] = [
     "node-joined",
     "node-up",
     "node-suspect",
@@ -54,6 +54,7 @@ pub const TYPES: [&str; 34] = [
     "instance-exited",
     "instance-out-of-memory",
     "instance-backing-off",
+    "volume-failed-over",
     "slot-claimed",
     "slot-skipped",
     "slot-missed",

@@ -239,7 +239,7 @@ impl List<'_> {
             | Request::Upgrades(_)
             | Request::ChangeAcme(_)
             | Request::BackupTargets(_)
-            | Request::Snapshots(crate::snapshots::Request::Adopt(_))
+            | Request::Snapshots(crate::snapshots::Request::Adopt(_) | crate::snapshots::Request::ReportDamage(..))
             | Request::Settings(_)
             | Request::Notify(_)
             | Request::RemoveNode { .. }

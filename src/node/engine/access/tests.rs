@@ -439,7 +439,7 @@ fn an_unmounted_volume_stays_as_privileged_as_its_last_program() {
 
     // A token can push the volume's last program out of the history.
     let present = [world.solo.launched[0].volumes[0].id.clone()].into();
-    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: BTreeSet::new() }));
     world.pass(60);
     for count in 1..=narun_crdt::document::REVISIONS_MAX {
         world.deploy(APP, "a1", &format!("user: app, stopGraceSeconds: {count}")).unwrap();
@@ -454,7 +454,7 @@ fn a_retained_revision_does_not_hide_a_later_program_of_its_volume() {
     world.deploy(None, "a1", &with_volume).unwrap();
     world.pass(60);
     let present = [world.solo.launched[0].volumes[0].id.clone()].into();
-    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    world.solo.node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: BTreeSet::new() }));
     world.pass(60);
 
     // The first revision is the last healthy one, so it outlasts the second in the history.

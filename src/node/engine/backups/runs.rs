@@ -152,6 +152,19 @@ fn start_backup(cluster: &ClusterState, name: &TargetName, node: NodeKey, attemp
     id
 }
 
+fn lacks_secrets(name: &TargetName, known: &TargetView) -> Option<Problem> {
+    let newest = known.history.backups.last().filter(|backup| !backup.omitted.is_empty())?;
+    Some(Problem {
+        subject: name.to_string(),
+        code: ProblemCode::ClusterBackupIncomplete,
+        message: format!(
+            "the newest backup lacks secrets that are limited to other nodes: `{}`",
+            newest.omitted.join("`, `")
+        ),
+        hint: "keep their values elsewhere, or lift the limit with `narun secret set NAME --nodes ''`".to_owned(),
+    })
+}
+
 impl ClusterState {
     /// The failed and overdue backups of the targets that have a schedule.
     pub(crate) fn cluster_backup_problems(&self) -> impl Iterator<Item = Problem> {
@@ -161,7 +174,7 @@ impl ClusterState {
             let (code, what) = match (known.history.last.as_ref().map(|run| &run.state), overdue) {
                 (Some(RunState::Failed(error)), _) => (ProblemCode::ClusterBackupFailed, format!("failed: {error}")),
                 (_, Some((at, _))) => (ProblemCode::ClusterBackupOverdue, format!("was due at {at}")),
-                _ => return None,
+                _ => return lacks_secrets(name, known),
             };
             let newest = known.history.backups.iter().rfind(|backup| backup.incomplete.is_empty());
             let age =
@@ -172,7 +185,7 @@ impl ClusterState {
         })
     }
 
-    fn backup_node(&self) -> Option<NodeKey> {
+    pub(crate) fn backup_node(&self) -> Option<NodeKey> {
         let able = self.nodes.members().values().filter(|member| member.role.carries_work());
         able.map(|member| member.key).filter(|node| self.is_up(node)).min()
     }

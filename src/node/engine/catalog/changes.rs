@@ -73,6 +73,7 @@ impl Engine {
                 dirty.services.insert(instance.service.clone());
                 dirty.rows.insert(instance.service.clone());
                 components.transfers.activate(instance);
+                components.notifications.mark_dirty();
                 components.snapshots.mark_dirty();
             }
             DocKind::Setting(name) => {

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, ServiceName, VolumeId};
+use narun_core::plan::LaunchPlan;
 use narun_crdt::certificate::{OwnCertificates, ReadyOrders};
 use narun_crdt::failure::Failure;
 use narun_crdt::roster::{
@@ -28,6 +29,7 @@ pub(crate) struct Reports {
     own_certificates: BTreeMap<NodeKey, OwnCertificates>,
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     deleted_volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
+    missing_volumes: BTreeMap<NodeKey, Vec<VolumeId>>,
     audit_entries: BTreeMap<NodeKey, Vec<AuditEntry>>,
     /// The nodes with volumes of each service.
     volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
@@ -87,7 +89,8 @@ impl Reports {
             set(&mut self.own_certificates, node, decode(record));
             About::Certificates
         } else if record.subject == Subject::volumes() {
-            let Volumes { volumes, deleted } = decode::<Volumes>(record).unwrap_or_default();
+            let Volumes { volumes, deleted, missing, marks: _ } = decode::<Volumes>(record).unwrap_or_default();
+            set(&mut self.missing_volumes, node, Some(missing).filter(|missing| !missing.is_empty()));
             set(&mut self.deleted_volumes, node, Some(deleted).filter(|deleted| !deleted.is_empty()));
             let services = self.take_volumes(node, volumes);
             About::Volumes(services)
@@ -136,6 +139,7 @@ impl Reports {
         self.own_certificates.remove(node);
         self.take_volumes(*node, Vec::new());
         self.deleted_volumes.remove(node);
+        self.missing_volumes.remove(node);
         self.audit_entries.remove(node);
         self.boots.remove(node);
         self.services_of.remove(node);
@@ -213,6 +217,22 @@ impl Reports {
     /// The volumes of a node.
     pub(crate) fn volumes_on(&self, node: &NodeKey) -> &[HeldVolume] {
         self.volumes.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The volumes of a node whose data is not on its disk.
+    pub(crate) fn missing_volumes_on(&self, node: &NodeKey) -> &[VolumeId] {
+        self.missing_volumes.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn is_missing(&self, node: &NodeKey, volume: &VolumeId) -> bool {
+        self.missing_volumes_on(node).contains(volume)
+    }
+
+    /// Forbids a launch to create the volumes that its node has had. They may have vanished since the last scan.
+    pub(crate) fn require_volumes(&self, node: &NodeKey, plan: &mut LaunchPlan) {
+        for volume in &mut plan.volumes {
+            volume.must_exist = self.volumes_on(node).iter().any(|held| held.id == volume.id);
+        }
     }
 
     /// The latest audit entries of a node.

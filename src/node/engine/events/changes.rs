@@ -63,6 +63,12 @@ impl Changes {
         if !Arc::ptr_eq(&before.apps, &after.apps) {
             events.extend(super::apps::between(&before.apps, &after.apps));
         }
+        // A node that knew no snapshot has only now learned of the cluster's past.
+        let losses = after.snapshots.failovers.iter().filter(|_| !before.snapshots.all.is_empty());
+        events.extend(losses.filter(|loss| !before.snapshots.failovers.contains(loss)).map(|loss| Event {
+            service: Some(loss.instance.service.to_string()),
+            ..event("volume-failed-over", &loss.instance, loss.message.clone())
+        }));
         let named = |noun: &str, before: BTreeMap<String, String>, after: BTreeMap<String, String>| {
             of_names(noun, &before, &after)
         };

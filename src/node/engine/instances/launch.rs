@@ -505,6 +505,7 @@ fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume
             path: volume.path.clone(),
             folder: layout.volume(&id),
             len_max: (volume.size_mb > 0).then(|| volume.size_mb.saturating_mul(1 << 20)),
+            must_exist: false,
             id,
         }
     };

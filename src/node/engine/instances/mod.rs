@@ -540,6 +540,7 @@ impl Instances {
                     plan.reloads = asked.as_ref().map_or(plan.reloads, |asked| asked.current.rev.revision.reloads);
                     one.use_slot(start_first::slot(choice.version.rev, one, outgoing.get(&index)));
                     (plan.slot, plan.overlaps) = (one.slot(), outgoing.contains_key(&index));
+                    around.known.require_volumes(&around.me, &mut plan);
                     self.refreshes.started(&plan);
                     out.act(Effect::Launch(Box::new(plan)));
                 }

@@ -5,6 +5,7 @@
 //! ledger's events. `progress` queues the notices and merges the work of two senders, and `outbox` paces and repeats
 //! the messages. `targets` handles users' requests, and `view` reports.
 
+mod failovers;
 mod outbox;
 pub mod presence;
 mod progress;
@@ -227,6 +228,7 @@ impl Notifications {
         self.due = None;
         self.watch_problems(cluster, sender, has_lease);
         self.follow_runs(cluster, sender, has_lease, out);
+        self.report_failovers(cluster, sender);
         let deliveries = self.due_deliveries(cluster, sender, has_lease);
         if std::mem::take(&mut sender.is_unpublished) {
             sender.progress.has_lease = has_lease;

@@ -187,7 +187,7 @@ impl Notifications {
     }
 
     /// Queues an event for the targets that existed then, unless it is known: a voter that lags repeats events.
-    fn tell_event(&self, sender: &mut Sender, notice: Notice) {
+    pub(super) fn tell_event(&self, sender: &mut Sender, notice: Notice) {
         let (targets, Notice { incident, at, .. }) = (&self.targets, notice.clone());
         let is_for = |known: &KnownTarget| known.since <= at;
         let is_wanted = targets.values().any(|known| is_for(known) && known.target.wants(&notice.about));

@@ -415,6 +415,7 @@ impl Engine {
                         if let Some(rev) = attempt.job.as_ref().filter(|_| plan.build_dir().is_some()) {
                             super::builds::prepare(&mut plan, &rev.spec, &Layout::new(&self.cluster.config.data_dir));
                         }
+                        self.cluster.reports.require_volumes(&self.cluster.me, &mut plan);
                         attempt.build_dir = plan.build_dir();
                         attempt.token = StepToken::of(&plan);
                         attempt.work_dir.clone_from(&plan.work_dir);
@@ -497,6 +498,10 @@ impl Engine {
         // A service that has become a schedule may still be stopping, in the same directory.
         if rev.spec.mode != RunMode::Service && self.cluster.instances.is_active(&id.service, id.index) {
             let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
+            return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
+        }
+        if self.cluster.awaits_first_scan(&id.service) {
+            let error = || format!("the volumes were not listed within {} s", WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }
         if self.components.leftovers.is_removing(&id.service) || self.cluster.volumes.is_removing(&id.service) {

@@ -32,6 +32,7 @@ pub(super) fn prepare(plan: &mut LaunchPlan, spec: &ServiceSpec, layout: &Layout
         path: BUILD_CACHE.to_owned(),
         folder: layout.build_caches().join(key.to_string()),
         len_max: None,
+        must_exist: false,
     });
     for (name, below) in CACHE_VARIABLES {
         if !plan.env.iter().any(|(own, _)| own == name) {

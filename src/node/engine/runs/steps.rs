@@ -94,6 +94,7 @@ impl Given {
                 path: path.to_owned(),
                 folder,
                 len_max: None,
+                must_exist: false,
             });
         }
         let Some(GivenPlan { path, name, sealed }) = self.plan else { return };

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::ids::{NodeKey, NodeName, ServiceName, VolumeName};
 use narun_crdt::transfer::Kind;
 use narun_spec::{Place, Placement};
 
@@ -80,6 +80,8 @@ pub enum Withheld {
     Transfer(Kind),
     /// A restore has failed, and the instance has no volumes.
     Unrestored,
+    /// The data of this volume is gone from the node.
+    Missing(VolumeName),
     /// A transfer has taken the volumes to this other node.
     Moved(NodeName),
     /// The node's volumes are of an earlier generation.
@@ -103,6 +105,7 @@ impl fmt::Display for Withheld {
             Self::Drained => f.write_str("the node is drained"),
             Self::Transfer(kind) => write!(f, "a {} of its volumes is in progress", kind.word()),
             Self::Unrestored => f.write_str("the restore of its volumes has failed"),
+            Self::Missing(name) => write!(f, "the data of its volume `{name}` is missing"),
             Self::Moved(node) => write!(f, "its volumes have moved to `{node}`"),
             Self::Outdated => f.write_str("another node has a later generation of its volumes"),
             Self::Unconfirmed => f.write_str("the ledger has not confirmed that its volumes are current"),

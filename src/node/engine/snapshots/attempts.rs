@@ -7,6 +7,9 @@
 //! ```
 //!
 //! A failure up to `Thawing` continues at `After`, so that the instance is never left in the state that `before` made.
+//! `storing` has the stages from `Uploading` on.
+
+mod storing;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,12 +25,13 @@ use narun_core::release::Blob;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
-use narun_crdt::snapshot::{Attempt, Cause, Content, Order, Snapshot, SnapshotId, State};
+use narun_crdt::snapshot::{Attempt, Cause, Order, Snapshot, SnapshotId, State};
 use narun_spec::backup::{Backup, Consistency, Targets};
 
-use super::holding::{Copied, await_holders};
-use super::task::{Event, FailedUpload, Part, Step, Task};
-use super::{Snapshots, Source, write_snapshot};
+use self::storing::Uploads;
+use super::holding::Copied;
+use super::task::{Event, Part, Step, Task};
+use super::{Snapshots, Source};
 use crate::ClusterState;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
@@ -43,8 +47,11 @@ const LOST_AFTER: Duration = Duration::from_secs(30);
 /// How long `after` waits for an instance that the snapshot has stopped to be ready again.
 const READY_WITHIN: Duration = Duration::from_secs(300);
 
-/// How often the holders' progress is measured.
-const MEASURED_EVERY: Duration = Duration::from_secs(5);
+/// Maximum attempts that use the disk at once.
+const READERS_MAX: usize = 4;
+
+/// How long an attempt without progress counts among those. One that hangs must not keep others waiting.
+const BUSY_FOR: Duration = Duration::from_secs(10);
 
 /// How long a finished attempt is reported, unless a problem depends on it. Clients poll for it.
 const REPORTED_FOR: Duration = Duration::from_secs(3_600);
@@ -52,14 +59,13 @@ const REPORTED_FOR: Duration = Duration::from_secs(3_600);
 /// Maximum finished attempts in a node's record.
 const FINISHED_MAX: usize = 500;
 
-/// Maximum blobs of a snapshot on nodes, which its document lists: about 4 TiB of packs.
-const BLOBS_MAX: usize = 32_000;
-
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     /// In the order in which they start.
     open: Vec<SnapshotRun>,
     finished: Vec<Attempt>,
+    /// The buckets whose last use has failed.
+    failing: BTreeSet<TargetName>,
 }
 
 #[derive(Debug)]
@@ -85,6 +91,13 @@ struct SnapshotRun {
     at: Wall,
     paused_at: Option<Mono>,
     paused: Duration,
+    /// Until when the attempt counts as using the disk.
+    busy_until: Mono,
+    /// The buckets to which a first pass has written, or is writing.
+    tried: BTreeSet<TargetName>,
+    /// Whether a failed first pass can be repeated with another bucket.
+    has_alternative: bool,
+    uploads: Uploads,
     /// The first failure.
     error: Option<String>,
 }
@@ -100,8 +113,10 @@ enum Stage {
     Thawing,
     After,
     Finishing,
-    Uploading(Vec<Snapshot>),
+    Uploading,
     Copying(Vec<DocKey>, Copied),
+    /// The other targets have the snapshot, and the remaining buckets delay nothing.
+    Straggling,
     Over,
 }
 
@@ -114,9 +129,9 @@ impl SnapshotRun {
         &self.report.instance
     }
 
-    /// Whether the attempt uses the disk or the instance. One attempt at a time does.
+    /// Whether the attempt uses the disk or the instance.
     fn is_reading(&self) -> bool {
-        !matches!(self.stage, Stage::Waiting | Stage::Uploading(_) | Stage::Copying(..) | Stage::Over)
+        !matches!(self.stage, Stage::Waiting | Stage::Uploading | Stage::Copying(..) | Stage::Straggling | Stage::Over)
     }
 
     fn is_frozen(&self) -> bool {
@@ -149,8 +164,13 @@ impl Attempts {
         self.open.iter().filter_map(|run| run.deadline).min()
     }
 
+    /// Whether a new attempt for an instance would wait for an earlier one.
     pub(super) fn has(&self, instance: &InstanceId) -> bool {
-        self.open.iter().any(|run| run.instance() == instance)
+        self.open.iter().any(|run| run.instance() == instance && !matches!(run.stage, Stage::Straggling))
+    }
+
+    pub(super) fn is_uploading(&self, id: SnapshotId) -> bool {
+        self.open.iter().any(|run| run.id() == id && !run.uploads.pending.is_empty())
     }
 
     /// Whether a snapshot is being taken, or shares its data with one that is.
@@ -189,7 +209,7 @@ impl Snapshots {
         cluster: &ClusterState,
         Order { id, volumes, to, consistency, at: _, cause, is_full }: Order,
     ) {
-        let Attempts { open, finished } = &self.attempts;
+        let Attempts { open, finished, failing: _ } = &self.attempts;
         let is_known = open.iter().any(|it| it.id() == id) || finished.iter().any(|it| it.id == id);
         let Some(first) = volumes.first().filter(|_| !is_known && cluster.snapshots.with_id(id).next().is_none())
         else {
@@ -203,7 +223,7 @@ impl Snapshots {
         };
         let given = consistency.as_deref().and_then(Consistency::from_word);
         let targets = |backup: &Backup| if to.is_empty() { backup.to.clone() } else { Targets::named(to.clone()) };
-        let run = SnapshotRun {
+        let mut run = SnapshotRun {
             report: Attempt {
                 id,
                 instance: first.instance.clone(),
@@ -227,8 +247,15 @@ impl Snapshots {
             at: cluster.now.wall,
             paused_at: None,
             paused: Duration::ZERO,
+            busy_until: cluster.now.mono,
+            tried: BTreeSet::new(),
+            has_alternative: false,
+            uploads: Uploads::default(),
             error: None,
         };
+        if matches!(cause, Cause::Slot(_)) {
+            run.skip_busy_buckets(open);
+        }
         self.attempts.open.push(run);
         self.is_dirty = true;
     }
@@ -273,9 +300,12 @@ impl Snapshots {
 
     pub(crate) fn apply_snapshot_event(&mut self, cluster: &ClusterState, event: Event, out: &mut Out) {
         let id = match &event {
-            Event::Forgotten(result) => return self.snapshot_forgotten(cluster, result.as_ref().err(), out),
+            Event::Forgotten(bucket, result) => {
+                return self.snapshots_forgotten(cluster, bucket, result.as_ref().err(), out);
+            }
+            Event::Checked(bucket, result) => return self.bucket_checked(cluster, bucket, result.as_ref().ok()),
             Event::Progress(id, _) | Event::Stored(id, _) => *id,
-            Event::Read(id, _) | Event::Written(id, _) | Event::Uploaded(id, _) => *id,
+            Event::Read(id, _) | Event::Written(id, _) | Event::Uploaded(id, ..) => *id,
         };
         let Some((at, mut run)) = self.take(|run| run.id() == id) else {
             if let Event::Stored(_, blob) = event {
@@ -289,7 +319,18 @@ impl Snapshots {
                 return self.attempts.open.insert(at, run);
             }
             (Event::Progress(_, read), _) => run.report.read = read,
+            (Event::Uploaded(_, bucket, failed), _) => {
+                self.attempts.failing.retain(|other| *other != bucket);
+                self.attempts.failing.extend((!failed.is_empty()).then(|| bucket.clone()));
+                run.uploaded(cluster, &bucket, &failed, out);
+                self.holders_changed(&mut out.dirty);
+            }
             _ if run.error.is_some() => {}
+            // The first bucket gets another chance when the others have the snapshot.
+            (Event::Read(_, Err(_)), Stage::FirstPass) if run.has_alternative => {
+                self.attempts.failing.extend(run.tried.iter().cloned());
+                begin_first_pass(cluster, &mut run, &self.attempts.failing, out);
+            }
             (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => {
                 fail(cluster, &mut run, &error.to_string(), out);
             }
@@ -302,11 +343,7 @@ impl Snapshots {
                 let name = expect_check(cluster, &mut run, Duration::ZERO, out);
                 out.act(Effect::Snapshots(Task::Thaw { name, instance: run.instance().clone() }));
             }
-            (Event::Written(_, Ok(contents)), Stage::Finishing) => written(cluster, &mut run, contents, out),
-            (Event::Uploaded(_, failed), Stage::Uploading(snapshots)) => {
-                let snapshots = std::mem::take(snapshots);
-                uploaded(cluster, &mut run, snapshots, &failed, out);
-            }
+            (Event::Written(_, Ok(contents)), Stage::Finishing) => run.written(cluster, contents, out),
             _ => {}
         }
         self.put_back(cluster, at, run, out);
@@ -353,17 +390,29 @@ impl Snapshots {
             }
             _ if run.asked.is_some() => {}
             Stage::Waiting => {
-                let is_ahead = |other: &SnapshotRun| {
-                    other.is_reading() || (*other.instance() == instance && !matches!(other.stage, Stage::Waiting))
+                let others = self.attempts.open.iter();
+                let is_ahead = |it: &SnapshotRun| {
+                    *it.instance() == instance && !matches!(it.stage, Stage::Waiting | Stage::Straggling)
                 };
-                if cluster.may_change_snapshots() && !self.attempts.open.iter().any(is_ahead) {
+                let busy: Vec<Mono> = others
+                    .clone()
+                    .filter(|it| it.is_reading())
+                    .map(|it| it.busy_until)
+                    .filter(|at| *at > now)
+                    .collect();
+                run.deadline = busy.iter().min().copied().filter(|_| busy.len() >= READERS_MAX);
+                // A move pauses nothing by itself, and may have stopped the instance.
+                let is_move = matches!(run.report.cause, Cause::Move(_));
+                if cluster.may_change_snapshots()
+                    && (is_move || (run.deadline.is_none() && !others.clone().any(is_ahead)))
+                {
                     run.enter(Stage::Before);
                 }
             }
             Stage::Before => {
                 let command = run.before.pop_front();
                 if !run_command(cluster, run, command, out) {
-                    begin_first_pass(cluster, run, out);
+                    begin_first_pass(cluster, run, &self.attempts.failing, out);
                 }
             }
             Stage::Stopping if !cluster.instances.is_active(&instance.service, instance.index) => {
@@ -384,14 +433,7 @@ impl Snapshots {
                     run.ask(Step::Finish, out);
                 }
             }
-            Stage::Copying(keys, copied) => match await_holders(cluster, keys, copied, is_late, out) {
-                Some(result) => {
-                    run.error = run.error.take().or(result.err());
-                    run.enter(Stage::Over);
-                }
-                None if is_late => run.deadline = Some(now + MEASURED_EVERY),
-                None => {}
-            },
+            Stage::Uploading | Stage::Copying(..) => run.advance_copies(cluster, is_late, out),
             _ => {}
         }
     }
@@ -399,10 +441,11 @@ impl Snapshots {
     /// Returns a changed attempt to the list, or reports its end.
     fn put_back(&mut self, cluster: &ClusterState, at: usize, mut run: SnapshotRun, out: &mut Out) {
         self.is_dirty = true;
+        run.busy_until = cluster.now.mono + BUSY_FOR;
         run.report.state = match run.stage {
             Stage::Waiting => State::Waiting,
-            Stage::Uploading(_) | Stage::Copying(..) => State::Copying,
-            Stage::Over => run.error.take().map_or(State::Complete, State::Failed),
+            Stage::Uploading | Stage::Copying(..) | Stage::Straggling => State::Copying,
+            Stage::Over => run.error.take().or(run.uploads.error.take()).map_or(State::Complete, State::Failed),
             _ => State::Reading,
         };
         if run.report.state.is_open() {
@@ -444,14 +487,19 @@ fn run_command(cluster: &ClusterState, run: &mut SnapshotRun, command: Option<Ve
     plan.map(|plan| out.act(Effect::Check(Box::new(plan)))).is_some()
 }
 
-fn begin_first_pass(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
+/// A snapshot that is not stored on nodes is written to one of its buckets, from which the others copy it.
+fn begin_first_pass(cluster: &ClusterState, run: &mut SnapshotRun, failing: &BTreeSet<TargetName>, out: &mut Out) {
     let layout = Layout::new(&cluster.config.data_dir);
     let part = |(volume, to): &(VolumeId, Targets)| {
-        let bucket = to.buckets.first().filter(|_| !to.nodes).cloned();
+        let buckets = to.buckets.iter().filter(|_| !to.nodes);
+        let bucket = buckets.clone().min_by_key(|it| (run.tried.contains(it), failing.contains(it))).cloned();
+        let has_alternative = buckets.filter(|it| !run.tried.contains(it)).count() > 1;
         let parent = if run.is_full { None } else { cluster.parent(volume, bucket.as_ref()) };
-        Part { volume: volume.clone(), folder: layout.volume(volume), bucket, parent }
+        Part { volume: volume.clone(), folder: layout.volume(volume), bucket, has_alternative, parent }
     };
     let parts: Vec<Part> = run.volumes.iter().map(part).collect();
+    run.tried.extend(parts.iter().filter_map(|part| part.bucket.clone()));
+    run.has_alternative = parts.iter().any(|part| part.has_alternative);
     run.parents = parts.iter().filter_map(|part| Some(part.parent.as_ref()?.snapshot.id)).collect();
     run.enter(Stage::FirstPass);
     out.act(Effect::Snapshots(Task::Open(run.id(), parts)));
@@ -504,64 +552,11 @@ fn fail(cluster: &ClusterState, run: &mut SnapshotRun, error: &str, out: &mut Ou
     }
     out.act(Effect::Snapshots(Task::Close(run.id())));
     match run.stage {
-        Stage::Waiting | Stage::Finishing | Stage::Uploading(_) | Stage::Copying(..) => run.enter(Stage::Over),
+        Stage::Waiting | Stage::Finishing | Stage::Uploading | Stage::Copying(..) | Stage::Straggling => {
+            run.enter(Stage::Over);
+        }
         _ => resume(cluster, run, out),
     }
-}
-
-fn written(cluster: &ClusterState, run: &mut SnapshotRun, contents: Vec<Content>, out: &mut Out) {
-    if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
-        return fail(cluster, run, "the volume is too large for snapshots on nodes; use a backup target", out);
-    }
-    let snapshot = |((volume, to), content): (&(VolumeId, Targets), Content)| Snapshot {
-        id: run.id(),
-        volume: volume.clone(),
-        node: cluster.me,
-        node_name: cluster.config.name.to_string(),
-        at: run.at,
-        cause: run.report.cause,
-        on_nodes: to.nodes,
-        buckets: to.buckets.clone(),
-        content,
-        paused_ms: u64::try_from(run.paused.as_millis()).unwrap_or(u64::MAX),
-        is_unpaused: run.consistency == Consistency::None,
-    };
-    let snapshots: Vec<Snapshot> = run.volumes.iter().zip(contents).map(snapshot).collect();
-    let needed: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.content.blobs).map(|blob| blob.hash).collect();
-    for blob in run.made.extract_if(.., |blob| needed.contains(&blob.hash)) {
-        out.mutate(Mutation::AddBlob(blob));
-    }
-    if snapshots.iter().all(|it| it.buckets.is_empty()) {
-        return uploaded(cluster, run, snapshots, &[], out);
-    }
-    // The holders fetch during the upload. A document lists only the buckets that have the snapshot.
-    for snapshot in snapshots.iter().filter(|it| it.on_nodes) {
-        write_snapshot(cluster, &Snapshot { buckets: Vec::new(), ..snapshot.clone() }, out);
-    }
-    run.ask(Step::Upload(snapshots.clone()), out);
-    run.enter(Stage::Uploading(snapshots));
-}
-
-/// A snapshot that some target lacks is kept in the others, but its attempt has failed.
-fn uploaded(
-    cluster: &ClusterState,
-    run: &mut SnapshotRun,
-    snapshots: Vec<Snapshot>,
-    failed: &[FailedUpload],
-    out: &mut Out,
-) {
-    out.act(Effect::Snapshots(Task::Close(run.id())));
-    run.error = failed.first().map(|it| one_line(&format!("cannot store it in `{}`: {}", it.bucket, it.error)));
-    let mut keys = Vec::new();
-    for mut snapshot in snapshots {
-        let has_failed = |name: &_| failed.iter().any(|it| it.volume == snapshot.volume && it.bucket == *name);
-        snapshot.buckets.retain(|name| !has_failed(name));
-        if snapshot.on_nodes || !snapshot.buckets.is_empty() {
-            keys.push(write_snapshot(cluster, &snapshot, out));
-        }
-    }
-    run.enter(Stage::Copying(keys, Copied::new(cluster.now.mono)));
-    run.deadline = Some(cluster.now.mono + MEASURED_EVERY);
 }
 
 impl ClusterState {
@@ -578,6 +573,8 @@ impl ClusterState {
             None
         } else if self.is_ending {
             Some("the node is shutting down")
+        } else if run.volumes.iter().any(|(volume, _)| self.reports.is_missing(&self.me, volume)) {
+            Some("the data of the volume is missing")
         } else if !run.volumes.iter().all(|(volume, _)| is_here(volume)) {
             Some("the volume is no longer on this node")
         } else {

@@ -120,7 +120,7 @@ impl Snapshots {
                 _ if chosen.contains(&cluster.me) => Interest::Repair,
                 // This node may have packs of its parent, which can be deleted at any time.
                 Stage::Copying => Interest::Keep,
-                Stage::Complete if is_safe => continue,
+                Stage::Complete if is_safe && !self.attempts.is_uploading(snapshot.id) => continue,
                 _ if cluster.copies.holds(&snapshot.content.root) => Interest::Keep,
                 _ => continue,
             };

@@ -2,7 +2,7 @@
 //!
 //! `requests` and `schedule` decide that a volume's node takes a snapshot, and `attempts` leads the shell and the
 //! keeper through it with the messages of `task`. The result is a catalog document. `holding` copies its blobs to other
-//! nodes, and `tidy` removes what is no longer needed. `view` and `problems` report.
+//! nodes, `tidy` removes what is no longer needed, and `checks` looks for damage. `view` and `problems` report.
 
 pub(crate) mod requests;
 mod schedule;
@@ -10,6 +10,7 @@ mod schedule;
 mod attempts;
 pub mod task;
 
+mod checks;
 mod holding;
 mod tidy;
 
@@ -30,6 +31,7 @@ use narun_crdt::certificate::current;
 use narun_crdt::roster::{Record, Roster, Subject};
 use narun_crdt::snapshot::{Cause, Report, Snapshot, SnapshotId, State};
 use narun_spec::backup::Backup;
+use narun_spec::schedule::Schedule;
 use narun_spec::{CronScope, Placement, RunMode};
 
 use crate::ClusterState;
@@ -71,6 +73,7 @@ pub(crate) struct Snapshots {
     schedule: schedule::Schedule,
     holding: holding::Holding,
     forgetting: tidy::Forgetting,
+    checks: checks::Checks,
     has_orders: bool,
     is_dirty: bool,
     due: Option<Mono>,
@@ -99,7 +102,8 @@ impl SnapshotTable {
         let document = document.and_then(|content| {
             let stage = match content.current? {
                 revision if content.released.contains(&revision) => Stage::Released,
-                revision if content.completed.contains(&revision) => Stage::Complete,
+                // A later revision only adds a bucket.
+                _ if !content.completed.is_empty() => Stage::Complete,
                 _ => Stage::Copying,
             };
             Some(Document { snapshot: Arc::new(current(content)?), stage })
@@ -140,6 +144,12 @@ impl SnapshotTable {
         found.into_iter()
     }
 
+    /// Whether a snapshot has a document, and is not deleted.
+    fn is_kept(&self, snapshot: &Snapshot) -> bool {
+        let mut kept = self.documents.values().filter(|it| it.stage != Stage::Released);
+        kept.any(|it| it.snapshot.id == snapshot.id && it.snapshot.volume == snapshot.volume)
+    }
+
     /// The complete snapshots with this ID, one for each volume.
     pub(crate) fn with_id(&self, id: SnapshotId) -> impl Iterator<Item = &Arc<Snapshot>> {
         self.complete().filter(move |it| it.id == id)
@@ -164,6 +174,7 @@ impl Component for Snapshots {
             self.accept_orders(cluster);
             self.settle_backup_schedules(cluster, out);
             self.tidy_snapshots(cluster, out);
+            self.settle_checks(cluster, out);
             self.report_snapshots(cluster, out);
             self.update_view(cluster, out);
             if out.is_state_outdated() {
@@ -197,6 +208,7 @@ impl Snapshots {
     pub(crate) fn restore(&mut self, cluster: &ClusterState) {
         let own = cluster.snapshots.reports.get(&cluster.me).cloned().unwrap_or_default();
         self.holding.held = own.held;
+        self.checks.findings = own.findings;
         self.attempts.remember(own.attempts);
         self.orders_changed();
     }
@@ -217,6 +229,7 @@ impl Snapshots {
             attempts: self.attempts.reported(),
             trouble: self.holding.trouble.clone(),
             unpruned: self.unpruned(cluster),
+            findings: self.checks.findings.clone(),
         };
         if cluster.nodes.is_member(&cluster.me) {
             out.publish(cluster, Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()));
@@ -291,6 +304,13 @@ impl ClusterState {
                 (_, Placement::Cluster { .. }) => false,
             }
         })
+    }
+
+    /// The schedule of a volume's snapshots. A service that has never run has only a copy of another's data.
+    fn slots_of(&self, volume: &VolumeId) -> Option<Schedule> {
+        let service = self.services.get(&volume.instance.service)?;
+        let has_run = !service.current.revision.stopped || service.history.iter().any(|it| !it.revision.stopped);
+        self.backup_of(volume).filter(|_| has_run)?.slots(&service.name)
     }
 
     pub(crate) fn backup_of(&self, volume: &VolumeId) -> Option<&Backup> {

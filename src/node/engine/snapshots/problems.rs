@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
 use narun_crdt::snapshot::{Attempt, Cause, State};
 
 use crate::ClusterState;
 use crate::view::{Problem, ProblemCode};
 
-/// How long after its slot a snapshot is overdue, unless it is in progress. This covers one retry.
+/// How long after its slot a snapshot is overdue, unless it is being read. This covers one retry.
 const OVERDUE_AFTER: Duration = Duration::from_secs(900);
+
+/// How long an attempt that has read nothing may delay the next slot.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// How long other nodes may take to report a snapshot.
 const HEARD_WITHIN: Duration = Duration::from_secs(60);
@@ -43,6 +47,45 @@ impl ClusterState {
             message: format!("cannot remove old snapshots of volume `{}` from a backup target: {error}", volume.name),
             hint: "the bucket grows until this is fixed; see `narun backup-target check`; narun retries".to_owned(),
         }));
+        problems.extend(self.damage_problems());
+        problems
+    }
+
+    fn damage_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (name, target) in self.targets.view().iter() {
+            let Some(damaged) = self.findings(name).map(|findings| &findings.damaged) else { continue };
+            let mut volumes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for snapshot in self.snapshots.complete().filter(|it| it.buckets.contains(name)) {
+                if let Some(found) = damaged.get_key_value(&snapshot.id) {
+                    volumes.entry(&snapshot.volume).or_default().push(found);
+                }
+            }
+            problems.extend(volumes.into_iter().map(|(volume, all)| Problem {
+                subject: volume.instance.to_string(),
+                code: ProblemCode::BackupDamaged,
+                message: format!(
+                    "`{name}` cannot restore {} of the snapshots of volume `{}`, such as `{}`: {}",
+                    all.len(),
+                    volume.name,
+                    all[0].0,
+                    all[0].1
+                ),
+                hint: format!(
+                    "take a new snapshot; `narun backup-target check {name}` lists the damaged ones, which you can delete"
+                ),
+            }));
+            let backup = target.history.backups.iter().rev().find_map(|backup| {
+                let mut ids = std::iter::once(&backup.id).chain(&backup.snapshots);
+                Some((backup.id, ids.find_map(|id| damaged.get(id))?))
+            });
+            problems.extend(backup.map(|(id, why)| Problem {
+                subject: name.to_string(),
+                code: ProblemCode::ClusterBackupDamaged,
+                message: format!("backup `{id}` of the cluster cannot be restored completely: {why}"),
+                hint: format!("run `narun backup --target {name}`, and then `narun backup-target forget {name} {id}`"),
+            }));
+        }
         problems
     }
 
@@ -55,8 +98,9 @@ impl ClusterState {
         let is_its = |it: &&Attempt| it.instance == *instance && it.volumes.contains(name);
         let attempts = self.snapshots.reports.get(node).into_iter().flat_map(|it| &it.attempts).filter(is_its);
         let last = attempts.clone().rfind(|it| matches!(it.cause, Cause::Slot(_)) && !it.state.is_open());
-        if let Some(Attempt { id: failed, started, state: State::Failed(error), .. }) = last
-            && newest.is_none_or(|it| it.at < *started || (it.id == *failed && !self.is_everywhere(it)))
+        if let Some(Attempt { started, state: State::Failed(error), .. }) = last
+            && newest
+                .is_none_or(|it| it.at < *started || (matches!(it.cause, Cause::Slot(_)) && !self.is_everywhere(it)))
         {
             let hint = format!("fix the cause; `narun volume snapshot {id}` tries again now");
             return problem(
@@ -66,11 +110,24 @@ impl ClusterState {
             );
         }
         let deployed = self.services.get(&instance.service)?.current.revision.at;
-        let schedule = self.backup_of(id)?.slots(&instance.service)?;
+        let schedule = self.slots_of(id).filter(|_| !self.reports.is_missing(node, id))?;
         let due = schedule.next_after(newest.map_or(deployed, |it| it.at).max(*since));
-        let is_running = self.is_up(node) && attempts.clone().any(|it| it.state.is_open());
-        if let Some(due) = due.filter(|due| now.since(*due) > OVERDUE_AFTER && !is_running) {
-            let hint = format!("scheduled snapshots need `{}` and the ledger; see `narun ledger`", self.shown(node));
+        let running = attempts.clone().rfind(|it| it.state.is_open() && self.is_up(node));
+        let is_overdue = |due: &Wall| {
+            let delays_next = |by| schedule.next_after(*due).is_some_and(|next| now.since(next) > by);
+            match running {
+                Some(it) if it.read > 0 => delays_next(OVERDUE_AFTER),
+                Some(it) if now.since(it.started) > STUCK_AFTER && delays_next(STUCK_AFTER) => true,
+                _ => now.since(*due) > OVERDUE_AFTER,
+            }
+        };
+        if let Some(due) = due.filter(is_overdue) {
+            let hint = match running {
+                Some(it) => {
+                    format!("an attempt has been running since {}; check `before`, `after` and the targets", it.started)
+                }
+                None => format!("scheduled snapshots need `{}` and the ledger; see `narun ledger`", self.shown(node)),
+            };
             return problem(
                 ProblemCode::BackupOverdue,
                 format!("the backup of volume `{name}` was due at {due}; {age}"),

@@ -41,6 +41,8 @@ pub enum Request {
     },
     /// Enter a snapshot that was found in a bucket.
     Adopt(Box<Snapshot>),
+    /// Record what a check of everything in a target has found.
+    ReportDamage(TargetName, BTreeMap<SnapshotId, String>),
 }
 
 /// A request for one snapshot of each selected instance.
@@ -80,17 +82,24 @@ impl Snapshots {
     }
 }
 
-pub(crate) fn snapshot_request(cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
-    match request {
-        Request::Take(take) => order_snapshots(cluster, &take, out).map(Response::SnapshotsOrdered),
-        Request::Delete { id, volume } => delete_snapshots(cluster, id, volume.as_ref(), out),
-        Request::Adopt(snapshot) => {
-            let is_new = cluster.snapshots.with_id(snapshot.id).all(|known| known.volume != snapshot.volume);
-            if is_new {
-                let key = write_snapshot(cluster, &snapshot, out);
-                out.edit_document(&key, Edit::CompleteCurrent);
+impl Snapshots {
+    pub(crate) fn request(&mut self, cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
+        match request {
+            Request::ReportDamage(name, damaged) => {
+                let count = damaged.len();
+                self.record_findings(cluster, &name, |findings| findings.damaged = damaged);
+                Ok(Response::SnapshotsChanged(count))
             }
-            Ok(Response::SnapshotsChanged(is_new.into()))
+            Request::Take(take) => order_snapshots(cluster, &take, out).map(Response::SnapshotsOrdered),
+            Request::Delete { id, volume } => delete_snapshots(cluster, id, volume.as_ref(), out),
+            Request::Adopt(snapshot) => {
+                let is_new = cluster.snapshots.with_id(snapshot.id).all(|known| known.volume != snapshot.volume);
+                if is_new {
+                    let key = write_snapshot(cluster, &snapshot, out);
+                    out.edit_document(&key, Edit::CompleteCurrent);
+                }
+                Ok(Response::SnapshotsChanged(is_new.into()))
+            }
         }
     }
 }
@@ -171,6 +180,8 @@ impl ClusterState {
         if !self.is_up(node) {
             let text = format!("`{volume}` is on `{}`, which is down", self.shown(node));
             Err(Refusal::unavailable(text))
+        } else if self.reports.is_missing(node, volume) {
+            Err(Refusal::conflict(format!("the data of `{volume}` is missing")).hint("see `narun status`"))
         } else if self.is_transferring(&volume.instance) {
             Err(Refusal::conflict(format!("`{volume}` is being restored or moved")))
         } else if cause == Cause::Request && requested.count() >= REQUESTED_MAX {

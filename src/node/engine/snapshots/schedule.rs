@@ -51,7 +51,7 @@ impl Snapshots {
     pub(super) fn settle_backup_schedules(&mut self, cluster: &ClusterState, out: &mut Out) {
         let (now, me) = (cluster.now, cluster.me);
         let scheduled = cluster.reports.volumes_on(&me).iter().filter_map(|held| {
-            let schedule = cluster.backup_of(&held.id)?.slots(&held.id.instance.service)?;
+            let schedule = cluster.slots_of(&held.id)?;
             let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
             Some((held.id.clone(), slot, schedule.next_after(now.wall)))
         });
@@ -94,6 +94,7 @@ impl Snapshots {
             && cluster.may_change_snapshots()
             && (cluster.is_per_node(&volume.instance.service) || cluster.runs.runner().is_upgraded())
             && cluster.is_home(&cluster.me, volume)
+            && !cluster.reports.is_missing(&cluster.me, volume)
             && !cluster.is_transferring(&volume.instance)
             && !self.attempts.has(&volume.instance)
     }

@@ -28,7 +28,7 @@ fn with_database(mut node: Node, backup: &str, rest: &str) -> Node {
     node.obey();
     let instance = InstanceId { service: name("db"), index: 0 };
     let present = [VolumeId { instance, origin: 0, name: "data".parse().unwrap() }].into();
-    node.input(Input::Files(FilesEvent::Volumes { present, deleted: [].into() }));
+    node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: [].into() }));
     node.wait(Duration::from_secs(2));
     node.obey();
     node
@@ -164,7 +164,6 @@ fn an_order_is_carried_out_once_even_if_the_node_restarts() {
 #[test]
 fn a_backup_that_waits_for_the_ledger_is_overdue() {
     let mut node = database("{schedule: '@hourly'}", "");
-    let codes = |node: &Node| node.engine.cluster.snapshot_problems().into_iter().map(|it| it.code).collect::<Vec<_>>();
     assert!(codes(&node).is_empty());
     node.jump(Duration::from_secs(2 * 3_600));
     assert_eq!(codes(&node), [ProblemCode::BackupOverdue]);
@@ -289,7 +288,7 @@ fn a_node_takes_a_slot_of_its_own_volume_once_without_a_claim_even_if_it_restart
     assert!(serve(&mut node, "", "").contains(&"finish".to_owned()));
     let mut again = Node::start(1, None, node.stored.clone(), node.now.mono.0);
     again.now.wall = node.now.wall;
-    again.input(Input::Files(FilesEvent::Volumes { present: [volume()].into(), deleted: [].into() }));
+    again.input(Input::Files(FilesEvent::Volumes { present: [volume()].into(), marks: [].into(), deleted: [].into() }));
     again.wait(Duration::from_secs(15));
     assert!(!serve(&mut again, "", "").contains(&"read".to_owned()));
     again.jump(Duration::from_secs(3_600));
@@ -304,7 +303,7 @@ fn failed_pruning_is_a_problem_until_a_retry_succeeds() {
     for result in [Err("access denied".to_owned()), Ok(())] {
         let tasks = node.take(|effect| matches!(effect, Effect::Snapshots(Task::Forget { .. })).then_some(()));
         assert_eq!(tasks.len(), 1);
-        node.input(Input::Snapshots(Event::Forgotten(result.clone().map_err(Into::into))));
+        node.input(Input::Snapshots(Event::Forgotten("s3".parse().unwrap(), result.clone().map_err(Into::into))));
         // The problem lasts while the retry runs.
         node.jump(Duration::from_secs(1_000));
         let problems = node.engine.cluster.snapshot_problems();
@@ -326,4 +325,62 @@ fn a_snapshot_for_a_backup_of_the_cluster_stays_until_a_later_listing_lacks_it()
         node.wait(Duration::from_secs(1));
         assert_eq!(node.engine.cluster.snapshots.with_id(id).count(), kept);
     }
+}
+
+fn codes(node: &Node) -> Vec<ProblemCode> {
+    node.engine.cluster.snapshot_problems().into_iter().map(|it| it.code).collect()
+}
+
+#[test]
+fn damage_is_a_problem_until_a_check_finds_none_and_checks_read_one_share_after_another() {
+    let mut node = database("{}", "");
+    let id = in_bucket(&mut node, Cause::Request);
+    let mut shares = Vec::new();
+    for (hours, is_damaged) in [(1, true), (1, false), (6, false), (6, false)] {
+        node.jump(Duration::from_secs(hours * 3_600));
+        let checks =
+            node.take(|it| if let Effect::Snapshots(Task::Check(check)) = it { Some(check.clone()) } else { None });
+        shares.extend(checks.iter().map(|check| (check.share, check.thorough.len())));
+        let damaged = is_damaged.then(|| (id, "gone".to_owned())).into_iter().collect();
+        node.input(Input::Snapshots(Event::Checked("s3".parse().unwrap(), Ok(damaged))));
+        assert_eq!(codes(&node), Vec::from_iter(is_damaged.then_some(ProblemCode::BackupDamaged)));
+    }
+    assert_eq!(shares, [(None, 0), (None, 1), (Some(0), 1), (Some(1), 1)]);
+}
+
+#[test]
+fn snapshots_that_are_deleted_together_cause_one_pruning() {
+    let mut node = database("{}", "");
+    in_bucket(&mut node, Cause::Request);
+    let first = node.engine.view().snapshots.all[0].source.snapshot.clone();
+    let ids: Vec<_> = (1..=5).map(|number| SnapshotId([number; 6])).collect();
+    for id in ids.iter().copied() {
+        let adopt = Request::Adopt(Box::new(Snapshot { id, ..(*first).clone() }));
+        for request in [adopt, Request::Delete { id, volume: None }] {
+            node.request(crate::input::Request::Snapshots(request)).unwrap();
+        }
+    }
+    for count in [1, 4] {
+        let batches =
+            node.take(|it| if let Effect::Snapshots(Task::Forget { ids, .. }) = it { Some(ids.len()) } else { None });
+        assert_eq!(batches, [count]);
+        node.input(Input::Snapshots(Event::Forgotten("s3".parse().unwrap(), Ok(()))));
+    }
+    assert!(node.engine.cluster.snapshots.documents.is_empty());
+}
+
+#[test]
+fn a_bucket_that_hangs_delays_no_other_target() {
+    let mut node = Node::founder();
+    put(&mut node, "s3", "key", false).unwrap();
+    let mut node = with_database(node, "{to: [nodes, s3]}", "");
+    let id = order(&mut node);
+    serve(&mut node, "", "");
+    node.wait(Duration::from_secs(5));
+    let buckets =
+        |node: &Node| node.engine.cluster.snapshots.with_id(id).map(|it| it.buckets.len()).collect::<Vec<_>>();
+    assert_eq!((buckets(&node), state(&node, id)), (vec![0], State::Copying));
+    assert!(!node.engine.components.snapshots.attempts.has(&volume().instance));
+    node.input(Input::Snapshots(Event::Uploaded(id, "s3".parse().unwrap(), Vec::new())));
+    assert_eq!((buckets(&node), state(&node, id)), (vec![1], State::Complete));
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::VolumeId;
+use narun_core::ids::{TargetName, VolumeId};
 use narun_core::shell_error::ShellError;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
@@ -35,17 +35,19 @@ const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(900);
 /// Maximum volumes whose failed pruning a node reports. They usually share one cause.
 const UNPRUNED_MAX: usize = 100;
 
-/// The removal of snapshots from buckets. One runs at a time, because each prunes.
+/// The removal of snapshots from buckets. Each bucket works on the snapshots of one volume at a time.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
-    running: Option<DocKey>,
+    running: BTreeMap<TargetName, Vec<DocKey>>,
+    /// The removals that have succeeded, until the other buckets of the snapshot have followed.
+    done: BTreeSet<(DocKey, TargetName)>,
     /// The time of the next attempt, and the error of the last.
-    failed: BTreeMap<DocKey, (Mono, String)>,
+    failed: BTreeMap<(DocKey, TargetName), (Mono, String)>,
 }
 
 impl Snapshots {
     pub(super) fn unpruned(&self, cluster: &ClusterState) -> BTreeMap<VolumeId, String> {
-        let all = self.forgetting.failed.iter().filter_map(|(key, (_, error))| {
+        let all = self.forgetting.failed.iter().filter_map(|((key, _), (_, error))| {
             let document = cluster.snapshots.documents.get(key).filter(|it| it.stage == Stage::Released)?;
             Some((document.snapshot.volume.clone(), error.clone()))
         });
@@ -97,38 +99,57 @@ impl Snapshots {
     fn adopts(&self, cluster: &ClusterState, snapshot: &Snapshot) -> bool {
         match snapshot.node == cluster.me {
             true => cluster.is_held_elsewhere(snapshot) || !snapshot.buckets.is_empty(),
+            // It was adopted from a bucket, and the edit that completes it has yet to arrive.
+            false if !snapshot.buckets.is_empty() && cluster.looks_after(snapshot) => true,
             false => !cluster.is_up(&snapshot.node) && self.holding.held.contains(&snapshot.content.root),
         }
     }
 
     fn forget_in_buckets(&mut self, cluster: &ClusterState, out: &mut Out) {
-        let now = cluster.now.mono;
-        let documents = &cluster.snapshots.documents;
-        self.forgetting.failed.retain(|key, _| documents.get(key).is_some_and(|it| it.stage == Stage::Released));
-        let Forgetting { running: None, failed } = &self.forgetting else { return };
-        let is_due = |key: &DocKey| failed.get(key).is_none_or(|(at, _)| *at <= now);
-        let mut released = cluster.snapshots.documents.iter().filter(|(_, it)| it.stage == Stage::Released);
-        let next = released.find(|(key, it)| is_due(key) && cluster.looks_after(&it.snapshot));
-        let Some((key, Document { snapshot, .. })) = next else { return };
-        let buckets = cluster.snapshot_source(snapshot).buckets;
-        out.act_when_durable(Effect::Snapshots(Task::Forget {
-            id: snapshot.id,
-            volume: snapshot.volume.clone(),
-            buckets,
-        }));
-        self.forgetting.running = Some(key.clone());
+        let (documents, Forgetting { running, done, failed }) = (&cluster.snapshots.documents, &mut self.forgetting);
+        let is_released = |key: &DocKey| documents.get(key).is_some_and(|it| it.stage == Stage::Released);
+        failed.retain(|(key, bucket), _| is_released(key) && cluster.has_target(bucket.as_str()));
+        done.retain(|(key, _)| is_released(key));
+        let mut batches: BTreeMap<TargetName, Vec<(&DocKey, &Snapshot)>> = BTreeMap::new();
+        for (key, it) in documents.iter().filter(|(key, it)| is_released(key) && cluster.looks_after(&it.snapshot)) {
+            let mut buckets = cluster.snapshot_source(&it.snapshot).buckets;
+            buckets.retain(|bucket| !done.contains(&(key.clone(), bucket.clone())));
+            if buckets.is_empty() {
+                out.delete_document(key);
+            }
+            for bucket in buckets.into_iter().filter(|bucket| !running.contains_key(bucket)) {
+                if failed.get(&(key.clone(), bucket.clone())).is_none_or(|(at, _)| *at <= cluster.now.mono) {
+                    batches.entry(bucket).or_default().push((key, &it.snapshot));
+                }
+            }
+        }
+        for (bucket, mut batch) in batches {
+            let volume = batch[0].1.volume.clone();
+            batch.retain(|(_, snapshot)| snapshot.volume == volume);
+            let (keys, ids) = batch.into_iter().map(|(key, snapshot)| (key.clone(), snapshot.id)).unzip();
+            running.insert(bucket.clone(), keys);
+            out.act_when_durable(Effect::Snapshots(Task::Forget { bucket, volume, ids }));
+        }
     }
 
-    pub(super) fn snapshot_forgotten(&mut self, cluster: &ClusterState, error: Option<&ShellError>, out: &mut Out) {
-        let Some(key) = self.forgetting.running.take() else { return };
-        self.is_dirty = true;
-        self.forgetting.failed.remove(&key);
-        out.dirty.check_problems_by(cluster.now.mono);
-        if let Some(error) = error {
-            self.forgetting.failed.insert(key, (cluster.now.mono + FORGET_AGAIN_AFTER, one_line(&error.to_string())));
-        } else if cluster.snapshots.documents.get(&key).is_some_and(|it| it.stage == Stage::Released) {
-            out.delete_document(&key);
+    pub(super) fn snapshots_forgotten(
+        &mut self,
+        cluster: &ClusterState,
+        bucket: &TargetName,
+        error: Option<&ShellError>,
+        out: &mut Out,
+    ) {
+        let Forgetting { running, done, failed } = &mut self.forgetting;
+        for removal in running.remove(bucket).into_iter().flatten().map(|key| (key, bucket.clone())) {
+            if let Some(error) = error {
+                failed.insert(removal, (cluster.now.mono + FORGET_AGAIN_AFTER, one_line(&error.to_string())));
+            } else {
+                failed.remove(&removal);
+                done.insert(removal);
+            }
         }
+        self.is_dirty = true;
+        out.dirty.check_problems_by(cluster.now.mono);
     }
 }
 
@@ -163,9 +184,9 @@ impl ClusterState {
 
     /// Whether a snapshot is of a volume that its node has lost or deleted, and that no transfer has restored.
     fn is_of_lost_volume(&self, snapshot: &Snapshot) -> bool {
-        let Snapshot { volume, node, .. } = snapshot;
+        let Snapshot { volume, node, at, .. } = snapshot;
         self.services.get(&volume.instance.service).is_some_and(|service| {
-            self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume)
+            self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume || held.since > *at)
                 && self.transferred(service).all(|(index, _)| index != volume.instance.index)
         })
     }

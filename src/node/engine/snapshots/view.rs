@@ -10,6 +10,7 @@ use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
 use super::{Snapshots, Source, Stage};
 use crate::ClusterState;
 use crate::out::Out;
+use crate::transfers::DataLoss;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotsView {
@@ -19,6 +20,8 @@ pub struct SnapshotsView {
     pub attempts: Vec<(NodeName, Attempt)>,
     /// The snapshots that are in a bucket and not deleted, including those that nodes are still copying.
     in_buckets: Vec<Arc<Snapshot>>,
+    /// The failovers that have given instances their current volumes.
+    pub failovers: Vec<DataLoss>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,7 +58,12 @@ impl SnapshotsView {
     pub(crate) fn within(&self, grant: &Grant) -> Self {
         let all = self.all.iter().filter(|it| grant.covers(it.source.snapshot.volume.instance.service.as_str()));
         let attempts = self.attempts.iter().filter(|(_, it)| grant.covers(it.instance.service.as_str()));
-        Self { all: all.cloned().collect(), attempts: attempts.cloned().collect(), in_buckets: self.in_buckets.clone() }
+        Self {
+            all: all.cloned().collect(),
+            attempts: attempts.cloned().collect(),
+            in_buckets: self.in_buckets.clone(),
+            failovers: Vec::new(),
+        }
     }
 }
 
@@ -84,7 +92,7 @@ impl Snapshots {
         attempts.sort_by_key(|(_, attempt)| attempt.started);
         let kept = cluster.snapshots.documents.values().filter(|it| it.stage != Stage::Released);
         let in_buckets = kept.map(|it| it.snapshot.clone()).filter(|it| !it.buckets.is_empty()).collect();
-        let view = SnapshotsView { all, attempts, in_buckets };
+        let view = SnapshotsView { all, attempts, in_buckets, failovers: cluster.data_losses() };
         if view != *self.view {
             self.view = Arc::new(view);
             out.dirty.problems = true;

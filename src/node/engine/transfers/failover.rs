@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
 use narun_core::time::Mono;
-use narun_crdt::snapshot::Snapshot;
+use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::transfer::{Custody, Kind, Source, Stage, Transfer};
 use narun_ledger_core::command::{CommandError, Reply};
 use narun_ledger_core::generation::Purpose;
@@ -19,7 +19,7 @@ use narun_spec::backup::Consistency;
 
 use super::holds::excludes;
 use super::requests::new_transfer_id;
-use super::{GenerationCall, call_generation, write_transfer};
+use super::{GenerationCall, Unread, call_generation, write_transfer};
 use crate::ClusterState;
 use crate::out::Out;
 use crate::services::Service;
@@ -58,6 +58,8 @@ enum Permit {
 /// Why a failover cannot start.
 pub(super) enum Blocked {
     NoSnapshot(VolumeName),
+    /// The snapshots exceed `maxAgeSeconds`.
+    TooOld,
     NoNode,
 }
 
@@ -188,7 +190,13 @@ impl Transfers {
             let (id, instance) = (new_transfer_id(out), only_instance(&name));
             let Some(service) = cluster.services.get(&name) else { continue };
             let from = (Some(lost), cluster.name_of(&lost).cloned());
+            let mut unreadable = cluster.unreadable_snapshots(&instance).to_vec();
+            if sources.iter().any(|source| unreadable.contains(&source.snapshot)) {
+                unreadable.clear();
+            }
+            let data_at = sources.iter().filter_map(|source| cluster.snapshot_of(source)).map(|it| it.at).min();
             let transfer = cluster.new_transfer(service, &instance, (id, Kind::Failover), (from, to), sources);
+            let transfer = Transfer { unreadable, data_at, ..transfer };
             self.singletons.pauses.insert(name, None);
             // Without reports of volumes, any node may hold the lease. It waits for the failover.
             let purpose = if cluster.nodes.is_member(&lost) { Purpose::FailOver } else { Purpose::Raise };
@@ -244,8 +252,10 @@ impl ClusterState {
         let snapshots = ids.filter_map(|id| self.snapshots.of(&id).next_back().map(|it| (it.at, it.node)));
         // The node that a move leaves takes snapshots after the move has started.
         let snapshots = snapshots.filter(|(_, node)| last.is_none_or(|last| last.from != Some(*node)));
-        let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max();
-        newest.map(|(_, node)| node).filter(|node| !self.nodes.is_member(node))
+        let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max().map(|(_, node)| node);
+        // A user who has deleted the volumes of a transfer may have returned to those that it had left behind.
+        let earlier = last.filter(|last| last.may_return).and_then(|last| last.from);
+        newest.into_iter().chain(earlier).find(|node| !self.nodes.is_member(node))
     }
 
     /// Whether a service would stay stopped, and not start empty, if the node with its volumes were removed.
@@ -261,10 +271,23 @@ impl ClusterState {
         let is_consistent = |it: &Snapshot| {
             !it.is_unpaused || self.backup_of(&it.volume).is_some_and(|backup| backup.consistency == Consistency::None)
         };
-        let sources = self.newest_sources_among(service, &instance, Some(lost), is_consistent);
-        if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name)) {
-            return Err(Blocked::NoSnapshot(missing.name.clone()));
-        }
+        let lost_at = if self.nodes.is_member(&lost) { self.nodes.status(&lost).1 } else { self.now.wall };
+        let age_max = spec.failover.and_then(|it| it.max_age_seconds).map(Duration::from_secs);
+        let sources_without = |skipped: &[SnapshotId]| {
+            let is_usable = |it: &Snapshot| is_consistent(it) && !skipped.contains(&it.id);
+            let sources = self.newest_sources_among(service, &instance, Some(lost), is_usable);
+            if let Some(missing) = spec.volumes.iter().find(|it| sources.iter().all(|source| source.volume != it.name))
+            {
+                return Err(Blocked::NoSnapshot(missing.name.clone()));
+            }
+            let oldest = sources.iter().filter_map(|source| self.snapshot_of(source)).map(|it| it.at).min();
+            if oldest.zip(age_max).is_some_and(|(at, max)| lost_at.since(at) > max) {
+                return Err(Blocked::TooOld);
+            }
+            Ok(sources)
+        };
+        // After the last candidate, the newest one is tried again.
+        let sources = sources_without(self.unreadable_snapshots(&instance)).or_else(|_| sources_without(&[]))?;
         let mut nodes = self.destinations(service, (0, Some(lost)), &sources);
         nodes.retain(|node| self.name_of(node).is_some_and(|name| !excludes(spec, name)));
         // The cause of a failure may be that node's disk.
@@ -272,6 +295,26 @@ impl ClusterState {
         let failed = latest.filter(|it| (it.kind, it.stage) == (Kind::Failover, Stage::Failed)).map(|it| it.to);
         let next = nodes.iter().position(|node| Some(*node) == failed).map_or(0, |at| (at + 1) % nodes.len());
         nodes.get(next).map(|to| (sources, *to)).ok_or(Blocked::NoNode)
+    }
+
+    /// The snapshots that the failed failovers of an instance could not read.
+    fn unreadable_snapshots(&self, instance: &InstanceId) -> &[SnapshotId] {
+        let latest = self.transfers.all.get(instance).map(|custody| &custody.latest);
+        latest.filter(|it| it.stage == Stage::Failed).map_or(&[], |it| &it.unreadable)
+    }
+
+    /// The snapshots that fail for the same cause. Trying each would select an old one once its copies are in reach.
+    pub(super) fn unreadable_with(&self, Unread { snapshot, is_damaged }: Unread) -> BTreeSet<SnapshotId> {
+        let mut ids = BTreeSet::from([snapshot]);
+        for failed in self.snapshots.with_id(snapshot).filter(|_| !is_damaged).map(|it| self.snapshot_source(it)) {
+            let others = self.snapshots.of(&failed.snapshot.volume).map(|it| self.snapshot_source(it));
+            let alike = others.filter(|it| {
+                it.holders.iter().all(|node| failed.holders.contains(node))
+                    && it.buckets.iter().all(|bucket| failed.buckets.contains(bucket))
+            });
+            ids.extend(alike.map(|it| it.snapshot.id));
+        }
+        ids
     }
 
     /// Whether a move has switched but not finished. Its source then has every write, which no snapshot may replace.

@@ -65,12 +65,16 @@ impl ClusterState {
 
     /// Why an instance must not run on a node for now, as far as its volumes are the cause.
     pub(crate) fn volume_hold(&self, service: &Service, index: u32, node: &NodeKey) -> Option<Withheld> {
-        let spec = &service.current.spec;
-        if !spec.has_volumes() {
+        if !service.current.spec.has_volumes() {
             return None;
         }
         let instance = InstanceId { service: service.name.clone(), index };
-        let custody = self.transfers.all.get(&instance)?;
+        let missing = || self.missing_volume(service, index, node).map(|id| Withheld::Missing(id.name.clone()));
+        self.transfer_hold(service, instance, node).or_else(missing)
+    }
+
+    fn transfer_hold(&self, service: &Service, instance: InstanceId, node: &NodeKey) -> Option<Withheld> {
+        let (spec, custody) = (&service.current.spec, self.transfers.all.get(&instance)?);
         let concerns = |it: &&Transfer| {
             it.origin == service.current.revision.origin
                 && (is_unique(spec) || it.to == *node || it.from == Some(*node))

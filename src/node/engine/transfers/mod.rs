@@ -43,7 +43,7 @@ use crate::snapshots::Source;
 
 pub use requests::{Places, TransferRequest};
 pub(crate) use steps::MOVE;
-pub use view::{SourceView, TransferView};
+pub use view::{DataLoss, SourceView, TransferView};
 
 /// Work for the shell that unpacks snapshots. It first cancels any earlier task of the instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,6 +68,16 @@ pub struct StagedVolume {
 pub struct Staged {
     pub id: u64,
     pub error: Option<String>,
+    /// Set if the snapshot is the cause of the error, and not this node.
+    pub unread: Option<Unread>,
+}
+
+/// A snapshot that none of its copies has provided.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unread {
+    pub snapshot: SnapshotId,
+    /// False if a copy was only out of reach.
+    pub is_damaged: bool,
 }
 
 /// The purpose of a request to the ledger.

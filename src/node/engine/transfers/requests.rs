@@ -355,6 +355,9 @@ impl ClusterState {
             displaced: Vec::new(),
             reason: None,
             lost: if kind == Kind::Move { self.lost_snapshots(instance, origin) } else { Vec::new() },
+            unreadable: Vec::new(),
+            data_at: None,
+            may_return: false,
         }
     }
 }

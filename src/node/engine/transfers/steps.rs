@@ -12,7 +12,7 @@ use narun_spec::backup::Consistency;
 use narun_spec::{Place, Placement};
 
 use super::holds::excludes;
-use super::{Staged, StagedVolume, StagingTask, write_transfer};
+use super::{Staged, StagedVolume, StagingTask, Unread, write_transfer};
 use crate::ClusterState;
 use crate::effect::{Effect, VolumeChange};
 use crate::mutation::Mutation;
@@ -56,6 +56,7 @@ enum Progress {
     Complete(Vec<StagedVolume>),
     Failed {
         error: String,
+        unread: Option<Unread>,
         retry_at: Mono,
     },
 }
@@ -95,7 +96,15 @@ impl Transfers {
         self.step(cluster, instance, open, out).unwrap_or_else(|TransferFailure(mut error)| {
             error.truncate(error.floor_char_boundary(REASON_LEN_MAX));
             let is_recorded = open.stage == Stage::Switched && open.reason.is_some();
+            let mut unreadable = open.unreadable.clone();
+            if let Some(Progress::Failed { unread: Some(unread), .. }) =
+                self.staging.get(instance).map(|it| &it.progress)
+                && open.kind == Kind::Failover
+            {
+                unreadable.extend(cluster.unreadable_with(*unread));
+            }
             (!is_recorded).then(|| Transfer {
+                unreadable,
                 stage: open.stage.max(Stage::Failed),
                 reason: Some(error),
                 ..open.clone()
@@ -253,13 +262,13 @@ impl Transfers {
                 }
                 Err(id) if *until <= now => {
                     let error = format!("no node that has the snapshot `{id}` is up");
-                    progress = Progress::Failed { error, retry_at: now + RETRY_AFTER };
+                    progress = Progress::Failed { error, unread: None, retry_at: now + RETRY_AFTER };
                 }
                 Err(_) => self.wake_at(*until),
             }
         }
         let result = match &progress {
-            Progress::Failed { error, retry_at } => {
+            Progress::Failed { error, retry_at, .. } => {
                 self.wake_at(*retry_at);
                 Err(TransferFailure(error.clone()))
             }
@@ -270,13 +279,13 @@ impl Transfers {
         result
     }
 
-    pub(crate) fn apply_staged(&mut self, cluster: &ClusterState, Staged { id, error }: Staged) {
+    pub(crate) fn apply_staged(&mut self, cluster: &ClusterState, Staged { id, error, unread }: Staged) {
         for Staging { progress, .. } in self.staging.values_mut() {
             if let Progress::Running(task, volumes) = progress
                 && *task == id
             {
                 *progress = match error {
-                    Some(error) => Progress::Failed { error, retry_at: cluster.now.mono + RETRY_AFTER },
+                    Some(error) => Progress::Failed { error, unread, retry_at: cluster.now.mono + RETRY_AFTER },
                     None => Progress::Complete(std::mem::take(volumes)),
                 };
                 return;
@@ -291,7 +300,13 @@ impl Transfers {
         if !cluster.volumes.is_current() {
             self.active.insert(instance.clone());
         } else if cluster.held_on(&cluster.me, instance, done.origin).is_empty() {
-            write_transfer(cluster, instance, Custody::of(Transfer { stage: Stage::Released, ..done.clone() }), out);
+            let may_return = done.from.is_some_and(|from| cluster.nodes.is_member(&from));
+            write_transfer(
+                cluster,
+                instance,
+                Custody::of(Transfer { stage: Stage::Released, may_return, ..done.clone() }),
+                out,
+            );
         }
     }
 }

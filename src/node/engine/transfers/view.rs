@@ -45,6 +45,17 @@ pub struct SourceView {
     pub size: Option<u64>,
 }
 
+/// The writes that a failover has dropped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DataLoss {
+    /// The ID of the failover.
+    pub id: SnapshotId,
+    pub instance: InstanceId,
+    /// When the failover has started.
+    pub at: Wall,
+    pub message: String,
+}
+
 /// An age in words that change at most once a minute, which is when problems are recomputed.
 fn age(span: Duration) -> String {
     match span.as_secs() / 60 {
@@ -56,6 +67,18 @@ fn age(span: Duration) -> String {
 }
 
 impl ClusterState {
+    pub(crate) fn data_losses(&self) -> Vec<DataLoss> {
+        let loss = |(instance, custody): (&InstanceId, &Custody)| {
+            let transfer = custody.switched.as_ref()?;
+            let (data_at, from, at) = (transfer.data_at?, transfer.from_name.as_ref()?, transfer.started);
+            let message = format!(
+                "`{instance}` has failed over from `{from}` at {at}; it lacks the writes since its snapshot of {data_at}"
+            );
+            Some(DataLoss { id: transfer.id, instance: instance.clone(), at, message })
+        };
+        self.transfers.all.iter().filter_map(loss).collect()
+    }
+
     pub(super) fn transfer_views(&self) -> Vec<TransferView> {
         let is_current = |(instance, custody): &(&InstanceId, &Custody)| {
             let service = self.services.get(&instance.service);
@@ -116,6 +139,7 @@ impl ClusterState {
             let all = self.transfers.of_service(&service.name);
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
             problems.extend(self.blocked_deletions(service));
+            problems.extend(self.missing_volumes(service));
         }
         let kept = self.reports.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
         problems
@@ -192,8 +216,11 @@ impl ClusterState {
                 }
                 Ok(_) => {
                     let after = failover.after_seconds;
-                    hint += &format!("; after {after} s, `failover` uses the newest one without `consistency: none`");
+                    hint += &format!(
+                        "; after {after} s, `failover` uses the newest readable one without `consistency: none`"
+                    );
                 }
+                Err(Blocked::TooOld) => message += "; no failover is possible, because that exceeds `maxAgeSeconds`",
                 Err(Blocked::NoNode) => message += "; no failover is possible, because no other node can run it",
                 Err(Blocked::NoSnapshot(volume)) => {
                     message +=

@@ -2,16 +2,19 @@
 //!
 //! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
 //! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
-//! node is down. The node sets the data aside and deletes it a day later; `volume_deletion` has the requests.
+//! node is down. The node sets the data aside and deletes it a day later; `deletion` has the requests.
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
+//! `missing` notices data that has vanished in any other way.
 
 pub(crate) mod deletion;
+mod missing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
+use narun_core::time::Mono;
 use narun_crdt::roster::{HeldVolume, InstanceReport, Volumes as Report};
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
@@ -29,6 +32,9 @@ use crate::view::{NodeStatus, VolumeState, VolumeView};
 /// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
 pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 
+/// How often a node looks for data that is missing. Its disk may be mounted at any moment.
+const MISSING_SCANNED_EVERY: Duration = Duration::from_secs(5);
+
 /// This node's volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
@@ -40,6 +46,8 @@ pub(crate) struct Volumes {
     is_asked: bool,
     /// Volumes that are being changed. Their instances are not started in the meantime.
     removing: BTreeSet<VolumeId>,
+    /// The time of the next scan, while data is missing.
+    pub(crate) again_at: Option<Mono>,
 }
 
 impl Volumes {
@@ -49,7 +57,8 @@ impl Volumes {
     }
 
     /// Starts a scan if one is due, or else the `changes`.
-    pub(crate) fn settle(&mut self, changes: Vec<(VolumeId, VolumeChange)>, out: &mut Out) {
+    pub(crate) fn settle(&mut self, now: Mono, changes: Vec<(VolumeId, VolumeChange)>, out: &mut Out) {
+        self.is_due |= self.again_at.take_if(|at| *at <= now).is_some();
         if self.is_asked {
             return;
         }
@@ -65,9 +74,12 @@ impl Volumes {
     }
 
     /// Notes the end of a scan, and returns the services that have waited. Changes that have failed are due again.
-    pub(crate) fn scanned(&mut self) -> impl Iterator<Item = ServiceName> + use<> {
+    pub(crate) fn scanned(&mut self, now: Mono, report: Option<&Report>) -> Vec<ServiceName> {
+        let held = report.filter(|_| !self.is_known).into_iter().flat_map(|it| &it.volumes).map(|held| held.id.clone());
+        let waiting = held.chain(std::mem::take(&mut self.removing)).map(|id| id.instance.service).collect();
+        self.again_at = report.filter(|it| !it.missing.is_empty()).map(|_| now + MISSING_SCANNED_EVERY);
         (self.is_asked, self.is_known) = (false, true);
-        std::mem::take(&mut self.removing).into_iter().map(|id| id.instance.service)
+        waiting
     }
 
     /// Whether this node's report has every volume on its disk.
@@ -124,22 +136,6 @@ impl ClusterState {
         });
         let changes = deletions.chain(replaced).chain(transfers.installations(self)).chain(of_deleted);
         changes.filter(|(id, _)| !unsynced.waits_for_sync(self, &id.instance.service)).collect()
-    }
-
-    /// The report of a scan, and the instances whose volumes have vanished since the last one.
-    pub(crate) fn scanned_volumes(
-        &self,
-        present: &BTreeSet<VolumeId>,
-        deleted: BTreeSet<HeldVolume>,
-    ) -> (Option<Report>, Vec<InstanceId>) {
-        let before = self.reports.volumes_on(&self.me);
-        let held = |id: &VolumeId| {
-            let known = before.iter().find(|held| held.id == *id);
-            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
-        };
-        let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
-        let vanished = before.iter().filter(|held| !present.contains(&held.id)).map(|held| held.id.instance.clone());
-        (Some(report).filter(|report| *report != Report::default()), vanished.collect())
     }
 }
 
@@ -319,7 +315,11 @@ mod tests {
             }
             for changes in asked {
                 disk.retain(|id| changes.iter().all(|(deleted, _)| deleted != id));
-                node.input(Input::Files(FilesEvent::Volumes { present: disk.clone(), deleted: BTreeSet::new() }));
+                node.input(Input::Files(FilesEvent::Volumes {
+                    present: disk.clone(),
+                    marks: [].into(),
+                    deleted: BTreeSet::new(),
+                }));
             }
         }
     }
@@ -358,6 +358,34 @@ mod tests {
         node.request(Request::Start { service: db() }).unwrap();
         obey(&mut node, &mut disk);
         assert_eq!((disk.len(), states(&node)), (1, vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn an_instance_waits_for_data_that_has_vanished() {
+        let id =
+            VolumeId { instance: InstanceId { service: db(), index: 0 }, origin: 0, name: "data".parse().unwrap() };
+        let scan = |node: &mut Node, is_present: bool, mark: Option<u64>| {
+            let present = is_present.then(|| id.clone()).into_iter().collect();
+            let marks = mark.map(|mark| (id.clone(), narun_core::time::Wall(mark))).into_iter().collect();
+            node.input(Input::Files(FilesEvent::Volumes { present, marks, deleted: BTreeSet::new() }));
+            let plans = node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes | Effect::ChangeVolumes(_)));
+            let codes: Vec<_> = node.engine.view().problems.iter().map(|it| it.code.words().0).collect();
+            (plans.iter().map(|plan| plan.volumes[0].must_exist).collect::<Vec<_>>(), codes)
+        };
+        let mut node = Node::founder();
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut BTreeSet::new());
+        scan(&mut node, true, Some(5));
+        // No directory, an empty one, and another copy.
+        for (is_present, mark) in [(false, None), (true, None), (true, Some(4)), (true, Some(6))] {
+            assert_eq!(scan(&mut node, is_present, mark), (vec![], vec!["volume-missing"]), "{mark:?}");
+        }
+        assert_eq!(scan(&mut node, true, Some(5)), (vec![true], vec![]));
+
+        scan(&mut node, false, None);
+        node.take(|effect| matches!(effect, Effect::ListVolumes).then_some(()));
+        delete(&mut node).unwrap();
+        assert_eq!(obey(&mut node, &mut BTreeSet::new()), 1);
     }
 
     #[test]
@@ -493,7 +521,7 @@ mod tests {
         assert_eq!(eligible(&a).len(), 2);
         let instance = InstanceId { service: db(), index: 0 };
         disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
-        a.input(Input::Files(FilesEvent::Volumes { present: disk, deleted: BTreeSet::new() }));
+        a.input(Input::Files(FilesEvent::Volumes { present: disk, marks: [].into(), deleted: BTreeSet::new() }));
         assert_eq!(eligible(&a), [me]);
         let service = a.engine.cluster.services.get(&db()).unwrap();
         assert_eq!(

@@ -12,7 +12,7 @@ use crate::operations::on;
 fn singleton(mark: &str) -> Deployment {
     let mut singleton = Deployment::new("db", mark, anywhere(1)).volume("data");
     singleton.volumes[0].backup = Some(Backup { schedule: Some("0 0 29 2 *".to_owned()), ..Backup::default() });
-    singleton.failover = Some(Failover { after_seconds: 10 });
+    singleton.failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
     singleton
 }
 

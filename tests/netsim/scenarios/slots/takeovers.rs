@@ -389,7 +389,7 @@ fn every_node_reports_a_singleton_that_keeps_failing() {
         let program = Program::Ends { code: 3, after_ms: 100 };
         let mut failing = Deployment::new("db", "a", anywhere(1)).volume("data").program(program);
         failing.volumes[0].backup = Some(Backup { schedule: Some("0 0 29 2 *".to_owned()), ..Backup::default() });
-        failing.failover = Some(Failover { after_seconds: 10 });
+        failing.failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
         deployed(&mut world, 0, failing).await;
         world.run_for(Duration::from_secs(60)).await;
         for host in 0..3 {

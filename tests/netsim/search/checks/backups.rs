@@ -114,7 +114,7 @@ fn judge_retention(scene: &Scene, (home, id): (usize, &VolumeId), backup: &Backu
 /// A singleton whose host is lost runs again if each of its volumes has a snapshot that the group can read.
 fn judge_failover(scene: &Scene, service: &ServiceView, verdicts: &mut Verdicts) {
     let (name, spec, history) = (&service.name, &service.current.spec, scene.history);
-    let is_eligible = spec.failover.is_some()
+    let is_eligible = spec.failover.is_some_and(|it| it.max_age_seconds.is_none())
         && !scene.is_whole
         && scene.has_majority
         && scene.has_means_for(service)

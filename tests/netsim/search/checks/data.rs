@@ -200,12 +200,13 @@ fn judge_copy(world: &World, history: &History, run: &Run, store: &Store, copy: 
     }
 }
 
-/// Whether a problem or a notification reports data that a service has lost.
+/// Whether a problem, an event or a notification reports data that a service has lost.
 fn is_loss_reported(world: &World, service: &ServiceName) -> bool {
     let is_about = |name: &str| name.starts_with(service.as_str());
     let is_in_status = world.up().into_iter().any(|host| {
-        let problems = world.view(host).problems.clone();
-        problems.iter().any(|it| is_about(&it.subject) && it.code.words().0 == "volume-kept-aside")
+        let view = world.view(host);
+        view.problems.iter().any(|it| is_about(&it.subject) && it.code.words().0 == "volume-kept-aside")
+            || view.snapshots.failovers.iter().any(|it| it.instance.service == *service)
     });
     let mut notices =
         world.hosts.iter().flat_map(|host| host.receiver.received(Format::Webhook)).flat_map(|it| it.message.notices);

@@ -75,7 +75,12 @@ impl Scene<'_> {
         let used: Vec<&str> = spec.secrets().into_iter().map(|name| name.as_str()).chain(files).collect();
         let are_intact = self.is_whole && used.iter().all(|name| !self.history.disturbed.contains(*name));
         let is_undisturbed = (used.is_empty() || are_intact) && !self.history.has_any(&[Kind::Settings]);
+        let is_lost =
+            |it: &Problem| it.code.words().0 == "volume-missing" && it.subject.starts_with(service.name.as_str());
+        let lacks_data = self.problems.iter().any(is_lost)
+            && self.history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
         release.is_plain
+            && !lacks_data
             && (is_undisturbed || self.is_repaired)
             && blobs.all(|blob| is_held(blob.hash))
             && self.open_hosts().next().is_some()
@@ -118,6 +123,10 @@ impl Scene<'_> {
             // The first is shown for a day, and the second is retried every 15 minutes.
             "invalid-messages" => self.history.had_fault(|fault| matches!(fault, Fault::Forges(..))),
             "backup-prune-failed" => self.history.had_fault(|fault| matches!(fault, Fault::Bucket(..))),
+            // They last until retention has replaced what was lost.
+            "backup-damaged" | "cluster-backup-damaged" => {
+                self.history.had_fault(|fault| matches!(fault, Fault::BucketEmptied(_)))
+            }
             "no-ingress" => !self.well.iter().any(|host| self.world.hosts[*host].has_ingress),
             _ => false,
         }

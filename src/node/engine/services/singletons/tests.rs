@@ -114,7 +114,7 @@ fn its_volume_is_not_unused_while_nobody_holds_the_lease() {
     solo.wait(Duration::from_secs(20));
     let instance = InstanceId { service: name("one"), index: 0 };
     let present = [VolumeId { instance, origin: 0, name: "data".parse().unwrap() }].into();
-    solo.node.input(Input::Files(FilesEvent::Volumes { present, deleted: BTreeSet::new() }));
+    solo.node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: BTreeSet::new() }));
     assert_eq!(solo.node.engine.view().volumes[0].state, VolumeState::Idle);
 }
 

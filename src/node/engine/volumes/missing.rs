@@ -1,0 +1,94 @@
+//! Notices that the data of a volume has vanished, as it does if its disk is not mounted. Pure.
+//!
+//! A node keeps reporting a volume that it has not removed itself, so the instance stays bound to it and is held. A
+//! *mark* beside the volume tells its data from an empty directory or another copy in the same place.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
+use narun_core::layout::Layout;
+use narun_core::time::Wall;
+use narun_crdt::roster::{HeldVolume, Subject, Volumes as Report};
+
+use crate::ClusterState;
+use crate::services::Service;
+use crate::view::{Problem, ProblemCode};
+
+impl ClusterState {
+    /// The report of a scan, and the instances that have lost volumes on purpose since the last one.
+    pub(crate) fn scanned_volumes(
+        &self,
+        present: &BTreeSet<VolumeId>,
+        mut marks: BTreeMap<VolumeId, Wall>,
+        deleted: BTreeSet<HeldVolume>,
+    ) -> (Option<Report>, Vec<InstanceId>) {
+        let before: Report = self.roster.read(&self.me, &Subject::volumes()).unwrap_or_default();
+        let known_marks: BTreeMap<VolumeId, Wall> = before.marks.into_iter().collect();
+        let mut volumes: BTreeMap<&VolumeId, Wall> = present.iter().map(|id| (id, self.now.wall)).collect();
+        let (mut missing, mut gone) = (Vec::new(), Vec::new());
+        for HeldVolume { id, since } in &before.volumes {
+            let service = self.services.get(&id.instance.service).filter(|it| it.current.revision.origin == id.origin);
+            let known = known_marks.get(id);
+            let is_same = known.is_none_or(|known| {
+                // Data that was put there while the node or the service was stopped is a user's decision.
+                let is_chosen = |found| {
+                    (found > known && !self.volumes.is_known) || service.is_some_and(|it| it.current.revision.stopped)
+                };
+                marks.get(id).is_some_and(|found| found == known || is_chosen(found))
+            });
+            if service.is_some() && !self.volumes.removing.contains(id) && !(present.contains(id) && is_same) {
+                missing.push(id.clone());
+                marks.extend(known.map(|mark| (id.clone(), *mark)));
+            } else if !present.contains(id) {
+                gone.push(id.instance.clone());
+                continue;
+            }
+            volumes.insert(id, *since);
+        }
+        let report = Report {
+            volumes: volumes.into_iter().map(|(id, since)| HeldVolume { id: id.clone(), since }).collect(),
+            deleted: deleted.into_iter().collect(),
+            marks: marks.into_iter().collect(),
+            missing,
+        };
+        (Some(report).filter(|report| *report != Report::default()), gone)
+    }
+
+    /// Whether a service had volumes here before this node started, and the node has yet to look for them.
+    pub(crate) fn awaits_first_scan(&self, name: &ServiceName) -> bool {
+        !self.volumes.is_known && self.reports.volumes_on(&self.me).iter().any(|it| it.id.instance.service == *name)
+    }
+
+    /// A volume of an instance whose data a node lacks.
+    pub(crate) fn missing_volume(&self, service: &Service, index: u32, node: &NodeKey) -> Option<&VolumeId> {
+        self.reports.missing_volumes_on(node).iter().find(|VolumeId { instance, origin, name }| {
+            (&instance.service, instance.index, *origin) == (&service.name, index, service.current.revision.origin)
+                && service.current.spec.volumes.iter().any(|volume| volume.name == *name)
+        })
+    }
+
+    pub(crate) fn missing_volumes(&self, service: &Service) -> Vec<Problem> {
+        let missing = self.volumes_of(service).filter(|(node, held)| self.reports.is_missing(node, &held.id));
+        let problem = |(node, HeldVolume { id, .. }): (&NodeKey, &HeldVolume)| {
+            let (node, folder) = (self.shown(node), Layout::new("").volume(id));
+            let restore = match self.snapshots.of(id).next_back() {
+                Some(newest) => format!("`narun volume restore {id}` restores the snapshot of {}; ", newest.at),
+                None => String::new(),
+            };
+            Problem {
+                subject: id.instance.to_string(),
+                code: ProblemCode::VolumeMissing,
+                message: format!(
+                    "does not start: the data of volume `{}` is not in `{}` on `{node}`",
+                    id.name,
+                    folder.display()
+                ),
+                hint: format!(
+                    "mount its disk, or stop the service and put a copy there; {restore}`narun volume delete {id} --node \
+                     {node}` starts it with an empty volume"
+                ),
+            }
+        };
+        missing.map(problem).collect()
+    }
+}
