@@ -1,5 +1,6 @@
 //! Acquires what a node needs before it belongs to a cluster: the data directory, key, database and port. Wiring.
 
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use nix::sys::prctl;
@@ -20,6 +21,7 @@ use narun_sys::{clock, inet};
 
 use crate::address::{self, Place};
 use crate::options::Options;
+use crate::proxy_options::KeptProxy;
 use crate::{RunError, former, modes, random};
 
 /// The resources that a node acquires before it belongs to a cluster.
@@ -32,7 +34,27 @@ pub(crate) struct Prepared {
     pub(crate) transport: Transport,
     pub(crate) place: Place,
     pub(crate) kept: Options,
+    /// Keep other nodes of this host from choosing the proxy's ports, which are unbound while no proxy runs.
+    pub(crate) port_claims: Vec<UnixDatagram>,
     pub(crate) inputs: (mpsc::Sender<Input>, mpsc::Receiver<Input>),
+}
+
+/// Chooses the missing ports of the proxy, and claims all of them.
+fn choose_ports(proxy: &mut KeptProxy, listen_port: u16, start: u16) -> Vec<UnixDatagram> {
+    let known = proxy.ports().into_iter().filter(|port| *port != 0);
+    let mut claims: Vec<_> = known.filter_map(|port| inet::claim(port).ok()).collect();
+    proxy.choose_ports(listen_port, start, |port| {
+        !inet::is_in_use(port)
+            && match inet::claim(port) {
+                Ok(claim) => {
+                    claims.push(claim);
+                    true
+                }
+                // A sandbox may forbid such sockets.
+                Err(error) => error.kind() != std::io::ErrorKind::AddrInUse,
+            }
+    });
+    claims
 }
 
 impl Prepared {
@@ -55,8 +77,9 @@ impl Prepared {
         let mut kept = Options::merge(&stored, options).map_err(|row| store.damaged(row))?;
         let inputs = mpsc::channel(INPUTS_MAX);
         let (transport, place) = address::open(&mut kept, &identity, &stored, &inputs.0).await?;
-        kept.proxy.choose_ports(kept.listen_port(), u16::from_le_bytes(random()?), |port| !inet::is_in_use(port));
-        Ok(Self { layout, lock, identity, store, stored, transport, place, kept, inputs })
+        let listen_port = kept.listen_port();
+        let port_claims = choose_ports(&mut kept.proxy, listen_port, u16::from_le_bytes(random()?));
+        Ok(Self { layout, lock, identity, store, stored, transport, place, kept, port_claims, inputs })
     }
 
     pub(crate) fn cluster(&self) -> Result<Option<(Founding, Option<Welcome>)>, RunError> {
@@ -69,7 +92,8 @@ impl Prepared {
 
     /// Moves the former membership's files aside and prepares the same data directory with a new key.
     pub(crate) async fn with_new_key(self, options: &StartOptions) -> Result<Self, RunError> {
-        let Self { layout, lock, store, transport, .. } = self;
+        let Self { layout, lock, store, transport, port_claims, .. } = self;
+        drop(port_claims);
         transport.stop().await;
         drop(store);
         former::put_aside(&layout, clock::now())
@@ -80,7 +104,8 @@ impl Prepared {
 
     /// Like [`Prepared::with_new_key`], but with the key from `lone`, and with the start options kept.
     pub(crate) async fn with_next_identity(self, options: &mut StartOptions) -> Result<Self, RunError> {
-        let Self { layout, lock, store, transport, kept, .. } = self;
+        let Self { layout, lock, store, transport, kept, port_claims, .. } = self;
+        drop(port_claims);
         let failed = |cause| RunError::Former { dir: layout.root().to_owned(), cause };
         transport.stop().await;
         drop(store);
@@ -101,4 +126,17 @@ fn prepare_data_dir(dir: &Path) -> Result<std::path::PathBuf, RunError> {
     let failed = |cause| RunError::DataDir { dir: dir.to_owned(), cause };
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     std::fs::canonicalize(dir).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_nodes_of_a_host_choose_different_ports_before_either_binds_them() {
+        let (mut first, mut second) = (KeptProxy::default(), KeptProxy::default());
+        let _claims = [&mut first, &mut second].map(|proxy| choose_ports(proxy, u16::MAX, 7));
+        let (first, second) = (first.ports(), second.ports());
+        assert!(first[..3].iter().all(|port| !second.contains(port)), "{first:?} {second:?}");
+    }
 }

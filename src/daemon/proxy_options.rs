@@ -61,14 +61,19 @@ impl KeptProxy {
         }
     }
 
+    /// All ports of the proxy. Those that are off or not chosen yet are 0.
+    pub(crate) fn ports(&self) -> [u16; 5] {
+        let port_of = |address: Option<SocketAddr>| address.map_or(0, |address| address.port());
+        [self.tunnel_port, self.connect_port, self.names_port, port_of(self.http), port_of(self.https)]
+    }
+
     /// Chooses the missing ports. `start` is a random number, so that nodes on one host choose different ones.
-    pub(crate) fn choose_ports(&mut self, listen_port: u16, start: u16, is_free: impl Fn(u16) -> bool) {
+    pub(crate) fn choose_ports(&mut self, listen_port: u16, start: u16, mut is_free: impl FnMut(u16) -> bool) {
         let beside = (listen_port < EPHEMERAL).then(|| listen_port + TUNNEL_OFFSET);
         if let Some(port) = beside.filter(|port| self.tunnel_port == 0 && is_free(*port)) {
             self.tunnel_port = port;
         }
-        let port_of = |address: Option<SocketAddr>| address.map_or(0, |address| address.port());
-        let taken = [self.tunnel_port, self.connect_port, self.names_port, port_of(self.http), port_of(self.https)];
+        let taken = self.ports();
         let first = CHOSEN.start + start % (CHOSEN.end - CHOSEN.start);
         let all = (first..CHOSEN.end).chain(CHOSEN.start..first);
         let mut free = all.filter(|port| !taken.contains(port) && is_free(*port));

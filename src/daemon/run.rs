@@ -63,7 +63,8 @@ pub(crate) async fn run(
     beginning: Beginning,
     process: &Process,
 ) -> Result<Option<Successor>, RunError> {
-    let Prepared { layout, lock, identity, store, mut stored, transport, place, kept, inputs } = prepared;
+    let Prepared { layout, lock, identity, store, mut stored, transport, place, kept, port_claims: _claims, inputs } =
+        prepared;
     let name = welcome.as_ref().map_or_else(|| founding.name.clone(), |welcome| welcome.name.clone());
     if let Some(asked) = options.name.filter(|asked| *asked != name) {
         return Err(RunError::OtherName { is: name, asked });

@@ -2,6 +2,8 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
 use nix::errno::Errno;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
@@ -47,6 +49,12 @@ pub fn is_in_use(port: u16) -> bool {
     let _ = setsockopt(&socket, sockopt::ReuseAddr, &true);
     let address = SockaddrStorage::from(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     socket::bind(socket.as_raw_fd(), &address) == Err(Errno::EADDRINUSE)
+}
+
+/// Claims a port among the narun processes of this network namespace, until the socket is closed. Fails if another
+/// process has claimed it. This does not bind the port.
+pub fn claim(port: u16) -> std::io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&UnixAddress::from_abstract_name(format!("narun/port/{port}"))?)
 }
 
 /// Without `ipv6_only`, the host's setting applies (ipv6(7)).
