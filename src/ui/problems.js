@@ -6,7 +6,8 @@ import { button } from "./dialogs.js";
 import { h } from "./dom.js";
 import { history, lastLines } from "./failure.js";
 import { redraw } from "./live.js";
-import { linkTo, mark, may, told } from "./parts.js";
+import { linkTo, mark, may, mayAffect, told } from "./parts.js";
+import { restore } from "./transfers.js";
 
 /**
  * @typedef {import("./types").Status} Status
@@ -100,6 +101,13 @@ function shown({ problem, details }, all) {
       call("POST", path, body);
   const remedy = () => {
     if (problem.code === "update-rolled-back") return null;
+    if (["volume-unreachable", "volume-missing"].includes(problem.code)) {
+      const onclick = () => restore({ id: null, instance: subject });
+      return (
+        mayAffect("volume.write") &&
+        h("button", { type: "button", "aria-label": `Restore ${subject}`, onclick }, "Restore")
+      );
+    }
     if (instance)
       return (
         may("service.control") &&

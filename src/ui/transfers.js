@@ -31,8 +31,12 @@ function nodeOptions(otherwise, but) {
   return /** @type {[string, string][]} */ ([["", otherwise], ...names.map((name) => [name, name])]);
 }
 
-/** Asks for the instance and the node, shows the dry run, and starts the restore. @param {Snapshot} snapshot */
-function restore({ id, instance, volume }) {
+/**
+ * Asks for the instance and the node, shows the dry run, and starts the restore.
+ *
+ * @param {{ id: string | null, instance: string, volume?: string }} snapshot without an ID, the instance's newest
+ */
+export function restore({ id, instance, volume }) {
   const wish = { instance, volume: "", node: "" };
   /** @param {() => void} close */
   async function send(close) {
@@ -50,17 +54,18 @@ function restore({ id, instance, volume }) {
     if (!(await confirmed("Restore", question, [...emptied, ...filled]))) return;
     if (await act(() => call("POST", path, { ...body, node: plan.to }), `Restoring \`${plan.instance}\``)) close();
   }
-  dialog(`Restore snapshot ${id}`, (close) => [
+  dialog(id ? `Restore snapshot ${id}` : "Restore the newest snapshot", (close) => [
     form(
       { name: "Continue", send: () => send(close), close },
       field("Instance", line(wish, "instance", { required: true }), "It can belong to another service."),
-      field(
-        "Volumes",
-        choice(wish, "volume", [
-          ["", "All in this snapshot"],
-          [volume, `Only ${volume}`],
-        ]),
-      ),
+      volume &&
+        field(
+          "Volumes",
+          choice(wish, "volume", [
+            ["", "All in this snapshot"],
+            [volume, `Only ${volume}`],
+          ]),
+        ),
       field("Node", choice(wish, "node", nodeOptions("Its own, or any other if that is lost"))),
     ),
   ]);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { accessible, command, done, go, nodes, open, overflowing, shot } from "./browser.mjs";
+import { accessible, ask, command, done, eventually, go, json, nodes, open, overflowing, shot } from "./browser.mjs";
 
 await command(nodes[0], "volume", "snapshot", "db");
 const page = await open(nodes[0]);
@@ -30,4 +30,19 @@ await page.getByText(/The move of db-0 to n2.* done/).waitFor();
 await shot(page, "transfers");
 await accessible(page, "transfers");
 assert.deepEqual(await overflowing(page), []);
+
+// The start page offers the restore of a volume whose host is down.
+const [first] = nodes;
+await eventually("a copy on n1", async () =>
+  (await json(first, "volume", "snapshots", "list"))[0].holders.includes("n1"),
+);
+await ask("die n2");
+await go(page, "");
+await eventually("the problem", () => button("Restore db-0").isVisible());
+await button("Restore db-0").click();
+await button("Continue", dialog).click();
+await button(/^Restore$/, dialog).click();
+await eventually("the volume on n1", async () =>
+  (await json(first, "volume", "list")).some(({ node, state }) => node === "n1" && state === "used"),
+);
 await done();
