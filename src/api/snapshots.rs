@@ -184,7 +184,7 @@ fn is_wanted(wanted: &SnapshotsWanted, service: &ServiceName) -> bool {
     wanted.service.as_ref().is_none_or(|name| name == service.as_str())
 }
 
-fn told(SnapshotView { source, holders, is_local, is_of_lost_data }: &SnapshotView) -> Snapshot {
+fn told(SnapshotView { source, holders, is_local, is_of_lost_data, verified_at }: &SnapshotView) -> Snapshot {
     let snapshot = &source.snapshot;
     Snapshot {
         id: snapshot.id.to_string(),
@@ -204,6 +204,9 @@ fn told(SnapshotView { source, holders, is_local, is_of_lost_data }: &SnapshotVi
         local: *is_local,
         volume_lost: *is_of_lost_data,
         readable: source.is_readable(),
+        verified_at: verified_at.map(|at| at.to_string()),
+        omitted: snapshot.content.omitted.named.clone(),
+        omitted_count: snapshot.content.omitted.count,
     }
 }
 

@@ -70,7 +70,7 @@ enum Command {
     ///
     /// SIZE is that of the files, and ADDED is what the snapshot has added to each copy. JSON keys: id, volume,
     /// instance, service, origin, node, taken_at, cause, files, size, added, paused_ms, holders, targets, local,
-    /// volume_lost, readable.
+    /// volume_lost, readable, verified_at, omitted, omitted_count.
     #[command(after_long_help = "Example:\n  narun volume snapshots list db-0")]
     List(List),
     /// Read every copy of snapshots back, and verify it
@@ -130,6 +130,11 @@ impl Take {
         if !rows.is_empty() {
             output.answer(&rows, || rows.iter().map(taken_text).collect())?;
         }
+        for Row { instance, volume, omitted, omitted_count, .. } in rows.iter().filter(|row| row.omitted_count > 0) {
+            let more = omitted_count.saturating_sub(omitted.len() as u64);
+            let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+            note(format!("warning: the snapshot of `{instance}/{volume}` omits {}{more}", omitted.join(", ")));
+        }
         if rows.iter().any(|row| row.local) {
             note(NO_BACKUP);
         }
@@ -138,7 +143,7 @@ impl Take {
 }
 
 /// Follows an attempt, and returns its snapshots or its error.
-async fn wait_for(
+pub(crate) async fn wait_for(
     client: &Client,
     service: &str,
     ordered: &SnapshotAttempt,
@@ -281,7 +286,8 @@ fn list_text(rows: &[&Row], now: DateTime<Utc>) -> String {
             words::size(row.added),
             row.cause.clone(),
             copies(row),
+            row.verified_at.as_deref().map(words::seconds).unwrap_or_default(),
         ]
     };
-    table(["ID", "VOLUME", "TAKEN_AT", "AGE", "SIZE", "ADDED", "CAUSE", "COPIES"], rows.iter().map(row))
+    table(["ID", "VOLUME", "TAKEN_AT", "AGE", "SIZE", "ADDED", "CAUSE", "COPIES", "VERIFIED"], rows.iter().map(row))
 }

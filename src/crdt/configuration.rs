@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{NodeName, ServiceName, TargetName};
+use narun_core::ids::{BlobHash, NodeName, ServiceName, TargetName};
 use narun_core::secret_value::SecretValue;
 
 use crate::traffic::ApiRoute;
 use crate::{notification, target};
+
+/// The kind of [`Item::Finished`]. A restore does not start those services.
+pub const FINISHED: &str = "finished service";
 
 /// The content of a backup's configuration file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
@@ -52,6 +55,12 @@ pub enum Item {
     /// Something that the backup does not contain: its kind, its name, and what to do about it.
     #[n(6)]
     Omitted(#[n(0)] String, #[n(1)] String, #[n(2)] String),
+    /// The content hashes of a service for which its `preDeploy` has succeeded.
+    #[n(7)]
+    PreDeployed(#[n(0)] ServiceName, #[n(1)] Vec<BlobHash>),
+    /// A service with `restart: never` whose instances have all succeeded.
+    #[n(8)]
+    Finished(#[n(0)] ServiceName),
 }
 
 impl Item {
@@ -65,6 +74,8 @@ impl Item {
             Self::NotificationTarget(name, _) => ("notification target", name.to_string()),
             Self::Maintenance(service, _) => ("maintenance page", service.to_string()),
             Self::ApiRoute(route) => ("API route", route.host.clone()),
+            Self::PreDeployed(service, _) => ("result of preDeploy", service.to_string()),
+            Self::Finished(service) => (FINISHED, service.to_string()),
             Self::Omitted(kind, name, _) => (kind, name.clone()),
         }
     }

@@ -126,6 +126,23 @@ pub struct Content {
     /// The size of the blobs that are new in this snapshot, in bytes.
     #[n(4)]
     pub added: u64,
+    #[n(5)]
+    #[cbor(default)]
+    pub omitted: Omitted,
+}
+
+/// What a volume has and its snapshot lacks.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
+#[cbor(map)]
+pub struct Omitted {
+    #[n(0)]
+    pub count: u64,
+    /// Descriptions of the first few.
+    #[n(1)]
+    pub named: Vec<String>,
+    /// Whether files are among them, and not only what belongs to the host, such as devices and mount points.
+    #[n(2)]
+    pub lacks_files: bool,
 }
 
 /// The name under which a bucket stores the snapshots of a volume.
@@ -193,6 +210,9 @@ pub struct Findings {
     /// When the last share was read, or else when the checks began.
     #[n(3)]
     pub read_at: Wall,
+    /// The start of the last check that has looked for the packs of all snapshots.
+    #[n(4)]
+    pub verified_at: Option<Wall>,
 }
 
 /// An attempt to take a snapshot of some of an instance's volumes.

@@ -102,7 +102,8 @@ impl Sink for Pipe {
 /// Writes an export to a pipe. Blocks while the pipe is full.
 async fn export(client: &Client, backup: &Backup, recipient: String, pipe: PipeWriter) -> io::Result<()> {
     let lock = SecretsExport { recipients: vec![recipient], passphrase: None, without: backup.omitted.clone() };
-    let catalog = contents::catalog(client, &lock.without, true).await.map_err(io::Error::other)?;
+    let mut catalog = contents::catalog(client, &lock.without, true).await.map_err(io::Error::other)?;
+    contents::use_running_revisions(client, &mut catalog).await.map_err(io::Error::other)?;
     let sealed = contents::sealed(client, &catalog, &lock).await.map_err(io::Error::other)?;
     archive::write(client, &catalog, &sealed, &mut Pipe(pipe)).await.map(drop).map_err(io::Error::other)
 }

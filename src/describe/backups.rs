@@ -58,6 +58,7 @@ pub fn cluster_backup(backup: &Backup) -> ClusterBackup {
         snapshots: backup.snapshots.iter().map(ToString::to_string).collect(),
         incomplete: backup.incomplete.iter().map(ToString::to_string).collect(),
         omitted_secrets: backup.omitted.clone(),
+        verified_at: None,
     }
 }
 

@@ -11,6 +11,7 @@ use narun_client::{Client, ClientError};
 use narun_crdt::certificate::LETS_ENCRYPT;
 use narun_describe::words;
 use narun_secrets::export::{Lock, lock};
+use narun_spec::ServiceSpec;
 use narun_sys::clock::now;
 
 use crate::Error;
@@ -42,6 +43,26 @@ pub async fn catalog(client: &Client, without: &[String], with_states: bool) -> 
         states: if with_states { states(client).await? } else { Vec::new() },
         acme: acme_settings(client).await?,
     })
+}
+
+/// Puts the running revision of each service in the place of a current one that has not replaced it.
+pub async fn use_running_revisions(client: &Client, catalog: &mut Catalog) -> Result<(), Error> {
+    for service in client.services().await?.iter().filter(|service| !service.revision.stopped) {
+        let ready = || service.instances.iter().filter(|instance| instance.ready);
+        let Some(number) = ready().map(|it| it.revision).max().filter(|_| ready().all(|it| !it.current)) else {
+            continue;
+        };
+        let running =
+            client.history(&service.service).await?.into_iter().find(|it| it.revision == number && !it.released);
+        let exported = catalog.services.iter_mut().find(|it| it.name == service.service);
+        let Some((exported, running)) = exported.zip(running) else { continue };
+        (exported.spec, exported.images) = (running.spec, running.images);
+        if ServiceSpec::from_yaml(&exported.spec).is_ok_and(|spec| spec.pre_deploy.is_empty()) {
+            let parts = catalog.apps.iter_mut().flat_map(|app| &mut app.parts);
+            parts.filter(|part| part.service == service.service).for_each(|part| part.pre_deploy = false);
+        }
+    }
+    Ok(())
 }
 
 /// The encrypted entries of the archive.
@@ -99,7 +120,8 @@ pub async fn acme_settings(client: &Client) -> Result<Option<AcmeSettings>, Clie
 pub async fn states(client: &Client) -> Result<Vec<ExportedState>, Error> {
     let current = |TerraformState { name, versions, .. }| {
         let first = versions.into_iter().next()?;
-        Some(ExportedState { name, version: first.version, lineage: first.lineage, serial: first.serial })
+        let written_at = Some(first.written_at);
+        Some(ExportedState { name, version: first.version, lineage: first.lineage, serial: first.serial, written_at })
     };
     match client.states().await {
         Ok(states) => Ok(states.into_iter().filter_map(current).collect()),

@@ -120,6 +120,8 @@ pub struct ExportedState {
     pub version: u64,
     pub lineage: String,
     pub serial: u64,
+    #[serde(default)]
+    pub written_at: Option<String>,
 }
 
 /// The file of each state, by its name.

@@ -332,8 +332,8 @@ requests! {
         delete_snapshots(id: SnapshotId, volume: Option<VolumeName>) =
             Request::Snapshots(snapshots::Request::Delete { id, volume });
         adopt_snapshot(snapshot: Snapshot) = Request::Snapshots(snapshots::Request::Adopt(Box::new(snapshot)));
-        report_damage(target: TargetName, damaged: BTreeMap<SnapshotId, String>) =
-            Request::Snapshots(snapshots::Request::ReportDamage(target, damaged));
+        report_damage(target: TargetName, started: narun_core::time::Wall, damaged: BTreeMap<SnapshotId, String>) =
+            Request::Snapshots(snapshots::Request::ReportDamage(target, started, damaged));
     }
     (): Response::BackupTargets(backups::Response::Done) => (); {
         put_backup_target(name: TargetName, may_replace: bool, sealed: Option<Box<(Location, String, SealedSecret)>>) =

@@ -416,3 +416,13 @@ fn a_path_is_restored_whole_with_its_attributes_or_not_at_all() {
     assert!(restore("own/deep", 0).is_err());
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn a_path_that_is_too_deep_is_named_and_the_rest_is_stored() {
+    let mut volume = Volume::new();
+    fs::create_dir_all(volume.at(&"d/".repeat(205))).unwrap();
+    fs::write(volume.at("rows"), "one").unwrap();
+    let (written, snapshot) = volume.snapshot();
+    assert_eq!((written.omitted.count, written.omitted.named.len(), written.omitted.lacks_files), (1, 1, true));
+    assert_eq!(fs::read_to_string(restored(&snapshot).unwrap().path().join("rows")).unwrap(), "one");
+}

@@ -40,12 +40,6 @@ DATA = (
         Match("rows", EMPTY_DATABASE, "rename-database"),
         repeat="--seed 1851 --steps 1",
     ),
-    KnownFailure(
-        "rebuild-repeats-migration",
-        "`restore --target` runs a `preDeploy` again that had succeeded.",
-        Match("migrations", r"the migration of release \d+ ran again", "rebuild", is_transient=True),
-        repeat="--seed 1472 --steps 1",
-    ),
 )
 
 DEPLOYS = (

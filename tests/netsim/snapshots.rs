@@ -58,7 +58,7 @@ impl SimSnapshots {
         let (root, added) = (new[0].hash, new.iter().map(|blob| blob.size).sum());
         self.buckets.set_rows(root, rows);
         if part.bucket.is_some() {
-            return Content { root, blobs: vec![new[0]], files: 1, size: added, added };
+            return Content { root, blobs: vec![new[0]], files: 1, size: added, added, omitted: Default::default() };
         }
         for blob in &new {
             self.shelf.put_silently(blob.hash, blob.size);
@@ -67,7 +67,7 @@ impl SimSnapshots {
         let parents = part.parent.iter().map(|parent| &parent.snapshot.content);
         let packs = parents.flat_map(|parent| parent.blobs.iter().filter(|blob| blob.hash != parent.root));
         let shared: Vec<Blob> = packs.filter(|_| self.stream.random_bool(0.7)).copied().collect();
-        Content { root, blobs: [new, shared].concat(), files: 1, size: added, added }
+        Content { root, blobs: [new, shared].concat(), files: 1, size: added, added, omitted: Default::default() }
     }
 
     fn upload(&self, id: SnapshotId, snapshots: &[Snapshot], bucket: &TargetName) -> (Duration, Event) {

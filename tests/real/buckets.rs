@@ -5,12 +5,13 @@ use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
-use crate::cluster::{Answer, Cluster, Node, eventually, narun, program, text};
+use crate::cluster::{Answer, Cluster, Node, eventually, narun, program, text, within};
 use crate::host::is_root;
 use crate::netns::Namespace;
 use crate::skip::skip;
@@ -266,5 +267,99 @@ fn the_web_ui_adds_a_target_and_backs_up_the_cluster() {
     Server::with("rclone", |_| {
         let more = json!({ "url": URL, "endpoint": format!("http://{ADDRESS}"), "keys": [ACCESS_KEY, SECRET_KEY] });
         crate::page::drive(&mut Cluster::start(1), "targets.mjs", more);
+    });
+}
+
+#[test]
+fn three_hosts_with_ten_volumes_are_rebuilt_without_repeating_what_has_run() {
+    Server::with("minio", |server| {
+        let mut old = Cluster::start(3);
+        server.add_to(&old[0]);
+        let (runs, sleeper) = (server.file("runs"), old.sleeper());
+        let deploy = |name: &str, more: &str, program: &str| {
+            let spec = old.file("spec.yaml", format!("{{name: {name}, {more}}}"));
+            old[0].run(&["deploy", "--config", &spec, program, "--wait"])
+        };
+        let migrates = |code: u8| format!("rollback: never, preDeploy: [sh, -c, 'echo {code} >>{runs}; exit {code}']");
+        deploy("db", "tag: v1, replicas: 10, volumes: [{name: data, path: data}]", &sleeper).done();
+        deploy("web", &format!("tag: v1, {}", migrates(0)), &sleeper).done();
+        assert_eq!(deploy("web", &format!("tag: v2, {}", migrates(3)), &sleeper).code, 1);
+        deploy("seed", "tag: v1, restart: never", &old.script("seed", &format!("echo seed >>{runs}"))).done();
+        let folders = |cluster: &Cluster| -> Vec<PathBuf> {
+            let of = |index| {
+                cluster
+                    .nodes
+                    .iter()
+                    .map(|it| it.layout.volumes().join(format!("db-{index}/data")))
+                    .find(|it| it.exists())
+            };
+            (0..10).map(|index| of(index).unwrap()).collect()
+        };
+        for (seed, folder) in (0..).zip(folders(&old)) {
+            fs::write(folder.join("table"), noise(seed, 100_000)).unwrap();
+        }
+        eventually("all volumes to be known", || old[0].json(&["volume", "list"]).get(9).map(drop));
+        eventually("the end of `seed`", || {
+            (old[0].json(&["service", "info", "seed"])["instances"][0]["state"] == "finished").then_some(())
+        });
+        old.nodes
+            .iter()
+            .for_each(|node| eventually("the target", || node.json(&["backup-target", "list"]).get(0).map(drop)));
+        old[0].ok(&["backup", "--target", "offsite"]);
+        old.nodes.iter_mut().for_each(Node::die);
+        let before = fs::read_to_string(&runs).unwrap();
+
+        let new = Cluster::start(3);
+        server.add_to(&new[1]);
+        for _ in 0..2 {
+            new[1].ok(&["restore", "--target", "offsite", "--yes"]);
+        }
+        new[1].running("db", 10);
+        new[1].running("web", 1);
+        for (seed, folder) in (0..).zip(folders(&new)) {
+            assert!(fs::read(folder.join("table")).unwrap() == noise(seed, 100_000), "{folder:?}");
+        }
+        assert_eq!(new[1].json(&["service", "info", "web"])["revision"]["tag"], "v1");
+        assert_eq!(new[1].json(&["service", "info", "seed"])["revision"]["stopped"], true);
+        assert_eq!(fs::read_to_string(&runs).unwrap(), before);
+    });
+}
+
+#[test]
+fn a_bucket_gets_its_key_file_back_and_is_repaired_from_the_copy_on_a_node() {
+    Server::with("rclone", |server| {
+        let cluster = Cluster::start(1);
+        server.add_to(&cluster[0]);
+        let volume = deploy(&cluster, "exec sleep 600", "");
+        fs::write(volume.join("table"), noise(1, 2 << 20)).unwrap();
+        cluster[0].ok(&["volume", "snapshot", "db-0", "--to", "nodes", "--to", "offsite"]);
+        let (_, pack) = server.objects().pop().unwrap();
+        fs::File::options().write(true).open(pack).unwrap().write_all_at(b"damage", 1 << 20).unwrap();
+        assert_eq!(cluster[0].run(&["backup-target", "check", "offsite"]).code, 1);
+
+        let is_repaired = || (cluster[0].run(&["backup-target", "check", "offsite"]).code == 0).then_some(());
+        let has_mark = || server.objects().iter().any(|(_, path)| path.extension().is_some_and(|it| it == "damaged"));
+        within(Duration::from_secs(300), || (!has_mark()).then_some(())).expect("a scheduled check repairs it");
+        eventually("a check without damage", is_repaired);
+        assert!(cluster[0].json(&["volume", "snapshots", "list"])[0]["verified_at"].is_string());
+
+        let (_, key) =
+            server.objects().into_iter().find(|(_, path)| path.extension().is_some_and(|it| it == "age")).unwrap();
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-fsS",
+            "-X",
+            "DELETE",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            &format!("{ACCESS_KEY}:{SECRET_KEY}"),
+        ]);
+        let url = format!("http://{ADDRESS}/backups/some/prefix/keys/{}", key.file_name().unwrap().display());
+        assert!(curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", &url]).status().unwrap().success());
+        cluster[0].ok(&server.opening(&["backup-target", "add", "offsite", URL, "--replace"], "secret", "passphrase"));
+        let copy = server.file("copy");
+        server.extract(&["--to", &copy]).done();
+        assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(1, 2 << 20));
     });
 }

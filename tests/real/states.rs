@@ -306,7 +306,7 @@ fn the_changes_of_a_step_that_has_lost_its_lock_are_kept_and_reported() {
 
 #[test]
 fn opentofu_on_another_host_uses_a_state_with_a_token() {
-    isolated("opentofu_on_another_host", ["tofu"], |[tofu]| {
+    isolated("opentofu_on_another_host", ["tofu", "curl"], |[tofu, curl]| {
         let (mut cluster, port) = (Cluster::empty(), free_port());
         let mut node = cluster.host("n1");
         node.options = vec!["--http", format!("127.0.0.1:{port}").leak()];
@@ -324,7 +324,7 @@ fn opentofu_on_another_host_uses_a_state_with_a_token() {
             for (name, path) in [("ADDRESS", "content"), ("LOCK_ADDRESS", "lock"), ("UNLOCK_ADDRESS", "lock")] {
                 command.env(format!("TF_HTTP_{name}"), format!("{url}/v1/states/prod/{path}"));
             }
-            command.envs([("TF_HTTP_LOCK_METHOD", "POST"), ("TF_HTTP_UNLOCK_METHOD", "DELETE")]);
+
             command.envs([("TF_HTTP_USERNAME", "narun"), ("TF_HTTP_PASSWORD", token)]);
             command.env("TF_HTTP_CLIENT_CA_CERTIFICATE_PEM", &certificate);
             command.args(words).current_dir(Path::new(&module).parent().unwrap()).output().unwrap()
@@ -335,6 +335,16 @@ fn opentofu_on_another_host_uses_a_state_with_a_token() {
         }
         assert_eq!(state(&cluster[0])["versions"][0]["written_by"], "anna");
         assert!(!run(&token(&["--run-as", "nobody", "--scope", "blog"]), &["plan"]).status.success());
+
+        // An apply that ignores the lock of another client keeps its result.
+        let mut curl = Command::new(curl);
+        curl.args(["-fsSk", "-u", &format!("narun:{anna}"), "-H", "content-type:application/json", "-X", "LOCK"]);
+        assert!(
+            curl.args(["-d", r#"{"ID": "other"}"#, &format!("{url}/v1/states/prod/lock")]).status().unwrap().success()
+        );
+        assert!(!run(&anna, &["apply", "-auto-approve", "-lock=false", "-replace=terraform_data.a"]).status.success());
+        let shown = state(&cluster[0]);
+        assert_eq!((shown["unsaved"].as_array().unwrap().len(), &shown["unsaved"][0]["resources"]), (1, &json!(1)));
 
         // The state now holds the secrets of a workflow that runs as another user.
         cluster[0].feed(&["workflow", "deploy", "-"], "{name: prod, steps: [{terraform: {state: prod}}]}").done();

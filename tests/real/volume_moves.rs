@@ -209,3 +209,32 @@ fn the_instance_of_a_lost_node_starts_from_a_snapshot_and_the_node_keeps_its_dat
     }
     assert_eq!(services.map(|service| started(&cluster, 2, service, 2)), homes);
 }
+
+#[test]
+fn an_instance_waits_for_its_disk_and_starts_empty_only_on_request() {
+    let mut cluster = Cluster::start(1);
+    let starts = cluster.file("starts", "");
+    let script = cluster.script("db", &format!("echo \"[$(cat data/rows)]\" >>{starts}; exec sleep 600"));
+    let spec = cluster.file("db.yaml", "{name: db, tag: v1, volumes: [{name: data, path: data}]}");
+    cluster[0].ok(&["deploy", "--config", &spec, &script, "--wait"]);
+    let (volumes, away) = (cluster[0].layout.volumes(), cluster.dir().join("away"));
+    fs::write(volumes.join("db-0/data/rows"), "rows").unwrap();
+    snapshot(&cluster, "db");
+    let has_starts =
+        |expected: &str| eventually(expected, || (fs::read_to_string(&starts).unwrap() == expected).then_some(()));
+    let reboot = |cluster: &mut Cluster, remedy: &dyn Fn(&Node)| {
+        cluster.named("n1").die();
+        let _ = fs::remove_dir_all(&away);
+        fs::rename(&volumes, &away).unwrap();
+        cluster.named("n1").start();
+        problem(&cluster[0], "volume-missing");
+        remedy(&cluster[0]);
+    };
+
+    reboot(&mut cluster, &|_| fs::rename(&away, &volumes).unwrap());
+    has_starts("[]\n[rows]\n");
+    reboot(&mut cluster, &|node| drop(node.ok(&["volume", "restore", "db-0/data", "--yes"])));
+    has_starts("[]\n[rows]\n[rows]\n");
+    reboot(&mut cluster, &|node| drop(node.ok(&["volume", "delete", "db-0/data", "--yes"])));
+    has_starts("[]\n[rows]\n[rows]\n[]\n");
+}

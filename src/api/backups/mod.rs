@@ -225,10 +225,10 @@ pub(crate) async fn check(
     let (bucket, progress) = (bucket(&state.node, &state.vault, &name).await?, Arc::<Progress>::default());
     let (node, target, cancels) = (state.node.clone(), parse_name::<TargetName>(&name)?, Cancels(progress.clone()));
     let work = async move {
-        let (reader, name) = (node.clone(), target.clone());
+        let (reader, name, started) = (node.clone(), target.clone(), narun_sys::clock::now());
         let rows = blocking(move || checked(&bucket, &progress, || expected(&reader.view(), &name))).await?;
         let damaged = rows.iter().filter_map(|row| Some((row.id.parse().ok()?, row.damage.clone()?)));
-        node.report_damage(target, damaged.collect()).await?;
+        node.report_damage(target, started, damaged.collect()).await?;
         Ok::<_, Refusal>(rows)
     };
     let running = Some((cancels, Box::pin(work)));
@@ -291,6 +291,10 @@ fn checked(
 
 fn told(view: &View, name: &TargetName, known: &TargetView) -> BackupTarget {
     let TargetView { target, history } = known;
+    let backup = |backup: &Backup| ClusterBackup {
+        verified_at: view.snapshots.verified_backups.get(&backup.id).map(ToString::to_string),
+        ..cluster_backup(backup)
+    };
     BackupTarget {
         name: name.to_string(),
         url: target.location.to_string(),
@@ -300,7 +304,7 @@ fn told(view: &View, name: &TargetName, known: &TargetView) -> BackupTarget {
         timezone: target.schedule.as_ref().map(|timing| timing.timezone.clone()),
         keep: target.keep,
         next_at: known.next_attempt(name).map(|(at, _)| at.to_string()),
-        backups: history.backups.iter().map(cluster_backup).collect(),
+        backups: history.backups.iter().map(backup).collect(),
         last_run: history.last.as_ref().map(|run| BackupRun {
             id: run.id.to_string(),
             node: view.nodes.iter().find(|node| node.key == run.node).map(|node| node.name.to_string()),

@@ -209,8 +209,8 @@ impl Rebuild {
             if configuration.lacks_a_setting() {
                 note("warning: nothing was started, because a setting could not be restored");
             } else if !self.stopped {
-                start(&client, &catalog, |service| !running.contains(service) && !problems.contains_key(service))
-                    .await?;
+                let is_held = |service: &String| problems.contains_key(service) || configuration.has_finished(service);
+                start(&client, &catalog, |service| !running.contains(service) && !is_held(service)).await?;
             }
             // A scheduled backup of half a cluster would become the newest, which the next attempt would restore.
             if changes.iter().cloned().chain(configuration.changes()).any(|change| change.error.is_some()) {

@@ -2,6 +2,7 @@
 
 use narun_client::Client;
 use narun_client::wire::targets::{ConfigurationItem, ConfigurationRestore, RestoreStage};
+use narun_crdt::configuration::FINISHED;
 use narun_describe::backups::NO_CONFIGURATION;
 
 use super::import::Change;
@@ -64,6 +65,11 @@ impl<'a> Configuration<'a> {
         Ok(())
     }
 
+    /// Whether a service has run to its end in the old cluster.
+    pub(super) fn has_finished(&self, service: &str) -> bool {
+        self.items.iter().any(|item| item.kind == FINISHED && item.name == service)
+    }
+
     /// Whether a setting has failed. It may be the one that forbids programs to run as root.
     pub(super) fn lacks_a_setting(&self) -> bool {
         self.items.iter().any(|item| item.kind == "setting" && item.error.is_some())
@@ -76,7 +82,9 @@ impl<'a> Configuration<'a> {
                 (None, true) => "unchanged",
                 (None, false) => "new",
             };
-            Change { kind, name, change, note: omitted, error }
+            let note = omitted
+                .or_else(|| (kind == FINISHED).then(|| "it stays stopped, so that it does not run again".to_owned()));
+            Change { kind, name, change, note, error }
         })
     }
 }

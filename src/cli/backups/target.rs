@@ -21,8 +21,8 @@ pub(crate) enum BackupTarget {
     Add(Add),
     /// List the backup targets
     ///
-    /// Columns: NAME URL ENDPOINT SCHEDULE BACKUPS LAST_RUN. JSON keys: name, url, endpoint, region, schedule,
-    /// timezone, keep, next_at, backups, last_run.
+    /// Columns: NAME URL ENDPOINT SCHEDULE BACKUPS LAST_RUN VERIFIED. JSON keys: name, url, endpoint, region,
+    /// schedule, timezone, keep, next_at, backups, last_run.
     #[command(alias = "ls", after_long_help = "Example:\n  narun backup-target list")]
     List,
     /// List the snapshots and backups in a target
@@ -36,8 +36,8 @@ pub(crate) enum BackupTarget {
     },
     /// Read everything in a target back and verify it
     ///
-    /// Exits with 1 if anything is damaged. Damaged packs are marked, so that later snapshots do not depend on them.
-    /// JSON is an array of objects with the keys id, of and damage.
+    /// Exits with 1 if anything is damaged, or if the bucket lacks something that the cluster has stored there. Damaged
+    /// packs are marked, so that later snapshots do not depend on them. JSON is an array of objects with the keys id, of and damage.
     #[command(after_long_help = "Example:\n  narun backup-target check offsite")]
     Check {
         /// Name of the target
@@ -168,9 +168,11 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
             format!("{} {}{error}", words::seconds(&run.started_at), run.state)
         });
         let (endpoint, schedule) = (it.endpoint.clone().unwrap_or_default(), it.schedule.clone().unwrap_or_default());
-        [it.name.clone(), it.url.clone(), endpoint, schedule, it.backups.len().to_string(), last.unwrap_or_default()]
+        let verified = it.backups.iter().rev().find_map(|backup| backup.verified_at.as_deref()).map(words::seconds);
+        let (count, verified) = (it.backups.len().to_string(), verified.unwrap_or_default());
+        [it.name.clone(), it.url.clone(), endpoint, schedule, count, last.unwrap_or_default(), verified]
     };
-    let head = ["NAME", "URL", "ENDPOINT", "SCHEDULE", "BACKUPS", "LAST_RUN"];
+    let head = ["NAME", "URL", "ENDPOINT", "SCHEDULE", "BACKUPS", "LAST_RUN", "VERIFIED"];
     output.answer(&targets, || table(head, targets.iter().map(row)))
 }
 

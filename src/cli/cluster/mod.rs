@@ -3,6 +3,7 @@
 pub(crate) mod drain;
 mod ingress;
 pub(crate) mod keeper;
+mod last_snapshots;
 pub(crate) mod ledger;
 pub(crate) mod node;
 pub(crate) mod node_text;

@@ -12,6 +12,7 @@ use narun_client::wire::Status;
 use narun_client::wire::states::ServiceMode;
 use narun_exec::keeper;
 
+use super::last_snapshots;
 use super::own_node::check_target;
 use crate::connection::{Connection, node_pid};
 use crate::console::failure::Failure;
@@ -34,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGKILL after 10 s (or their `stopGraceSeconds`). Ctrl-C in the terminal of `narun start` does the same. Sending
 /// SIGTERM to the node leaves its instances and its proxy running, unless the host is shutting down. For longer
 /// periods, also set --timeout.
+///
+/// The command first takes a snapshot of each service on this node that has `failover`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun stop\n  narun stop --data-dir /srv/narun --timeout 1m")]
 pub(crate) struct Stop {}
@@ -44,8 +47,11 @@ impl Stop {
         check_target(connection, &client, "stop", true).await?;
         let within = connection.timeout().unwrap_or(END_WITHIN);
         // Warn if stopping interrupts cron scheduling, but stop anyway.
-        if let Some(text) = client.status().await.ok().and_then(|status| silenced(&status)) {
-            note(text);
+        if let Ok(status) = client.status().await {
+            silenced(&status).into_iter().for_each(note);
+            if let Some(node) = status.node.as_ref().filter(|_| status.nodes.len() > 1) {
+                last_snapshots::take(&client, node).await;
+            }
         }
         let process = own_process(connection);
         match client.stop().await {

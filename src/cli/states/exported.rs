@@ -27,7 +27,9 @@ pub(crate) async fn changes(client: &Client, exported: &[ExportedState]) -> Resu
     let existing = if exported.is_empty() { Vec::new() } else { states(client).await? };
     let change = |state: &ExportedState| {
         let (change, note, error) = match existing.iter().find(|there| there.name == state.name) {
-            None => ("new", None, None),
+            None => {
+                ("new", state.written_at.as_ref().map(|at| format!("written at {at}; it lacks any later apply")), None)
+            }
             Some(there) if there.lineage != state.lineage => {
                 ("changed", None, Some("the cluster has a state of this name with another lineage".to_owned()))
             }

@@ -420,8 +420,8 @@ pub struct Revision {
     pub cron_schedule: Option<String>,
     /// Whether the service is stopped.
     pub stopped: bool,
-    /// `deploy`, `scale`, `stop`, `cancel`, `start`, `restart`, `reload`, `pause`, `resume`, `restore`, `rollback`
-    /// or `rebalance`.
+    /// `deploy`, `scale`, `stop`, `cancel`, `start`, `restart`, `reload`, `pause`, `resume`, `restore`, `rollback`,
+    /// `rebalance` or `rebuild`.
     pub cause: String,
     /// The node that accepted the revision.
     pub author: String,

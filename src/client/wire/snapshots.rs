@@ -37,6 +37,15 @@ pub struct Snapshot {
     pub volume_lost: bool,
     /// Whether a target, or a holder that is up, has the snapshot.
     pub readable: bool,
+    /// When a check has last found it restorable from a target.
+    #[serde(default)]
+    pub verified_at: Option<String>,
+    /// The first few things that the volume has and the snapshot lacks, such as mount points.
+    #[serde(default)]
+    pub omitted: Vec<String>,
+    /// The number of all such things.
+    #[serde(default)]
+    pub omitted_count: u64,
 }
 
 /// The query of `GET /v1/snapshots` and `GET /v1/snapshot-attempts`

@@ -65,6 +65,9 @@ pub struct ClusterBackup {
     pub incomplete: Vec<String>,
     /// The secrets that the backup lacks, because its node was not allowed to read them.
     pub omitted_secrets: Vec<String>,
+    /// When a check of this cluster has last found it restorable.
+    #[serde(default)]
+    pub verified_at: Option<String>,
 }
 
 /// An attempt to back up the cluster.

@@ -679,6 +679,8 @@ pub enum ProblemCode {
     BackupOverdue,
     /// A check has found that a backup target cannot restore a snapshot.
     BackupDamaged,
+    /// The newest snapshot of a volume lacks some of its files.
+    BackupIncomplete,
     /// Only a volume's own node holds its newest snapshot.
     BackupLocal,
     /// Deleted snapshots could not be removed from a bucket.
@@ -756,6 +758,7 @@ impl ProblemCode {
             Self::BackupFailed => ("backup-failed", "volume"),
             Self::BackupOverdue => ("backup-overdue", "volume"),
             Self::BackupDamaged => ("backup-damaged", "volume"),
+            Self::BackupIncomplete => ("backup-incomplete", "volume"),
             Self::BackupLocal => ("backup-local", "volume"),
             Self::BackupPruneFailed => ("backup-prune-failed", "volume"),
             Self::SnapshotLost => ("snapshot-lost", "volume"),

@@ -230,5 +230,6 @@ async fn pass(mut writers: Writers, spool: Option<PathBuf>) -> Result<Writers, R
 /// A bucket lists the packs of its snapshots itself.
 fn content((written, destination): (&Written, &Destination)) -> Content {
     let blobs = if destination.upload.is_some() { vec![written.root] } else { written.objects() };
-    Content { root: written.root.hash, blobs, files: written.files, size: written.bytes, added: written.added }
+    let Written { root, files, bytes, added, omitted, packs: _ } = written.clone();
+    Content { root: root.hash, blobs, files, size: bytes, added, omitted }
 }

@@ -136,11 +136,16 @@ impl HttpService for Server {
                 true => (400, "<Error><Code>InvalidRequest</Code></Error>".into()),
                 false => self.0.lock().respond(&head.method, &head.uri, body),
             };
-            let mut response = hyper::Response::builder().status(status).header("content-length", content.len());
-            // These tests read ranges only of roots, which are read whole.
-            if head.headers.contains_key("range") && !content.is_empty() {
-                response = response.header("content-range", format!("bytes 0-{}/{}", content.len() - 1, content.len()));
+            let (mut response, mut content) = (hyper::Response::builder().status(status), content);
+            let range =
+                head.headers.get("range").and_then(|it| it.to_str().ok()?.strip_prefix("bytes=")?.split_once('-'));
+            if let Some((first, last)) = range.filter(|_| status == 200 && !content.is_empty()) {
+                let last = last.parse::<usize>().unwrap().min(content.len() - 1);
+                let first = first.parse::<usize>().unwrap().min(last);
+                response = response.header("content-range", format!("bytes {first}-{last}/{}", content.len()));
+                content = content.slice(first..=last);
             }
+            let response = response.header("content-length", content.len());
             let response = response.header("etag", "0").header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT");
             Ok(response.body(content.into()).unwrap())
         })

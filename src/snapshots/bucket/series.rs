@@ -181,7 +181,12 @@ impl Series {
         let (upload, mut packs) = (self.begin(id)?, from.objects());
         upload.copy_from(from.packs.store(), &packs, &Progress::default())?;
         let root = packs.pop().ok_or(Error::Format)?;
-        upload.commit(from.key(), &Written { root, packs, files: 0, bytes, added: 0 }, taken_at, record)
+        upload.commit(
+            from.key(),
+            &Written { root, packs, files: 0, bytes, added: 0, omitted: Default::default() },
+            taken_at,
+            record,
+        )
     }
 
     /// The packs and the root of a snapshot.

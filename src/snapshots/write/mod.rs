@@ -12,6 +12,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use narun_crdt::snapshot::Omitted;
 use narun_folders::beneath::Folder;
 
 use self::chunker::Chunker;
@@ -32,6 +33,8 @@ pub struct Writer {
     /// The result of the previous pass, or the parent's listing.
     listing: Arc<Listing>,
     spool: Option<Spool>,
+    /// What the previous pass has left out.
+    omitted: Omitted,
 }
 
 /// A finished snapshot.
@@ -46,6 +49,7 @@ pub struct Written {
     pub bytes: u64,
     /// The size of the new objects.
     pub added: u64,
+    pub omitted: Omitted,
 }
 
 impl Written {
@@ -73,6 +77,7 @@ impl Writer {
             listing: parent.map(|parent| parent.listing.clone()).unwrap_or_default(),
             key: key.clone(),
             spool: None,
+            omitted: Omitted::default(),
             store,
             progress,
         })
@@ -93,7 +98,8 @@ impl Writer {
 
     fn scan(&mut self, folder: &Folder) -> Result<(), Error> {
         let scan = Scan::new(&self.listing, &mut self.chunker, self.spool.as_mut(), &self.progress);
-        self.listing = Arc::new(scan.run(folder)?);
+        let (listing, omitted) = scan.run(folder)?;
+        (self.listing, self.omitted) = (Arc::new(listing), omitted);
         Ok(())
     }
 
@@ -151,6 +157,7 @@ impl Writer {
             root: Object { hash: self.store.put(sealed.into())?, size },
             packs: root.packs.iter().map(|pack| pack.object).collect(),
             added: added + size,
+            omitted: self.omitted,
             files,
             bytes,
         })

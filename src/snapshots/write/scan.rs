@@ -4,6 +4,7 @@
 //! stamp unchanged: a write within the same tick of the file system's clock, and a write to a memory-mapped page that
 //! is already dirty. So a stamp is settled only if it was old, and the file's pages were written back before the read.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 
+use narun_crdt::snapshot::Omitted;
 use narun_folders::beneath::{self, Folder};
 use narun_sys::clock;
 
@@ -33,6 +35,12 @@ const DEPTH_MAX: usize = 200;
 /// The length limit of a path. A restore opens files by their paths, which the kernel limits to 4,095 bytes.
 const PATH_LEN_MAX: usize = 4_000;
 
+/// Maximum omissions that a snapshot names. Every node stores them.
+const NAMED_MAX: usize = 5;
+
+/// The length limit of the path in an omission, in characters.
+const NAMED_LEN_MAX: usize = 100;
+
 pub(super) struct Scan<'a> {
     old: Cursor<'a>,
     new: Listing,
@@ -42,6 +50,7 @@ pub(super) struct Scan<'a> {
     progress: &'a Progress,
     /// Whether writing back a file's pages makes the next write through a mapping change the stamp.
     can_settle: bool,
+    omitted: Omitted,
 }
 
 impl<'a> Scan<'a> {
@@ -51,25 +60,42 @@ impl<'a> Scan<'a> {
         spool: Option<&'a mut Spool>,
         progress: &'a Progress,
     ) -> Self {
-        Self { old: old.cursor(), new: Listing::default(), chunker, spool, progress, can_settle: false }
+        Self {
+            old: old.cursor(),
+            new: Listing::default(),
+            chunker,
+            spool,
+            progress,
+            can_settle: false,
+            omitted: Omitted::default(),
+        }
     }
 
-    pub(super) fn run(mut self, folder: &Folder) -> Result<Listing, Error> {
+    pub(super) fn run(mut self, folder: &Folder) -> Result<(Listing, Omitted), Error> {
         let path = Path::new("");
         let top = folder.as_entry().map_err(failed("read", path))?;
         let kind = fstatfs(&top).map_err(failed("read", path))?.filesystem_type();
         // A frozen program must not wait for the disk.
         self.can_settle = self.spool.is_none() && ![TMPFS_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&kind);
         self.visit(top, path, 0)?;
-        Ok(self.new)
+        Ok((self.new, self.omitted))
+    }
+
+    fn omit(&mut self, what: &str, path: &Path) {
+        self.omitted.count += 1;
+        if self.omitted.named.len() < NAMED_MAX {
+            let path: String = path.to_string_lossy().escape_debug().take(NAMED_LEN_MAX).collect();
+            self.omitted.named.push(format!("{what} `{path}`"));
+        }
     }
 
     fn visit(&mut self, found: beneath::Entry, path: &Path, depth: usize) -> Result<(), Error> {
         self.progress.add_file()?;
         let failed = failed::<io::Error>("read", path);
         if depth > DEPTH_MAX || path.as_os_str().len() > PATH_LEN_MAX {
-            let limits = format!("a path may have at most {DEPTH_MAX} components and {PATH_LEN_MAX} bytes");
-            return Err(failed(io::Error::other(limits)));
+            self.omitted.lacks_files = true;
+            self.omit(&format!("what exceeds {DEPTH_MAX} levels or {PATH_LEN_MAX} bytes of path, in"), path);
+            return Ok(());
         }
         let (metadata, old) = (found.metadata(), self.old.find(path));
         if let Some(old) = old.as_ref().filter(|old| self.is_unchanged(old, metadata)) {
@@ -88,10 +114,25 @@ impl<'a> Scan<'a> {
                 Body::Link(found.link_target().map_err(&failed)?.as_os_str().as_bytes().to_vec().into())
             }
             kind if kind.is_fifo() => Body::Fifo,
-            // Sockets and devices mean nothing on another host.
-            _ => return Ok(()),
+            // A socket belongs to a running process, and a device to its host.
+            kind if kind.is_socket() => return Ok(()),
+            _ => {
+                self.omit("the device", path);
+                return Ok(());
+            }
         };
-        let extended = found.extended(is_kept).map_err(&failed)?;
+        // Each host gives files its own SELinux labels.
+        let has_others = Cell::new(false);
+        let extended = found.extended(|name| {
+            has_others.set(has_others.get() || !(is_kept(name) || name == c"security.selinux"));
+            is_kept(name)
+        });
+        let extended = extended.map_err(&failed)?;
+        if has_others.get() {
+            self.omit("some extended attributes of", path);
+        } else if metadata.is_symlink() && metadata.nlink() > 1 {
+            self.omit("the hard links of the symbolic link", path);
+        }
         self.new.push(&Entry {
             path: path.as_os_str().as_bytes().to_vec().into(),
             body,
@@ -116,8 +157,9 @@ impl<'a> Scan<'a> {
             let path = path.join(&name);
             match folder.entry_on_same_mount(&name) {
                 Ok(found) => self.visit(found, &path, depth + 1)?,
-                // A mount point, or a file that was removed in the meantime.
-                Err(error) if matches!(error.kind(), io::ErrorKind::CrossesDevices | io::ErrorKind::NotFound) => {}
+                Err(error) if error.kind() == io::ErrorKind::CrossesDevices => self.omit("the mount point", &path),
+                // The file was removed in the meantime.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(failed("read", &path)(error)),
             }
         }

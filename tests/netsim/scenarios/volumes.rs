@@ -178,5 +178,20 @@ fn a_failover_skips_a_snapshot_that_was_taken_without_the_declared_pause() {
         world.until(REST, "db elsewhere", |world| (hosts(world).len() == 1).then_some(()).ok_or("no".into())).await;
         let done = transfers(world, other, TransferRequest::List).await.unwrap().remove(0);
         assert_eq!((done.kind, done.sources[0].snapshot.map(|(id, _)| id)), (Kind::Failover, Some(frozen)));
+        assert_eq!(world.view(other).snapshots.failovers.len(), 1);
+    });
+}
+
+#[test]
+fn a_failover_waits_if_its_snapshot_is_too_old() {
+    let failover = Some(Failover { after_seconds: 10, max_age_seconds: Some(40) });
+    with_backups("a_failover_waits_if", "0 0 29 2 *", failover, async |world, home, other| {
+        let has_first = |world: &World| (snapshot_ids(world, other).len() == 1).then_some(()).ok_or("none".into());
+        world.until(Duration::from_secs(1_500), "the first snapshot", has_first).await;
+        world.run_for(Duration::from_secs(45)).await;
+        world.kill(home).await;
+        watch(world, Duration::from_secs(60), |world| assert!(hosts(world).is_empty())).await;
+        let problems = world.view(other).problems.clone();
+        assert!(problems.iter().any(|it| it.message.contains("`maxAgeSeconds`")), "{problems:?}");
     });
 }

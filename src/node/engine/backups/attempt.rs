@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeName, ServiceName, TargetName};
 use narun_core::time::Mono;
+use narun_crdt::configuration::Item;
 use narun_crdt::snapshot::{Cause, SnapshotId, State};
 use narun_crdt::target::{Backup, Run, RunState, merged, retained};
 
@@ -37,6 +38,8 @@ pub(super) struct Attempt {
     stage: Stage,
     /// Why the backup lacks volumes of a service.
     errors: BTreeMap<ServiceName, String>,
+    /// What had run before the first snapshot, so that its effects are in the volumes.
+    outcomes: Vec<Item>,
 }
 
 #[derive(Debug)]
@@ -65,7 +68,13 @@ impl Attempt {
     pub(super) fn begin(target: &TargetName, run: &Run, out: &mut Out) -> Self {
         let backup =
             Backup { id: run.id, at: run.started, snapshots: Vec::new(), incomplete: Vec::new(), omitted: Vec::new() };
-        let attempt = Self { target: target.clone(), backup, stage: Stage::Checking, errors: BTreeMap::new() };
+        let attempt = Self {
+            target: target.clone(),
+            backup,
+            stage: Stage::Checking,
+            errors: BTreeMap::new(),
+            outcomes: Vec::new(),
+        };
         attempt.start(Work::Check, out);
         attempt
     }
@@ -135,7 +144,10 @@ impl Attempt {
         self.backup.incomplete = self.errors.keys().cloned().collect();
         self.stage = Stage::Storing;
         self.record(cluster, Some(RunState::Exporting), None, out);
-        let (items, sealed) = cluster.configuration();
+        let (mut items, sealed) = cluster.configuration();
+        // A deploy may have replaced a finished service since.
+        let now = cluster.outcome_items();
+        items.extend(self.outcomes.drain(..).filter(|item| !matches!(item, Item::Finished(_)) || now.contains(item)));
         self.start(Work::Store { backup: self.backup.clone(), items, sealed }, out);
     }
 
@@ -143,6 +155,7 @@ impl Attempt {
     pub(super) fn task_done(&mut self, cluster: &ClusterState, found: &[Backup], out: &mut Out) -> bool {
         match &mut self.stage {
             Stage::Checking => {
+                self.outcomes = cluster.outcome_items();
                 let view = cluster.view();
                 let used = view.volumes.iter().filter(|it| matches!(it.state, VolumeState::Used | VolumeState::Idle));
                 let waiting = used.map(|volume| (volume.id.instance.clone(), volume.node.clone())).collect();

@@ -2,11 +2,13 @@
 //!
 //! `requests` changes targets and hands out sealed keys. `runs` decides when and where the cluster is backed up, and
 //! writes a run to the target's document. The node that the run names makes an `attempt`, for which a shell does each
-//! `task`. `contents` decides what a backup has of each kind of document, and `restore` plans the way back.
+//! `task`. `contents` decides what a backup has of each kind of document, `outcomes` adds what has already run,
+//! and `restore` plans the way back.
 
 mod attempt;
 mod contents;
 mod history;
+pub(crate) mod outcomes;
 pub(crate) mod requests;
 pub mod restore;
 pub(crate) mod retry;

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use narun_core::ids::{SecretName, TargetName};
+use narun_core::ids::{BlobHash, SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::current;
@@ -16,6 +16,7 @@ use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
 
 use super::TargetView;
+use super::outcomes::mark_pre_deployed;
 use super::runs::back_up_now;
 use crate::ClusterState;
 use crate::backups::history::record_backup;
@@ -58,6 +59,8 @@ pub enum Request {
     Keys,
     /// List what a backup has, or names, beside the export.
     Configuration,
+    /// Record that the `preDeploy` of a restored service has succeeded for these content hashes.
+    MarkPreDeployed(ServiceName, Vec<BlobHash>),
     /// Start a backup of the cluster.
     BackUp(TargetName),
     /// Record the backups that the bucket has now.
@@ -120,6 +123,7 @@ pub(crate) fn backup_target_request(
             return Ok(cluster.sealed_keys(keys.into_iter().map(|(_, name)| name)));
         }
         Request::Configuration => return Ok(Response::Configuration(cluster.configuration().0)),
+        Request::MarkPreDeployed(service, contents) => mark_pre_deployed(cluster, &service, &contents, out),
         Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
         Request::Report { name, backups } => record_backup(cluster, &name, None, Some(backups), out)?,
     }

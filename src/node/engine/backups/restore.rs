@@ -115,6 +115,11 @@ impl Planner<'_> {
                 (Stage::BeforeStart, Action::Send(Request::SetMaintenance { service, page: Some(page) }))
             }
             Item::ApiRoute(route) => (Stage::BeforeStart, Action::Send(Request::SetApiRoute(Some(route)))),
+            Item::PreDeployed(service, contents) => {
+                let request = backups::Request::MarkPreDeployed(service, contents);
+                (Stage::BeforeStart, Action::Send(Request::BackupTargets(Box::new(request))))
+            }
+            Item::Finished(_) => (Stage::BeforeStart, Action::Keep),
             Item::Omitted(_, _, advice) => (Stage::AfterStart, Action::Omit(advice)),
         };
         let (kind, name) = item.title();

@@ -138,7 +138,7 @@ impl ClusterState {
         let parent = entry.filter(|entry| entry.content().deleted_at.is_none()).and_then(|it| it.content().current);
         let observed = self.services.get(&spec.name).map(|service| Observed {
             outcomes: self.new_outcomes(service),
-            pre_deployed: self.newly_pre_deployed(service, draft.like),
+            pre_deployed: self.newly_pre_deployed(service, &draft),
             failure: self.new_failure(service),
             claimed: self.traffic.claimed(spec, self.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),

@@ -28,8 +28,10 @@ use narun_ledger_core::run::{Run, RunStatus, Trigger};
 
 use super::{Rev, Service};
 use crate::ClusterState;
+use crate::backups::outcomes::REBUILD;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::services::draft::Draft;
 use crate::view::RevisionHealth;
 use permits::Permits;
 
@@ -305,11 +307,11 @@ impl ClusterState {
 
     /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
     /// command has succeeded, and that of the healthy revision that a rollback returns to.
-    pub(crate) fn newly_pre_deployed(&self, service: &Service, rollback_to: Option<u32>) -> Vec<BlobHash> {
+    pub(crate) fn newly_pre_deployed(&self, service: &Service, draft: &Draft) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
-            Some(rev.id.number) == rollback_to && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
+            Some(rev.id.number) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
         };
-        let current = Some(&service.current).filter(|_| self.is_pre_deployed(service));
+        let current = Some(&service.current).filter(|_| draft.cause == REBUILD || self.is_pre_deployed(service));
         let done = current.into_iter().chain(service.history.iter().filter(is_target));
         done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).collect()
     }

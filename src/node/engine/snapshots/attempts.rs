@@ -596,7 +596,7 @@ impl ClusterState {
         own.filter_map(stored).max_by_key(|source| source.snapshot.at)
     }
 
-    fn is_ready_here(&self, instance: &InstanceId) -> bool {
+    pub(super) fn is_ready_here(&self, instance: &InstanceId) -> bool {
         let report = self.reports.report(&instance.service, &self.me);
         report.is_some_and(|report| report.instances.iter().any(|one| one.index == instance.index && one.ready))
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::TargetName;
-use narun_core::time::Mono;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::{Findings, SnapshotId};
 
@@ -39,7 +39,11 @@ pub(super) struct Checks {
 #[derive(Debug)]
 enum Progress {
     Due(Mono),
-    Running { thorough: BTreeSet<SnapshotId>, reads: bool },
+    /// `reads_since` is set if the check covers all snapshots.
+    Running {
+        thorough: BTreeSet<SnapshotId>,
+        reads_since: Option<Wall>,
+    },
 }
 
 impl Snapshots {
@@ -53,7 +57,10 @@ impl Snapshots {
                 let is_mine = cluster.may_change_snapshots() && cluster.backup_node() == Some(cluster.me);
                 *progress = Progress::Due(now + COMPARED_EVERY);
                 if let Some(check) = is_mine.then(|| cluster.next_check(name)).flatten() {
-                    *progress = Progress::Running { thorough: check.thorough.clone(), reads: check.share.is_some() };
+                    *progress = Progress::Running {
+                        thorough: check.thorough.clone(),
+                        reads_since: check.share.map(|_| cluster.now.wall),
+                    };
                     out.act(Effect::Snapshots(Task::Check(Box::new(check))));
                 }
             }
@@ -70,14 +77,15 @@ impl Snapshots {
         name: &TargetName,
         damaged: Option<&BTreeMap<SnapshotId, String>>,
     ) {
-        let Some(Progress::Running { thorough, reads }) = self.checks.progress.remove(name) else { return };
+        let Some(Progress::Running { thorough, reads_since }) = self.checks.progress.remove(name) else { return };
         self.is_dirty = true;
         let Some(damaged) = damaged else { return };
         self.record_findings(cluster, name, |findings| {
             findings.damaged.retain(|id, _| !thorough.contains(id));
             findings.damaged.extend(damaged.clone());
-            if reads {
-                (findings.shares_read, findings.read_at) = (findings.shares_read + 1, cluster.now.wall);
+            if let Some(at) = reads_since {
+                (findings.shares_read, findings.read_at, findings.verified_at) =
+                    (findings.shares_read + 1, at, Some(at));
             }
         });
         if damaged.keys().any(|id| thorough.contains(id)) {
@@ -109,6 +117,11 @@ impl ClusterState {
     pub(super) fn findings(&self, name: &TargetName) -> Option<&Findings> {
         let reports = self.snapshots.reports.iter().filter(|(node, _)| self.nodes.is_member(node));
         reports.filter_map(|(_, report)| report.findings.get(name)).max_by_key(|findings| findings.number)
+    }
+
+    /// When a check has last found a snapshot or a backup of that time restorable from a target.
+    pub(super) fn verified_at(&self, name: &TargetName, id: SnapshotId, taken_at: Wall) -> Option<Wall> {
+        self.findings(name).filter(|it| !it.damaged.contains_key(&id))?.verified_at.filter(|at| *at > taken_at)
     }
 
     /// The IDs of the snapshots and the backups that the catalog has in a target.

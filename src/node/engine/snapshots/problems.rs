@@ -134,6 +134,10 @@ impl ClusterState {
                 hint,
             );
         }
+        if let Some(omitted) = newest.map(|it| &it.content.omitted).filter(|omitted| omitted.lacks_files) {
+            let text = format!("the newest snapshot of volume `{name}` omits {}", omitted.named.join(", "));
+            return problem(ProblemCode::BackupIncomplete, text, "move those files to shorter paths".to_owned());
+        }
         // A cluster of one node can do no better, and says so with each snapshot.
         let has_others = self.nodes.members().values().any(|it| it.key != *node && it.role.carries_work());
         newest.filter(|it| has_others && self.is_local(it) && now.since(it.at) > HEARD_WITHIN)?;

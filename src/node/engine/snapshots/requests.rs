@@ -9,6 +9,7 @@ use rand::RngExt;
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, TargetName, VolumeId, VolumeName};
 use narun_core::refusal::Refusal;
+use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::snapshot::{Cause, Order, Snapshot, SnapshotId};
 use narun_spec::backup::{Consistency, Targets};
@@ -41,8 +42,8 @@ pub enum Request {
     },
     /// Enter a snapshot that was found in a bucket.
     Adopt(Box<Snapshot>),
-    /// Record what a check of everything in a target has found.
-    ReportDamage(TargetName, BTreeMap<SnapshotId, String>),
+    /// Record what a check of everything in a target has found, with the time of its start.
+    ReportDamage(TargetName, Wall, BTreeMap<SnapshotId, String>),
 }
 
 /// A request for one snapshot of each selected instance.
@@ -85,9 +86,9 @@ impl Snapshots {
 impl Snapshots {
     pub(crate) fn request(&mut self, cluster: &ClusterState, request: Request, out: &mut Out) -> Answer {
         match request {
-            Request::ReportDamage(name, damaged) => {
+            Request::ReportDamage(name, started, damaged) => {
                 let count = damaged.len();
-                self.record_findings(cluster, &name, |findings| findings.damaged = damaged);
+                self.record_findings(cluster, &name, |it| (it.damaged, it.verified_at) = (damaged, Some(started)));
                 Ok(Response::SnapshotsChanged(count))
             }
             Request::Take(take) => order_snapshots(cluster, &take, out).map(Response::SnapshotsOrdered),

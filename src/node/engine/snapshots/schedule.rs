@@ -1,6 +1,7 @@
 //! Starts the snapshots that the schedules of this node's volumes ask for. Pure.
 //!
-//! Only the latest slot counts, so a node that was down takes one snapshot when it returns. The ledger gives each slot
+//! A volume without any snapshot gets one as soon as its instance is ready. Otherwise only the latest slot counts,
+//! so a node that was down takes one snapshot when it returns. The ledger gives each slot
 //! to one node, unless every node has volumes of its own.
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use narun_crdt::snapshot::{Cause, Order, SnapshotId};
 use narun_ledger_core::command::{Command, CommandError, Reply};
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::time::Slot;
+use narun_spec::backup::Consistency;
 
 use super::{POLL_INTERVAL, Stage};
 use crate::ClusterState;
@@ -53,6 +55,7 @@ impl Snapshots {
         let scheduled = cluster.reports.volumes_on(&me).iter().filter_map(|held| {
             let schedule = cluster.slots_of(&held.id)?;
             let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
+            let slot = slot.or_else(|| cluster.needs_first_snapshot(&held.id).then_some(held.since));
             Some((held.id.clone(), slot, schedule.next_after(now.wall)))
         });
         let scheduled: Vec<_> = scheduled.collect();
@@ -133,5 +136,14 @@ impl Snapshots {
         let slots = self.schedule.slots.iter_mut();
         slots.filter(|(volume, it)| volumes.contains(volume) && it.slot == slot).for_each(|(_, it)| change(it));
         self.is_dirty = true;
+    }
+}
+
+impl ClusterState {
+    /// A first snapshot that stops the instance would surprise a user who has scheduled that for the night.
+    fn needs_first_snapshot(&self, volume: &VolumeId) -> bool {
+        self.backup_of(volume).is_some_and(|backup| backup.consistency != Consistency::Stop)
+            && self.is_ready_here(&volume.instance)
+            && self.series(&self.me, volume).is_empty()
     }
 }

@@ -30,7 +30,7 @@ fn with_database(mut node: Node, backup: &str, rest: &str) -> Node {
     let present = [VolumeId { instance, origin: 0, name: "data".parse().unwrap() }].into();
     node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: [].into() }));
     node.wait(Duration::from_secs(2));
-    node.obey();
+    node.obey_keeping(|effect| matches!(effect, Effect::Snapshots(_)));
     node
 }
 
@@ -73,7 +73,14 @@ fn serve(node: &mut Node, failing: &str, hanging: &str) -> Vec<String> {
                 Effect::Snapshots(Task::Open(id, _)) => read("read", id),
                 Effect::Snapshots(Task::Continue(id, Step::LastPass)) => read("reread", id),
                 Effect::Snapshots(Task::Continue(id, Step::Finish)) => {
-                    let content = Content { root: PACK.hash, blobs: vec![PACK], files: 1, size: 1, added: 10 };
+                    let content = Content {
+                        root: PACK.hash,
+                        blobs: vec![PACK],
+                        files: 1,
+                        size: 1,
+                        added: 10,
+                        omitted: Default::default(),
+                    };
                     ("finish".to_owned(), vec![Input::Snapshots(Event::Written(id, Ok(vec![content])))])
                 }
                 Effect::Signal { run, .. } => {
@@ -210,7 +217,14 @@ fn share(node: &mut Node, cause: Cause, shared: Blob) -> SnapshotId {
     node.engine.components.snapshots.accept(&node.engine.cluster, order);
     node.wait(Duration::from_millis(10));
     assert_eq!(serve(node, "", "finish"), ["read", "finish"]);
-    let content = Content { root: PACK.hash, blobs: vec![PACK, shared], files: 1, size: 1, added: 10 };
+    let content = Content {
+        root: PACK.hash,
+        blobs: vec![PACK, shared],
+        files: 1,
+        size: 1,
+        added: 10,
+        omitted: Default::default(),
+    };
     node.input(Input::Snapshots(Event::Written(id, Ok(vec![content]))));
     id
 }
@@ -232,7 +246,14 @@ fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
         cause,
         on_nodes: false,
         buckets: vec!["s3".parse().unwrap()],
-        content: Content { root: PACK.hash, blobs: vec![PACK], files: 1, size: 1, added: 10 },
+        content: Content {
+            root: PACK.hash,
+            blobs: vec![PACK],
+            files: 1,
+            size: 1,
+            added: 10,
+            omitted: Default::default(),
+        },
         paused_ms: 0,
         is_unpaused: false,
     };
@@ -383,4 +404,16 @@ fn a_bucket_that_hangs_delays_no_other_target() {
     assert!(!node.engine.components.snapshots.attempts.has(&volume().instance));
     node.input(Input::Snapshots(Event::Uploaded(id, "s3".parse().unwrap(), Vec::new())));
     assert_eq!((buckets(&node), state(&node, id)), (vec![1], State::Complete));
+}
+
+#[test]
+fn a_first_snapshot_follows_readiness_unless_it_would_stop_the_instance() {
+    for (consistency, count) in [("freeze", 1), ("stop", 0)] {
+        let mut node = database(&format!("{{schedule: '0 0 29 2 *', consistency: {consistency}}}"), PER_NODE);
+        for _ in 0..2 {
+            serve(&mut node, "", "");
+            node.jump(Duration::from_secs(3_600));
+        }
+        assert_eq!(node.engine.view().snapshots.all.len(), count, "{consistency}");
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use narun_core::ids::{NodeName, TargetName};
+use narun_core::time::Wall;
 use narun_crdt::access::Grant;
 use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
 
@@ -22,6 +23,8 @@ pub struct SnapshotsView {
     in_buckets: Vec<Arc<Snapshot>>,
     /// The failovers that have given instances their current volumes.
     pub failovers: Vec<DataLoss>,
+    /// When a check has last found each backup of the cluster restorable, with all its snapshots.
+    pub verified_backups: BTreeMap<SnapshotId, Wall>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,6 +36,8 @@ pub struct SnapshotView {
     pub is_local: bool,
     /// Whether its volume was lost with a removed node, and has not been restored.
     pub is_of_lost_data: bool,
+    /// When a check has last found it restorable from a bucket.
+    pub verified_at: Option<Wall>,
 }
 
 impl SnapshotsView {
@@ -62,7 +67,7 @@ impl SnapshotsView {
             all: all.cloned().collect(),
             attempts: attempts.cloned().collect(),
             in_buckets: self.in_buckets.clone(),
-            failovers: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -92,7 +97,13 @@ impl Snapshots {
         attempts.sort_by_key(|(_, attempt)| attempt.started);
         let kept = cluster.snapshots.documents.values().filter(|it| it.stage != Stage::Released);
         let in_buckets = kept.map(|it| it.snapshot.clone()).filter(|it| !it.buckets.is_empty()).collect();
-        let view = SnapshotsView { all, attempts, in_buckets, failovers: cluster.data_losses() };
+        let view = SnapshotsView {
+            all,
+            attempts,
+            in_buckets,
+            failovers: cluster.data_losses(),
+            verified_backups: cluster.verified_backups(),
+        };
         if view != *self.view {
             self.view = Arc::new(view);
             out.dirty.problems = true;
@@ -101,12 +112,24 @@ impl Snapshots {
 }
 
 impl ClusterState {
+    fn verified_backups(&self) -> BTreeMap<SnapshotId, Wall> {
+        let targets = self.targets.view();
+        let backups = targets.iter().flat_map(|(name, it)| it.history.backups.iter().map(move |backup| (name, backup)));
+        let verified = backups.filter_map(|(name, backup)| {
+            let ids = std::iter::once(&backup.id).chain(&backup.snapshots);
+            Some((backup.id, ids.map(|id| self.verified_at(name, *id, backup.at)).min()??))
+        });
+        verified.collect()
+    }
+
     fn snapshot_view(&self, snapshot: &Arc<Snapshot>) -> SnapshotView {
         let named = |node| Some((self.name_of(&node)?.clone(), self.is_up(&node)));
         let mut holders: Vec<_> = self.snapshot_holders(snapshot).into_iter().filter_map(named).collect();
         holders.sort();
         let (is_local, is_of_lost_data) = (self.is_local(snapshot), self.is_of_lost_data(snapshot));
-        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local, is_of_lost_data }
+        let verified_at =
+            snapshot.buckets.iter().filter_map(|name| self.verified_at(name, snapshot.id, snapshot.at)).max();
+        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local, is_of_lost_data, verified_at }
     }
 
     pub(super) fn is_local(&self, snapshot: &Arc<Snapshot>) -> bool {

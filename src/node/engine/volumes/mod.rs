@@ -213,7 +213,8 @@ impl ClusterState {
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::conflict(text).hint(format!(
-            "`narun volume move {name}-0 --from {left} --node {to}` moves them; \
+            "name `{left}` in `nodes` to leave them there; `narun volume move {name}-0 --from {left} --node {to}` \
+             moves them; \
              `narun volume delete {name} --node {left}` deletes them"
         )))
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use narun_core::ids::{TargetName, VolumeId};
 use narun_crdt::certificate::one_line;
-use narun_crdt::snapshot::{Content, Snapshot};
+use narun_crdt::snapshot::{Cause, Content, Snapshot};
 use narun_spec::backup::{Consistency, Targets};
 
 use super::{SnapshotRun, Stage, fail};
@@ -69,6 +69,10 @@ impl SnapshotRun {
     pub(super) fn written(&mut self, cluster: &ClusterState, contents: Vec<Content>, out: &mut Out) {
         if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
             return fail(cluster, self, "the volume is too large for snapshots on nodes; use a backup target", out);
+        }
+        let partial = contents.iter().map(|content| &content.omitted).find(|omitted| omitted.lacks_files);
+        if let Some(omitted) = partial.filter(|_| matches!(self.report.cause, Cause::Move(_))) {
+            return fail(cluster, self, &format!("the move would omit {}", omitted.named.join(", ")), out);
         }
         let snapshot = |((volume, to), content): (&(VolumeId, Targets), Content)| Snapshot {
             id: self.id(),
