@@ -16,11 +16,18 @@ while :; do n=$((n + 1)); echo $n >>data/log; sleep 0.05; done
 "#;
 
 fn deploy(cluster: &Cluster, name: &str, more: &str) {
-    let volumes = "volumes: [{name: data, path: data, backup: {consistency: none, schedule: '0 0 29 2 *'}}]";
+    let schedule = if more.contains("failover") { "0 0 29 2 *" } else { "" };
+    let volumes =
+        format!("volumes: [{{name: data, path: data, backup: {{consistency: none, schedule: '{schedule}'}}}}]");
     let spec = cluster.file("spec.yaml", format!("name: {name}\ntag: v1\n{volumes}\n{more}\n"));
     cluster[0].ok(&["deploy", "--config", &spec, &cluster.file("counter.sh", COUNTER), "--wait"]);
     for node in 0..cluster.nodes.len() {
         eventually("the volume to be known", || (states(&cluster[node], name) == ["used"]).then_some(()));
+        if !schedule.is_empty() {
+            let is_own = |it: &Value| it["service"] == name && it["readable"] == true;
+            let all = || cluster[node].json(&["volume", "snapshots", "list"]);
+            eventually("the first snapshot", || all().as_array().unwrap().iter().any(is_own).then_some(()));
+        }
     }
 }
 

@@ -37,7 +37,8 @@ pub(crate) enum BackupTarget {
     /// Read everything in a target back and verify it
     ///
     /// Exits with 1 if anything is damaged, or if the bucket lacks something that the cluster has stored there. Damaged
-    /// packs are marked, so that later snapshots do not depend on them. JSON is an array of objects with the keys id, of and damage.
+    /// packs are marked, so that later snapshots do not depend on them. JSON is an array of objects with the keys
+    /// id, of and damage.
     #[command(after_long_help = "Example:\n  narun backup-target check offsite")]
     Check {
         /// Name of the target

@@ -28,7 +28,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// How long a request may take with its retries, apart from the time for its bytes.
 const REQUEST_WITHIN: Duration = Duration::from_secs(120);
 
-/// The same for an upload, which also waits for a busy server.
+/// How long an upload may take, apart from the time for its bytes. It also waits for a busy server.
 const UPLOAD_WITHIN: Duration = Duration::from_secs(180);
 
 /// The slowest transfer that counts as progress, in bytes per second.

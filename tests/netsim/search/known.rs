@@ -26,11 +26,11 @@ impl Known {
 
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        name: "a deploy that renames a volume starts on an empty one without a warning",
+        name: "a change that renames a volume starts on an empty one, in some cases without a warning",
         checks: &[Check::NoEmptyVolume],
         symptoms: &["in place of the volume"],
         needs: &[],
-        seed: 4007,
+        seed: 18113,
     },
     Known {
         name: "an instance starts empty on a node that has not heard of its volume elsewhere",

@@ -22,6 +22,7 @@ use crate::services::draft::{Draft, same_images};
 use crate::services::requests::PAUSE;
 use crate::services::{Rev, Service};
 use crate::view::RevisionHealth;
+use crate::volumes::dropped_volumes;
 
 /// The maximum number of apps in a cluster.
 const APPS_MAX: usize = 1_000;
@@ -129,11 +130,7 @@ impl ClusterState {
             notes.extend(keep_pause(&mut spec, known));
             notes.extend(inherit::inherit(&mut spec, new.given, &known.inheritable()));
             // In a Compose file, a new file in a bound directory is enough for this.
-            let before = known.current.spec.volumes.iter().map(|volume| &volume.name);
-            for name in before.filter(|name| spec.volumes.iter().all(|volume| volume.name != **name)) {
-                let part = &spec.name;
-                notes.push(format!("`{part}` no longer has the volume `{name}`; `narun volume list` shows its data"));
-            }
+            notes.extend(dropped_volumes(known, &spec));
         }
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(self.why_stops_first(&spec));

@@ -101,6 +101,7 @@ impl ClusterState {
             (Some(given), Some(service)) => inherit::inherit(spec, given, &service.inheritable()),
             _ => Vec::new(),
         };
+        notes.extend(known.into_iter().flat_map(|known| crate::volumes::dropped_volumes(known, spec)));
         notes.extend(self.why_stops_first(spec));
         notes.extend(crate::runs::overlap_note(spec));
         notes.extend(self.host_network_note(spec, images, false));

@@ -56,20 +56,22 @@ impl Snapshots {
             let schedule = cluster.slots_of(&held.id)?;
             let slot = schedule.last_at_or_before(now.wall).filter(|slot| *slot > held.since);
             let slot = slot.or_else(|| cluster.needs_first_snapshot(&held.id).then_some(held.since));
-            Some((held.id.clone(), slot, schedule.next_after(now.wall)))
+            Some((held, slot, schedule.next_after(now.wall)))
         });
         let scheduled: Vec<_> = scheduled.collect();
         self.schedule.next_slot = scheduled.iter().filter_map(|(.., next)| *next).min();
         let mut before = std::mem::take(&mut self.schedule.slots);
         let mut due: BTreeMap<(InstanceId, Wall), Vec<VolumeId>> = BTreeMap::new();
-        for (volume, slot, _) in scheduled {
+        for (held, slot, _) in scheduled {
             let Some(slot) = slot else { continue };
+            let volume = held.id.clone();
+            let is_ready = slot != held.since || cluster.is_ready_here(&volume.instance);
             let known = before.remove(&volume).filter(|known| known.slot == slot);
             let mut progress = known.unwrap_or(Progress { slot, attempts: 0, next: Next::Claim(now.mono) });
             if let Next::Claim(at) = progress.next {
                 if cluster.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
                     progress.next = Next::Nothing;
-                } else if at <= now.mono && self.is_free_for_slot(cluster, &volume, slot) {
+                } else if at <= now.mono && is_ready && self.is_free_for_slot(cluster, &volume, slot) {
                     due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
                     progress.next = Next::Asked;
                 } else {
@@ -143,7 +145,6 @@ impl ClusterState {
     /// A first snapshot that stops the instance would surprise a user who has scheduled that for the night.
     fn needs_first_snapshot(&self, volume: &VolumeId) -> bool {
         self.backup_of(volume).is_some_and(|backup| backup.consistency != Consistency::Stop)
-            && self.is_ready_here(&volume.instance)
             && self.series(&self.me, volume).is_empty()
     }
 }

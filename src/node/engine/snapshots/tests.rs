@@ -18,6 +18,10 @@ use crate::view::ProblemCode;
 
 const PACK: Blob = Blob { hash: BlobHash([9; 32]), size: 10 };
 
+fn content(blobs: Vec<Blob>) -> Content {
+    Content { root: PACK.hash, blobs, files: 1, size: 1, added: 10, omitted: Default::default() }
+}
+
 fn database(backup: &str, rest: &str) -> Node {
     with_database(Node::founder(), backup, rest)
 }
@@ -73,14 +77,7 @@ fn serve(node: &mut Node, failing: &str, hanging: &str) -> Vec<String> {
                 Effect::Snapshots(Task::Open(id, _)) => read("read", id),
                 Effect::Snapshots(Task::Continue(id, Step::LastPass)) => read("reread", id),
                 Effect::Snapshots(Task::Continue(id, Step::Finish)) => {
-                    let content = Content {
-                        root: PACK.hash,
-                        blobs: vec![PACK],
-                        files: 1,
-                        size: 1,
-                        added: 10,
-                        omitted: Default::default(),
-                    };
+                    let content = content(vec![PACK]);
                     ("finish".to_owned(), vec![Input::Snapshots(Event::Written(id, Ok(vec![content])))])
                 }
                 Effect::Signal { run, .. } => {
@@ -217,14 +214,7 @@ fn share(node: &mut Node, cause: Cause, shared: Blob) -> SnapshotId {
     node.engine.components.snapshots.accept(&node.engine.cluster, order);
     node.wait(Duration::from_millis(10));
     assert_eq!(serve(node, "", "finish"), ["read", "finish"]);
-    let content = Content {
-        root: PACK.hash,
-        blobs: vec![PACK, shared],
-        files: 1,
-        size: 1,
-        added: 10,
-        omitted: Default::default(),
-    };
+    let content = content(vec![PACK, shared]);
     node.input(Input::Snapshots(Event::Written(id, Ok(vec![content]))));
     id
 }
@@ -246,14 +236,7 @@ fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
         cause,
         on_nodes: false,
         buckets: vec!["s3".parse().unwrap()],
-        content: Content {
-            root: PACK.hash,
-            blobs: vec![PACK],
-            files: 1,
-            size: 1,
-            added: 10,
-            omitted: Default::default(),
-        },
+        content: content(vec![PACK]),
         paused_ms: 0,
         is_unpaused: false,
     };

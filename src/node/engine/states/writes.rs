@@ -5,8 +5,8 @@
 //! ```
 //!
 //! No version is current before other nodes have its blob, so a node may be lost at any point. If the write of a step
-//! fails, its version is kept as *unsaved*, because the step's own files are removed with it. So is the version of a tool
-//! that has applied changes without the lock while another client had it.
+//! fails, its version is kept as *unsaved*, because the step's own files are removed with it. So is the version of a
+//! tool that has applied changes without the lock while another client had it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -70,9 +70,10 @@ impl ClusterState {
     pub(crate) fn data_losses(&self) -> Vec<DataLoss> {
         let loss = |(instance, custody): (&InstanceId, &Custody)| {
             let transfer = custody.switched.as_ref()?;
-            let (data_at, from, at) = (transfer.data_at?, transfer.from_name.as_ref()?, transfer.started);
+            let (data_at, at) = (transfer.data_at?, transfer.started);
+            let from = transfer.from_name.as_ref().map_or("a removed node".to_owned(), |name| format!("`{name}`"));
             let message = format!(
-                "`{instance}` has failed over from `{from}` at {at}; it lacks the writes since its snapshot of {data_at}"
+                "`{instance}` has failed over from {from} at {at}; it lacks the writes since its snapshot of {data_at}"
             );
             Some(DataLoss { id: transfer.id, instance: instance.clone(), at, message })
         };

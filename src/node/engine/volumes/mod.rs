@@ -102,6 +102,14 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
     }
 }
 
+/// A note for each volume that a new specification lacks. If it was renamed, the instances start on an empty one.
+pub(crate) fn dropped_volumes(service: &Service, spec: &ServiceSpec) -> Vec<String> {
+    let before = service.current.spec.volumes.iter().map(|volume| &volume.name);
+    let dropped = before.filter(|name| spec.volumes.iter().all(|volume| volume.name != **name));
+    let note = |name| format!("`{}` no longer has the volume `{name}`; `narun volume list` shows its data", spec.name);
+    dropped.map(note).collect()
+}
+
 impl ClusterState {
     /// The changes to this node's volumes that are due.
     pub(crate) fn volume_changes(&self, transfers: &Transfers, unsynced: &Unsynced) -> Vec<(VolumeId, VolumeChange)> {

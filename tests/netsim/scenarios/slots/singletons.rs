@@ -64,7 +64,10 @@ fn a_singleton_starts_after_the_instances_of_its_earlier_revision_have_exited() 
 #[test]
 fn status_names_the_earlier_copy_after_the_destination_of_a_move_was_removed() {
     scenario_with_ledger("status_names_the_earlier_copy", 4, async |mut world| {
-        deployed(&mut world, 0, singleton("a")).await;
+        // Such a volume gets no first snapshot, so there is no failover.
+        let mut db = singleton("a");
+        db.volumes[0].backup.as_mut().unwrap().consistency = narun_spec::backup::Consistency::Stop;
+        deployed(&mut world, 0, db).await;
         let (source, _) = only_run(&mut world).await;
         let places = Places { instance: InstanceId { service: service_name("db"), index: 0 }, from: None, to: None };
         let request = Request::Transfer(Box::new(TransferRequest::Move { places, dry_run: false }));
