@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import yaml  # type: ignore
+import yaml
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 SECONDS = {"h": 3600, "m": 60, "s": 1, "ms": 0.001}
