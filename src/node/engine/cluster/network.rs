@@ -65,6 +65,8 @@ impl Engine {
             NetworkEvent::Moved(addresses) => self.moved(addresses),
             NetworkEvent::Broken(key) => {
                 self.cluster.nodes.disconnect(&key);
+                // Blobs that only this member offers must make way for other fetches.
+                self.dirty.copies |= self.membership.peers().is_none();
                 self.components.links.broken(self.cluster.now.mono, &key, self.cluster.nodes.boot(&key));
                 self.membership.break_off(self.cluster.now.mono, key);
             }
