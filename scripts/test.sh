@@ -57,7 +57,7 @@ optimized() {
 # hour of chaos with a new seed. The chaos test and the virtual machines need root.
 long() {
     test_seconds_max=$((12 * 3600))
-    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 optimized 'quick|all'
+    NARUN_BUCKET_FAULTS=all NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 optimized 'quick|all'
     summarize ''
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture

@@ -16,23 +16,23 @@ use crate::host::is_root;
 use crate::netns::Namespace;
 use crate::skip::skip;
 
-const ADDRESS: &str = "127.0.0.1:9000";
-const ACCESS_KEY: &str = "test-access-key";
-const SECRET_KEY: &str = "test-secret-key";
-const URL: &str = "s3://backups/some/prefix";
+pub(crate) const ADDRESS: &str = "127.0.0.1:9000";
+pub(crate) const ACCESS_KEY: &str = "test-access-key";
+pub(crate) const SECRET_KEY: &str = "test-secret-key";
+pub(crate) const URL: &str = "s3://backups/some/prefix";
 
 /// The size of rclone's disk.
 const DISK_LEN: usize = 24 << 20;
 
 /// An S3 server with the bucket `backups`, and the files with which a user opens it.
-struct Server {
+pub(crate) struct Server {
     process: Child,
     dir: tempfile::TempDir,
 }
 
 impl Server {
     /// Runs a test beside a server, in a network that has only loopback.
-    fn with(name: &str, test: impl FnOnce(&Self) + Send) {
+    pub(crate) fn with(name: &str, test: impl FnOnce(&Self) + Send) {
         if !is_root() || ["ip", "unshare", name].iter().any(|name| program(name).is_none()) {
             return skip(std::thread::current().name().unwrap_or_default(), &format!("needs root and {name}"));
         }
@@ -41,7 +41,7 @@ impl Server {
         network.inside(|| test(&Self::start(name)));
     }
 
-    fn start(name: &str) -> Self {
+    pub(crate) fn start(name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let script = match name {
             "minio" => format!("mkdir -p disk/backups && exec minio server disk --quiet --address {ADDRESS}"),
@@ -76,7 +76,7 @@ impl Server {
         [words, &options, &files].concat().into_iter().map(str::to_owned).collect()
     }
 
-    fn add_to(&self, node: &Node) -> String {
+    pub(crate) fn add_to(&self, node: &Node) -> String {
         let add = self.opening(&["backup-target", "add", "offsite", URL], "secret", "passphrase");
         // MinIO listens before it is ready.
         eventually("the target to be added", || Some(node.run(&add)).filter(|answer| answer.code == 0)).done()
@@ -108,10 +108,26 @@ impl Drop for Server {
     }
 }
 
-fn noise(seed: u64, len: usize) -> Vec<u8> {
+pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes
+}
+
+/// Sends a signed request to the server, and returns whether it has succeeded.
+fn request(method: &str, path: &str, options: &[&str]) -> bool {
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-fsS",
+        "-X",
+        method,
+        "--aws-sigv4",
+        "aws:amz:us-east-1:s3",
+        "-u",
+        &format!("{ACCESS_KEY}:{SECRET_KEY}"),
+    ]);
+    curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]).args(options).arg(format!("http://{ADDRESS}/{path}"));
+    curl.status().unwrap().success()
 }
 
 /// Deploys `db` on n1, and returns the directory of its volume.
@@ -345,21 +361,37 @@ fn a_bucket_gets_its_key_file_back_and_is_repaired_from_the_copy_on_a_node() {
 
         let (_, key) =
             server.objects().into_iter().find(|(_, path)| path.extension().is_some_and(|it| it == "age")).unwrap();
-        let mut curl = Command::new("curl");
-        curl.args([
-            "-fsS",
-            "-X",
-            "DELETE",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            &format!("{ACCESS_KEY}:{SECRET_KEY}"),
-        ]);
-        let url = format!("http://{ADDRESS}/backups/some/prefix/keys/{}", key.file_name().unwrap().display());
-        assert!(curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", &url]).status().unwrap().success());
+        assert!(request("DELETE", &format!("backups/some/prefix/keys/{}", key.file_name().unwrap().display()), &[]));
         cluster[0].ok(&server.opening(&["backup-target", "add", "offsite", URL, "--replace"], "secret", "passphrase"));
         let copy = server.file("copy");
         server.extract(&["--to", &copy]).done();
         assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(1, 2 << 20));
+    });
+}
+
+#[test]
+fn a_bucket_with_object_lock_stores_deletes_and_restores_snapshots() {
+    const RETENTION: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>\
+        <DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+    Server::with("minio", |server| {
+        eventually("the plain bucket to be deleted", || request("DELETE", "backups", &[]).then_some(()));
+        assert!(request("PUT", "backups", &["-H", "x-amz-bucket-object-lock-enabled: true"]));
+        assert!(request("PUT", "backups?object-lock=", &["--data-binary", RETENTION]));
+        let cluster = Cluster::start(1);
+        server.add_to(&cluster[0]);
+        let volume = deploy(&cluster, "exec sleep 600", "");
+        let ids = [1, 2].map(|seed| {
+            fs::write(volume.join("table"), noise(seed, 1 << 20)).unwrap();
+            text(&take(&cluster[0])["id"])
+        });
+        cluster[0].ok(&["volume", "snapshots", "delete", &ids[0], "-y"]);
+        eventually("the bucket to list only the second snapshot", || {
+            let stored = cluster[0].json(&["backup-target", "snapshots", "offsite"]);
+            (stored.as_array()?.len() == 1 && stored[0]["id"] == ids[1]).then_some(())
+        });
+        cluster[0].ok(&["backup-target", "check", "offsite"]);
+        let copy = server.file("copy");
+        server.extract(&["--to", &copy]).done();
+        assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(2, 1 << 20));
     });
 }

@@ -5,6 +5,7 @@ mod apps;
 mod backups;
 mod belonging;
 mod blobs;
+mod bucket_faults;
 mod buckets;
 mod capture;
 mod cluster;
