@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 use narun_core::ids::{BlobHash, NodeName, ServiceName, TargetName};
 use narun_core::secret_value::SecretValue;
 
+use crate::certificate::Issued;
 use crate::traffic::ApiRoute;
 use crate::{notification, target};
 
@@ -61,6 +62,9 @@ pub enum Item {
     /// A service with `restart: never` whose instances have all succeeded.
     #[n(8)]
     Finished(#[n(0)] ServiceName),
+    /// A host with its certificate from the CA.
+    #[n(9)]
+    Certificate(#[n(0)] String, #[n(1)] Issued),
 }
 
 impl Item {
@@ -76,6 +80,7 @@ impl Item {
             Self::ApiRoute(route) => ("API route", route.host.clone()),
             Self::PreDeployed(service, _) => ("result of preDeploy", service.to_string()),
             Self::Finished(service) => (FINISHED, service.to_string()),
+            Self::Certificate(host, _) => ("certificate", host.clone()),
             Self::Omitted(kind, name, _) => (kind, name.clone()),
         }
     }

@@ -11,6 +11,7 @@ use std::process::{Child, Command};
 use serde_json::{Value, json};
 
 use super::fixture::{self, Ingress, deploy_backend};
+use crate::buckets::Server;
 use crate::cluster::{Cluster, Node, eventually, program, text};
 use crate::netns::{Namespace, Network};
 use crate::skip::skip;
@@ -172,8 +173,8 @@ fn an_order_survives_its_issuer_and_a_short_certificate_is_renewed() {
 }
 
 #[test]
-fn a_failure_names_its_reason_and_keys_outlive_their_node() {
-    isolated(&["pebble", "pebble-challtestsrv", "curl", "openssl"], || {
+fn a_failure_names_its_reason_and_keys_outlive_their_node_and_their_cluster() {
+    isolated(&["pebble", "pebble-challtestsrv", "curl", "openssl", "rclone"], || {
         let (mut cluster, ingresses) = fixture::cluster(1, 1);
         let pebble = Pebble::start(&cluster, 90 * 86_400, ingresses[0].https, true);
         let settings = ["certificate", "settings", "--directory", DIRECTORY, "--root", &pebble.own];
@@ -207,6 +208,15 @@ fn a_failure_names_its_reason_and_keys_outlive_their_node() {
         cluster[0].ok(&["restore", &backup]);
         cluster[0].start();
         assert_eq!(served(&cluster[0], &ingresses, &root, ""), second);
+
+        let bucket = Server::start("rclone");
+        bucket.add_to(&cluster[0]);
+        cluster[0].ok(&["backup", "--target", "offsite"]);
+        let (rebuilt, new_ingresses) = fixture::cluster(1, 1);
+        bucket.add_to(&rebuilt[0]);
+        rebuilt[0].ok(&["restore", "--target", "offsite", "-y"]);
+        assert_eq!(served(&rebuilt[0], &new_ingresses, &root, ""), second);
+        drop((rebuilt, bucket));
 
         let mut node = cluster.host("n2");
         let later = Ingress::on(&mut node);

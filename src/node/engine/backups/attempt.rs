@@ -145,6 +145,7 @@ impl Attempt {
         self.stage = Stage::Storing;
         self.record(cluster, Some(RunState::Exporting), None, out);
         let (mut items, sealed) = cluster.configuration();
+        items.extend(cluster.omitted_volumes());
         // A deploy may have replaced a finished service since.
         let now = cluster.outcome_items();
         items.extend(self.outcomes.drain(..).filter(|item| !matches!(item, Item::Finished(_)) || now.contains(item)));

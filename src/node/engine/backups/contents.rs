@@ -2,6 +2,7 @@
 
 use narun_core::ids::{NodeKey, SecretName};
 use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::Record;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::configuration::Item;
 use narun_crdt::doc_kind::{DocKind, SecretKind};
@@ -12,6 +13,7 @@ use narun_crdt::traffic::{Maintenance, current};
 use crate::ClusterState;
 use crate::secrets::Readability;
 use crate::settings::Setting;
+use crate::view::{VolumeState, VolumeView};
 
 /// How a document reaches a rebuilt cluster.
 enum Coverage {
@@ -45,9 +47,27 @@ impl ClusterState {
             {
                 sealed.push(value);
             }
+            for item in &found {
+                if let Item::Certificate(_, issued) = item
+                    && let Readability::Readable(value) = self.readability(&Record::secret_of(&issued.key))
+                {
+                    sealed.push(value);
+                }
+            }
             items.extend(found);
         }
         (items, sealed)
+    }
+
+    /// The volumes that no backup has, although they stay until a user deletes them.
+    pub(super) fn omitted_volumes(&self) -> impl Iterator<Item = Item> {
+        let is_kept = |it: &VolumeView| match it.state {
+            VolumeState::Unused => true,
+            VolumeState::Orphaned => self.has_kept_data(&it.id.instance.service),
+            _ => false,
+        };
+        let kept = self.volume_views().into_iter().filter(is_kept);
+        kept.map(|it| omitted("volume", format!("{} on {}", it.id, it.node), "no instance uses it"))
     }
 
     fn coverage(&self, key: &DocKey, content: &Content) -> Coverage {
@@ -76,7 +96,10 @@ impl ClusterState {
                 let advice = "the services and workflows that use it have their own copy";
                 self.named_image(key).map(|image| omitted("image name", image.reference, advice)).into()
             }
-            DocKind::Certificate(_) | DocKind::Renewal(_) => Coverage::Rebuilt,
+            DocKind::Certificate(_) => {
+                current(content).and_then(|it: Record| Some(Item::Certificate(it.host, it.issued?))).into()
+            }
+            DocKind::Renewal(_) => Coverage::Rebuilt,
             // The backup has snapshots of its own, and earlier ones stay in their buckets.
             DocKind::Snapshot | DocKind::SnapshotOrders(_) | DocKind::Backups | DocKind::Transfer(_) => {
                 Coverage::Rebuilt
@@ -100,7 +123,8 @@ impl ClusterState {
                 let target = self.targets.all.get(&name).map(|known| known.target.clone());
                 Some(target.map_or_else(|| of_later_version(secret.as_str()), |it| Item::BackupTarget(name, it))).into()
             }
-            // A bucket has the keys of its snapshots, and an export has the states in plain text.
+            // A bucket has the keys of its snapshots, an export has the states in plain text, and the item of a
+            // certificate brings its key.
             SecretKind::CertificateKey | SecretKind::SnapshotKey | SecretKind::StateKey => Coverage::Rebuilt,
             SecretKind::Unknown => Some(of_later_version(secret.as_str())).into(),
         }

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use narun_core::ids::{BlobHash, SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::certificate::current;
 use narun_crdt::certificate::task::Sealed;
+use narun_crdt::certificate::{Issued, current};
 use narun_crdt::configuration::Item;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
@@ -20,6 +20,7 @@ use super::outcomes::mark_pre_deployed;
 use super::runs::back_up_now;
 use crate::ClusterState;
 use crate::backups::history::record_backup;
+use crate::certificates::restore_certificate;
 use crate::compat::Feature;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
@@ -61,6 +62,8 @@ pub enum Request {
     Configuration,
     /// Record that the `preDeploy` of a restored service has succeeded for these content hashes.
     MarkPreDeployed(ServiceName, Vec<BlobHash>),
+    /// Store the certificate of a host with its key, unless the host has one.
+    PutCertificate(Box<(String, Issued, SealedSecret)>),
     /// Start a backup of the cluster.
     BackUp(TargetName),
     /// Record the backups that the bucket has now.
@@ -124,6 +127,10 @@ pub(crate) fn backup_target_request(
         }
         Request::Configuration => return Ok(Response::Configuration(cluster.configuration().0)),
         Request::MarkPreDeployed(service, contents) => mark_pre_deployed(cluster, &service, &contents, out),
+        Request::PutCertificate(certificate) => {
+            let (host, issued, key) = *certificate;
+            restore_certificate(cluster, host, issued, key, out)?;
+        }
         Request::BackUp(name) => return back_up_now(cluster, &name, out).map(Response::Started),
         Request::Report { name, backups } => record_backup(cluster, &name, None, Some(backups), out)?,
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::{NodeName, SecretName, TargetName};
 use narun_core::secret_value::SecretValue;
+use narun_crdt::certificate::{Issued, Record};
 use narun_crdt::configuration::{Configuration, Entry, Item};
 use narun_crdt::{notification, target};
 
@@ -49,6 +50,7 @@ pub enum SealedItem {
     Setting,
     BackupTarget(TargetName, target::Target),
     NotificationTarget(TargetName, notification::Target),
+    Certificate(String, Issued),
 }
 
 impl SealedItem {
@@ -58,6 +60,9 @@ impl SealedItem {
             Self::BackupTarget(name, target) => {
                 let sealed = Some(Box::new((target.location, target.key_name, sealed)));
                 Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: false, sealed }))
+            }
+            Self::Certificate(host, issued) => {
+                Request::BackupTargets(Box::new(backups::Request::PutCertificate(Box::new((host, issued, sealed)))))
             }
             Self::NotificationTarget(name, target) => {
                 let put = notifications::Request::Put { name, target, sealed: Box::new(sealed), may_replace: false };
@@ -119,6 +124,7 @@ impl Planner<'_> {
                 let request = backups::Request::MarkPreDeployed(service, contents);
                 (Stage::BeforeStart, Action::Send(Request::BackupTargets(Box::new(request))))
             }
+            Item::Certificate(host, issued) => (Stage::BeforeImport, self.certificate(host, issued)),
             Item::Finished(_) => (Stage::BeforeStart, Action::Keep),
             Item::Omitted(_, _, advice) => (Stage::AfterStart, Action::Omit(advice)),
         };
@@ -163,6 +169,13 @@ impl Planner<'_> {
             step(Stage::BeforeImport, "backup target", name, action),
             step(Stage::AfterStart, "backup schedule", name, schedule),
         ]
+    }
+
+    fn certificate(&self, host: String, issued: Issued) -> Action {
+        match self.view.certificates.hosts.iter().any(|it| it.host == host && it.description.is_some()) {
+            true => Action::Keep,
+            false => self.seal(Record::secret_of(&issued.key), SealedItem::Certificate(host, issued)),
+        }
     }
 
     fn on_node(&self, old: &NodeName, action: impl FnOnce(NodeName) -> Action) -> Action {

@@ -360,6 +360,22 @@ fn store_key(cluster: &ClusterState, key: Unsealed, sealed: Vec<u8>, out: &mut O
     stored.map(drop).map_err(unstored)
 }
 
+/// Stores a certificate from a backup. Its host need not have a route yet.
+pub(crate) fn restore_certificate(
+    cluster: &ClusterState,
+    host: String,
+    issued: Issued,
+    key: SealedSecret,
+    out: &mut Out,
+) -> Result<(), Refusal> {
+    let record = cluster.certificates.records.get(&host).cloned().unwrap_or(Record { host, ..Record::default() });
+    if record.issued.is_none() {
+        put_secret(cluster, key, out)?;
+        write_record(&Record { issued: Some(issued), order: None, failure: None, ..record }, out);
+    }
+    Ok(())
+}
+
 fn write_record(record: &Record, out: &mut Out) {
     out.put_document(&DocKey::certificate(&id_of(&record.host)), record.encode());
 }

@@ -37,6 +37,7 @@ use crate::traffic::Traffic;
 use crate::view::Problem;
 use crate::{ClusterState, Dirty};
 
+pub(crate) use issuer::restore_certificate;
 pub use serving::ForProxy;
 pub use settings::SettingsChange;
 
