@@ -7,7 +7,7 @@ use axum::extract::Path;
 use axum::{Extension, Json};
 
 use narun_client::wire::apps::{self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait};
-use narun_client::wire::{Hidden, NewSecret, states};
+use narun_client::wire::{DeployOptions, Hidden, NewSecret, states};
 use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -82,7 +82,11 @@ pub(crate) async fn wait(
 
 /// `POST /v1/apps`
 #[tracing::instrument(name = "deploy", skip_all, fields(app = ?asked.app, tag = ?asked.tag))]
-pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up>) -> Result<Revised, ApiError> {
+pub(crate) async fn up(
+    State(state): State<ApiState>,
+    Params(options): Params<DeployOptions>,
+    Body(asked): Body<wire::Up>,
+) -> Result<Revised, ApiError> {
     let app = parse_name::<AppName>(&asked.app)?;
     let mut parts: Vec<NewPart> = asked.parts.iter().map(new_part).collect::<Result<_, _>>()?;
     for part in &mut parts {
@@ -93,6 +97,7 @@ pub(crate) async fn up(State(state): State<ApiState>, Body(asked): Body<wire::Up
         parts,
         secrets: compared(&state, &app, &asked.secrets).await?,
         remove: names(&asked.remove)?,
+        allows_empty_volumes: options.empty_volumes,
         app,
         tag: asked.tag.clone(),
         commit: asked.commit.clone(),

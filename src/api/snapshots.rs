@@ -51,7 +51,7 @@ pub(crate) async fn list(
     Params(wanted): Params<SnapshotsWanted>,
 ) -> Json<Vec<Snapshot>> {
     let view = state.node.view();
-    let listed = view.snapshots.all.iter().filter(|it| is_wanted(&wanted, &it.source.snapshot.volume.instance.service));
+    let listed = view.snapshots.all.iter().filter(|it| is_wanted(&wanted, &it.volume.instance.service));
     Json(listed.map(told).collect())
 }
 
@@ -100,9 +100,8 @@ pub(crate) async fn delete(
     Path(id): Path<String>,
     Params(WhichSnapshot { volume }): Params<WhichSnapshot>,
 ) -> Result<Json<SnapshotsDeleted>, ApiError> {
-    let id = matching(&state, &id, volume.as_deref())?[0].source.snapshot.id;
-    let volume = volume.as_deref().map(VolumeName::new).transpose().map_err(Refusal::invalid)?;
-    let deleted = state.node.delete_snapshots(id, volume).await?;
+    let first = matching(&state, &id, volume.as_deref())?.swap_remove(0).source.snapshot;
+    let deleted = state.node.delete_snapshots(first.id, volume.map(|_| first.volume.name.clone())).await?;
     Ok(Json(SnapshotsDeleted { deleted }))
 }
 
@@ -113,8 +112,7 @@ pub(crate) async fn check(
     Body(WhichSnapshot { volume }): Body<WhichSnapshot>,
 ) -> Result<Json<Vec<CheckedSnapshot>>, ApiError> {
     let (view, mut checked) = (state.node.view(), Vec::new());
-    for SnapshotView { source, holders, .. } in matching(&state, &id, volume.as_deref())? {
-        let volume = &source.snapshot.volume;
+    for SnapshotView { volume, source, holders, .. } in matching(&state, &id, volume.as_deref())? {
         let result = |copy: Option<String>, error| CheckedSnapshot {
             id: source.snapshot.id.to_string(),
             volume: volume.name.to_string(),
@@ -161,7 +159,7 @@ pub(crate) fn find(state: &ApiState, id: &str, volume: Option<&str>) -> Result<S
     match &matching(state, id, volume)?[..] {
         [only] => Ok(only.source.clone()),
         several => {
-            let names: Vec<String> = several.iter().map(|it| format!("`{}`", it.source.snapshot.volume.name)).collect();
+            let names: Vec<String> = several.iter().map(|it| format!("`{}`", it.volume.name)).collect();
             Err(Refusal::invalid(format!("snapshot `{id}` has the volumes {}; name one of them", names.join(", "))))
         }
     }
@@ -170,7 +168,7 @@ pub(crate) fn find(state: &ApiState, id: &str, volume: Option<&str>) -> Result<S
 /// The snapshots that the caller may see. There is at least one.
 fn matching(state: &ApiState, id: &str, volume: Option<&str>) -> Result<Vec<SnapshotView>, Refusal> {
     let (id, view) = (id.parse::<SnapshotId>().map_err(Refusal::invalid)?, state.node.view());
-    let is_meant = |it: &&SnapshotView| volume.is_none_or(|name| name == it.source.snapshot.volume.name.as_str());
+    let is_meant = |it: &&SnapshotView| volume.is_none_or(|name| name == it.volume.name.as_str());
     let found: Vec<SnapshotView> = view.snapshots.with_id(id).filter(is_meant).cloned().collect();
     if found.is_empty() { Err(not_found(id)) } else { Ok(found) }
 }
@@ -184,14 +182,14 @@ fn is_wanted(wanted: &SnapshotsWanted, service: &ServiceName) -> bool {
     wanted.service.as_ref().is_none_or(|name| name == service.as_str())
 }
 
-fn told(SnapshotView { source, holders, is_local, is_of_lost_data, verified_at }: &SnapshotView) -> Snapshot {
+fn told(SnapshotView { volume, source, holders, is_local, is_of_lost_data, verified_at }: &SnapshotView) -> Snapshot {
     let snapshot = &source.snapshot;
     Snapshot {
         id: snapshot.id.to_string(),
-        volume: snapshot.volume.name.to_string(),
-        instance: snapshot.volume.instance.to_string(),
-        service: snapshot.volume.instance.service.to_string(),
-        origin: snapshot.volume.origin,
+        volume: volume.name.to_string(),
+        instance: volume.instance.to_string(),
+        service: volume.instance.service.to_string(),
+        origin: volume.origin,
         node: snapshot.node_name.clone(),
         taken_at: snapshot.at.to_string(),
         cause: snapshot.cause.word().to_owned(),

@@ -1,6 +1,7 @@
 //! Client methods for apps. A shell.
 
 use crate::endpoints::*;
+use crate::wire::DeployOptions;
 use crate::wire::apps::{App, AppDeleted, AppDeletion, AppRevised, AppRevision, AppRollback, AppWait, Up};
 
 methods! {
@@ -11,6 +12,9 @@ methods! {
     app_history(name: &str) -> Vec<AppRevision> = LIST_APP_REVISIONS.at([name]);
     /// Deploys all parts of an app as one revision.
     up(up: &Up) -> AppRevised = DEPLOY_APP.at([]).body(up).awaiting("the node to fetch the programs");
+    /// Like [`up`](Self::up), with options.
+    up_with(up: &Up, options: DeployOptions) -> AppRevised =
+        DEPLOY_APP.at([]).query(&options).body(up).awaiting("the node to fetch the programs");
     roll_back_app(name: &str, rollback: &AppRollback) -> AppRevised = ROLL_BACK_APP.at([name]).body(rollback);
     /// Waits until a revision has an outcome or the timeout expires, and returns the app with that revision.
     wait_for_app(name: &str, wanted: &AppWait) -> App = WAIT_FOR_APP.at([name]).query(wanted).held(wanted.timeout_ms);

@@ -153,14 +153,14 @@ endpoints! {
     TEST_NOTIFICATION_TARGET "test-notification-target" POST "/v1/notification-targets/{name}/test"
         gives<NotificationTested>;
     LIST_APPS "list-apps" GET "/v1/apps" gives<Vec<App>>;
-    DEPLOY_APP "deploy-app" POST "/v1/apps" takes<Up> gives<AppRevised>;
+    DEPLOY_APP "deploy-app" POST "/v1/apps" query<DeployOptions> takes<Up> gives<AppRevised>;
     SHOW_APP "show-app" GET "/v1/apps/{name}" gives<App>;
     DELETE_APP "delete-app" DELETE "/v1/apps/{name}" query<AppDeletion> gives<AppDeleted>;
     LIST_APP_REVISIONS "list-app-revisions" GET "/v1/apps/{name}/history" gives<Vec<AppRevision>>;
     WAIT_FOR_APP "wait-for-app" GET "/v1/apps/{name}/wait" query<AppWait> gives<App>;
     ROLL_BACK_APP "roll-back-app" POST "/v1/apps/{name}/rollback" takes<AppRollback> gives<AppRevised>;
     LIST_SERVICES "list-services" GET "/v1/services" query<Part> gives<Vec<Service>>;
-    DEPLOY "deploy" POST "/v1/services" takes<Deploy> gives<Revised>;
+    DEPLOY "deploy" POST "/v1/services" query<DeployOptions> takes<Deploy> gives<Revised>;
     SHOW_SERVICE "show-service" GET "/v1/services/{name}" gives<Service>;
     DELETE_SERVICE "delete-service" DELETE "/v1/services/{name}" query<Deletion> gives<Deleted>;
     LIST_REVISIONS "list-revisions" GET "/v1/services/{name}/history" gives<Vec<Revision>>;

@@ -210,6 +210,9 @@ methods! {
     /// Stores a revision. The request's `timeout_ms` is added to the client's timeout.
     deploy(deploy: &Deploy) -> Revised =
         DEPLOY.at([]).body(deploy).longer_by(deploy.timeout_ms).awaiting("the nodes that would run it");
+    /// Like [`deploy`](Self::deploy), with options.
+    deploy_with(deploy: &Deploy, options: wire::DeployOptions) -> Revised =
+        DEPLOY.at([]).query(&options).body(deploy).longer_by(deploy.timeout_ms).awaiting("the nodes that would run it");
     /// Deletes a service. Its data is deleted a day later, unless `keep_data` is set.
     delete(name: &str, keep_data: bool) -> Deleted = DELETE_SERVICE.at([name]).query(&Deletion { keep_data });
     /// Changes the number of replicas.

@@ -227,6 +227,11 @@ pub struct GivenVolume {
     /// Whether the node has had the volume, so that the launch must fail instead of creating it.
     #[cbor(n(4), default)]
     pub must_exist: bool,
+    /// Whether other programs use the volume at the same time, possibly as other users.
+    #[cbor(n(5), default)]
+    pub is_shared: bool,
+    #[cbor(n(6), default)]
+    pub is_read_only: bool,
 }
 
 /// A secret for a program.

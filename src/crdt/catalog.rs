@@ -843,6 +843,7 @@ mod tests {
             by: None,
             places: None,
             app: None,
+            renames: Vec::new(),
         };
         revision.encode()
     }

@@ -1,6 +1,6 @@
 //! The body of a service revision: the complete, immutable result of one deploy, scale or stop. Pure.
 
-use narun_core::ids::{BlobHash, NodeKey};
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
@@ -86,6 +86,49 @@ pub struct Revision {
     /// The app that the service is a part of.
     #[n(19)]
     pub app: Option<PartOf>,
+    /// The renames that connect its volumes with their other names, including those of earlier revisions.
+    #[cbor(n(20), default, skip_if = "Vec::is_empty")]
+    pub renames: Vec<Rename>,
+}
+
+/// A volume of a specification. Each instance has its own data under it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct VolumeKey {
+    #[n(0)]
+    pub service: ServiceName,
+    #[n(1)]
+    pub origin: u32,
+    #[n(2)]
+    pub name: VolumeName,
+}
+
+impl VolumeKey {
+    pub fn of(VolumeId { instance, origin, name }: &VolumeId) -> Self {
+        Self { service: instance.service.clone(), origin: *origin, name: name.clone() }
+    }
+
+    /// The volume of the instance with an index.
+    pub fn at(&self, index: u32) -> VolumeId {
+        let instance = InstanceId { service: self.service.clone(), index };
+        VolumeId { instance, origin: self.origin, name: self.name.clone() }
+    }
+}
+
+impl std::fmt::Display for VolumeKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.service, self.name)
+    }
+}
+
+/// Two names of the same data.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Rename {
+    #[n(0)]
+    pub from: VolumeKey,
+    #[n(1)]
+    pub to: VolumeKey,
 }
 
 /// What nodes had reported when a revision was written. Reports describe only the present, so the next revision

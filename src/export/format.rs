@@ -146,6 +146,16 @@ impl Catalog {
         app.parts.iter().filter_map(|part| Some((part, self.services.iter().find(|one| one.name == part.service)?)))
     }
 
+    /// The service that owns the shared volumes which a service mounts.
+    pub fn owner_for(&self, name: &str) -> Option<String> {
+        let shares = |service: &ExportedService| {
+            service.name == name
+                && narun_spec::ServiceSpec::from_yaml(&service.spec).is_ok_and(|it| it.shares_volumes())
+        };
+        let app = self.apps.iter().find(|app| self.parts(app).any(|(_, service)| shares(service)))?;
+        Some(narun_spec::app::owner_name(&app.name.parse().ok()?)?.to_string())
+    }
+
     pub fn is_part(&self, service: &ExportedService) -> bool {
         self.apps.iter().flat_map(|app| &app.parts).any(|part| part.service == service.name)
     }

@@ -1,9 +1,9 @@
-//! Lists, deletes, restores and installs the folders of volumes. Shell.
+//! Lists, deletes, restores, renames and installs the folders of volumes. Shell.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -61,6 +61,7 @@ pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> F
             VolumeChange::SetAside(at) => move_volume(&present, &deleted(at)),
             VolumeChange::Install => install(&layout.staged_volume(id), &present),
             VolumeChange::Restore(at) => move_volume(&deleted(at), &present),
+            VolumeChange::Rename(new) => rename(&present, &layout.volume(new)),
         };
         if done.is_ok() && !matches!(change, VolumeChange::Purge(_)) {
             // A volume that has always been empty has no mark.
@@ -90,6 +91,14 @@ fn move_volume(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     // A quota belongs to a path. The moved files must not count for a new volume at the old one.
     if has_quota { quota::limit(to, Some(0)) } else { Ok(()) }
+}
+
+/// Gives a volume another name, durably. The other users of the host get no more access than they had.
+fn rename(present: &Path, new: &Path) -> io::Result<()> {
+    let (before, above) = present.parent().zip(new.parent()).ok_or(io::ErrorKind::InvalidInput)?;
+    DirBuilder::new().recursive(true).mode(fs::metadata(before)?.mode() & 0o777).create(above)?;
+    move_volume(present, new)?;
+    above.ancestors().take(2).chain([before]).try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
 /// Moves a staged volume into place, durably: the instance may start on it at once.

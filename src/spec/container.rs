@@ -199,9 +199,10 @@ pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
             wrong(&format!("ports[{at}].address"), "requires an `image` with its own network");
         }
     }
-    let lists: [(&str, Vec<&String>); 4] = [
+    let lists: [(&str, Vec<&String>); 5] = [
         ("mounts", spec.mounts.iter().map(|mount| &mount.path).collect()),
         ("volumes", spec.volumes.iter().map(|volume| &volume.path).collect()),
+        ("sharedVolumes", spec.shared_volumes.iter().map(|volume| &volume.path).collect()),
         ("hostMounts", container.host_mounts.iter().map(|mount| &mount.path).collect()),
         ("tmpfs", container.tmpfs.iter().map(|tmpfs| &tmpfs.path).collect()),
     ];

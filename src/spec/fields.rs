@@ -239,6 +239,8 @@ pub(crate) const FIELDS: &[Field] = &[
         Empty,
         "folders for data that outlives instances and revisions",
     ),
+    ordinary("sharedVolumes", List(&Map(SHARED_VOLUME), VOLUMES_MAX), Empty, "the volumes of its app to mount")
+        .since(0, 14),
     ordinary("failover", Map(backup::FAILOVER_FIELDS), Unlike, "start from snapshots if the volumes' node is lost")
         .since(0, 13),
     ordinary("logs", Map(logs::FIELDS), Empty, "copies and export of the output").since(0, 13),
@@ -486,6 +488,13 @@ const VOLUME: &[Field] = &[
     field("path", Text(&words::TARGET), Refused, "a path under the working directory, or an absolute path"),
     field("sizeMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the size limit, in MiB; 0: none"),
     field("backup", Map(backup::FIELDS), Unlike, "how snapshots are taken, stored and retained"),
+    field("renamedFrom", Text(&words::FORMER_VOLUME), Unlike, "its former name, or `SERVICE/VOLUME` within an app"),
+];
+
+const SHARED_VOLUME: &[Field] = &[
+    field("name", Text(&words::VOLUME), Refused, "a key of the app's `sharedVolumes`"),
+    field("path", Text(&words::TARGET), Refused, "a path under the working directory, or an absolute path"),
+    field("readOnly", Flag, Absent::Flag(false), "mount it read-only"),
 ];
 
 const PORTS: &[Field] = &[

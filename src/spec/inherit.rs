@@ -110,6 +110,9 @@ fn keep_places(
     {
         return Vec::new();
     }
+    if spec.shares_volumes() && !matches!(before.placement, Placement::Cluster { .. }) {
+        return Vec::new();
+    }
     let mut notes = Vec::new();
     if current.is_stopped {
         notes.push(format!("`{}` was stopped; this deploy starts it", spec.name));

@@ -98,7 +98,7 @@ pub use sockets::{ListenSocket, SOCKETS_MAX};
 pub use stored::StoredError;
 pub use tree::WRITTEN_LEN_MAX;
 pub use variables::EnvFiles;
-pub use volumes::Volume;
+pub use volumes::{FormerName, SharedVolume, Volume};
 
 use std::collections::BTreeMap;
 
@@ -138,6 +138,8 @@ pub struct ServiceSpec {
     pub reload: Vec<String>,
     /// Folders for persistent data. Their paths overlap with each other or with mounts only in an image.
     pub volumes: Vec<Volume>,
+    /// Only in an app, and not together with `volumes`.
+    pub shared_volumes: Vec<SharedVolume>,
     /// Only for a singleton whose volumes all have scheduled backups.
     pub failover: Option<backup::Failover>,
     pub logs: Logs,

@@ -100,6 +100,7 @@ impl ServiceSpec {
             env,
             mounts,
             volumes,
+            shared_volumes,
             ports,
             sockets,
             traffic,
@@ -153,9 +154,12 @@ impl ServiceSpec {
             input.push(Value::Object(mounts::write(mounts, OnChange::default())));
         }
         if !volumes.is_empty() {
-            // The node takes snapshots of an instance that is already running.
-            let mounted = volumes.iter().map(|volume| crate::Volume { backup: None, ..volume.clone() });
+            // The node takes snapshots of an instance that is already running, and a rename changes `name`.
+            let mounted = volumes.iter().map(|it| crate::Volume { backup: None, renamed_from: None, ..it.clone() });
             input.push(Value::Object(volumes::write(&mounted.collect::<Vec<_>>())));
+        }
+        if !shared_volumes.is_empty() {
+            input.push(Value::Object(volumes::write_shared(shared_volumes)));
         }
         if !ports.is_empty() {
             input.push(Value::Object(ports::write(ports, None)));
@@ -216,10 +220,11 @@ impl ServiceSpec {
         let has_udp = self.ports.iter().any(|port| port.protocol == Protocol::Udp).then_some("ports[].protocol");
         let has_target = self.ports.iter().any(|port| port.target.is_some()).then_some("ports[].target");
         let has_backup = self.volumes.iter().any(|volume| volume.backup.is_some()).then_some("volumes[].backup");
-        let has_max_age = self.failover.and_then(|it| it.max_age_seconds).map(|_| ("failover.maxAgeSeconds", (0, 14)));
+        let has_max_age = self.failover.and_then(|it| it.max_age_seconds).map(|_| "failover.maxAgeSeconds");
+        let has_rename = self.volumes.iter().any(|it| it.renamed_from.is_some()).then_some("volumes[].renamedFrom");
         gated
             .chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
-            .chain(has_max_age)
+            .chain(has_max_age.into_iter().chain(has_rename).map(|path| (path, (0, 14))))
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
@@ -240,6 +245,7 @@ impl ServiceSpec {
             on_change,
             reload,
             volumes,
+            shared_volumes,
             failover,
             logs,
             ports,
@@ -295,6 +301,7 @@ impl ServiceSpec {
             fields.insert("reload".to_owned(), json!(reload));
         }
         fields.extend(volumes::write(volumes));
+        fields.extend(volumes::write_shared(shared_volumes));
         if let Some(failover) = failover {
             fields.insert("failover".to_owned(), crate::backup::write_failover(failover));
         }

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use narun_core::ids::VolumeName;
+use narun_core::ids::{ServiceName, VolumeName};
 
-use crate::ServiceSpec;
 use crate::backup::{self, Backup};
 use crate::mistake::Mistake;
 use crate::mounts::{Mount, cleaned};
-use crate::tree::{self, Node, shortened};
+use crate::tree::{self, Fields, Node, shortened};
+use crate::{CronScope, Placement, RunMode, ServiceSpec};
 
 /// Maximum number of volumes of one service. Each node reports all its volumes to every other node.
 pub(crate) const VOLUMES_MAX: usize = 16;
@@ -25,6 +25,46 @@ pub struct Volume {
     /// The size limit in MiB; 0 for none.
     pub size_mb: u64,
     pub backup: Option<Backup>,
+    /// The volume whose data this one takes over when it is added.
+    pub renamed_from: Option<FormerName>,
+}
+
+/// The value of `renamedFrom`: `VOLUME`, or `SERVICE/VOLUME`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FormerName {
+    /// Another part of the app, or `None` for the same service.
+    pub service: Option<ServiceName>,
+    pub volume: VolumeName,
+}
+
+impl std::str::FromStr for FormerName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (service, volume) = text.split_once('/').map_or((None, text), |(service, volume)| (Some(service), volume));
+        Ok(Self {
+            service: service.map(ServiceName::new).transpose().map_err(|error| error.to_string())?,
+            volume: VolumeName::new(volume).map_err(|error| error.to_string())?,
+        })
+    }
+}
+
+impl std::fmt::Display for FormerName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.service {
+            Some(service) => write!(f, "{service}/{}", self.volume),
+            None => self.volume.fmt(f),
+        }
+    }
+}
+
+/// One of the app's shared volumes, as a part mounts it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SharedVolume {
+    pub name: VolumeName,
+    /// As for a [`Volume`].
+    pub path: String,
+    pub is_read_only: bool,
 }
 
 impl ServiceSpec {
@@ -32,40 +72,92 @@ impl ServiceSpec {
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
     }
+
+    /// Whether the instances mount volumes that belong to their app.
+    pub fn shares_volumes(&self) -> bool {
+        !self.shared_volumes.is_empty()
+    }
+
+    /// Whether the instances must run where their own or their app's volumes are.
+    pub fn uses_volumes(&self) -> bool {
+        self.has_volumes() || self.shares_volumes()
+    }
 }
 
-/// Reads the volumes. Values that were already reported as invalid count as omitted. Paths can nest in an image,
-/// where each of them is a mount point.
-pub(crate) fn volumes(list: &[Node], mounts: &[Mount], can_nest: bool, mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
-    let mut volumes: Vec<Volume> = Vec::new();
-    for (position, node) in list.iter().enumerate() {
-        let Node::Map(given) = node else { continue };
-        let text = |name| tree::field(given, name).and_then(Node::text);
-        let name = text("name").and_then(|name| VolumeName::new(name).ok());
-        let (Some(name), Some(path)) = (name, text("path").and_then(cleaned)) else { continue };
-        let size_mb = match tree::field(given, "sizeMB") {
-            Some(Node::Whole(size, _)) => u64::try_from(*size).unwrap_or(0),
-            _ => 0,
+/// Reads the lists of volumes. Values that were already reported as invalid count as omitted.
+pub(crate) struct Reader<'a> {
+    pub(crate) top: &'a Fields,
+    pub(crate) mounts: &'a [Mount],
+    /// Paths can nest in an image, where each of them is a mount point.
+    pub(crate) can_nest: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn volumes(&self, mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
+        let entries = self.entries("volumes", mistakes);
+        let volume = |(position, given, name, path): Entry<'a>| Volume {
+            name,
+            path,
+            size_mb: tree::whole(given, "sizeMB").unwrap_or(0),
+            backup: tree::field(given, "backup")
+                .and_then(Node::fields)
+                .map(|given| backup::read(given, &format!("volumes[{position}].backup"), mistakes)),
+            renamed_from: tree::text(given, "renamedFrom").and_then(|text| text.parse().ok()),
         };
-        if volumes.iter().any(|other| other.name == name) {
-            mistakes
-                .push(Mistake::new(format!("volumes[{position}].name"), format!("`{name}` is listed more than once")));
-            continue;
-        }
-        let other = volumes.iter().map(|volume| &volume.path).chain(mounts.iter().map(|mount| &mount.path));
-        if let Some(other) = other.into_iter().find(|other| **other == path || !can_nest && overlap(&path, other)) {
-            let message = match *other == path {
-                true => format!("`{}` is listed more than once", shortened(&path)),
-                false => format!("`{}` and `{}` overlap", shortened(&path), shortened(other)),
-            };
-            mistakes.push(Mistake::new(format!("volumes[{position}].path"), message));
-            continue;
-        }
-        let backup = tree::field(given, "backup").and_then(Node::fields);
-        let backup = backup.map(|given| backup::read(given, &format!("volumes[{position}].backup"), mistakes));
-        volumes.push(Volume { name, path, size_mb, backup });
+        entries.into_iter().map(volume).collect()
     }
-    volumes
+
+    pub(crate) fn shared_volumes(&self, mistakes: &mut Vec<Mistake>) -> Vec<SharedVolume> {
+        let volume = |(_, given, name, path): Entry<'a>| SharedVolume {
+            name,
+            path,
+            is_read_only: tree::flag(given, "readOnly") == Some(true),
+        };
+        self.entries("sharedVolumes", mistakes).into_iter().map(volume).collect()
+    }
+
+    /// The entries of a list that have a name and a path of their own.
+    fn entries(&self, field: &str, mistakes: &mut Vec<Mistake>) -> Vec<Entry<'a>> {
+        let mut entries: Vec<Entry<'a>> = Vec::new();
+        for (position, node) in tree::list(self.top, field).iter().enumerate() {
+            let Node::Map(given) = node else { continue };
+            let name = tree::text(given, "name").and_then(|name| VolumeName::new(name).ok());
+            let (Some(name), Some(path)) = (name, tree::text(given, "path").and_then(cleaned)) else { continue };
+            let mut paths = entries.iter().map(|(.., path)| path).chain(self.mounts.iter().map(|mount| &mount.path));
+            let (key, message) = match paths.find(|other| **other == path || !self.can_nest && overlap(&path, other)) {
+                _ if entries.iter().any(|(_, _, other, _)| *other == name) => {
+                    ("name", format!("`{name}` is listed more than once"))
+                }
+                Some(other) if *other == path => ("path", format!("`{}` is listed more than once", shortened(&path))),
+                Some(other) => ("path", format!("`{}` and `{}` overlap", shortened(&path), shortened(other))),
+                None => {
+                    entries.push((position, given, name, path));
+                    continue;
+                }
+            };
+            mistakes.push(Mistake::new(format!("{field}[{position}].{key}"), message));
+        }
+        entries
+    }
+}
+
+/// The position, the fields, the name and the path of a volume.
+type Entry<'a> = (usize, &'a Fields, VolumeName, String);
+
+/// Checks that nothing else decides where a part with shared volumes runs.
+pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
+    let is_per_node = matches!(&spec.mode, RunMode::Cron(cron) if cron.scope == CronScope::Node);
+    let conflicts = [
+        (spec.has_volumes(), "cannot be combined with `volumes`; add those to the app's `sharedVolumes`"),
+        (is_per_node, "cannot be combined with `cronScope: node`, because the volumes are on one node"),
+        (
+            !is_per_node && !matches!(spec.placement, Placement::Cluster { .. }),
+            "cannot be combined with `nodes`, because the instances run where the volumes are; `constraints` select \
+             their first node",
+        ),
+    ];
+    let found = conflicts.into_iter().filter(|(applies, _)| *applies && spec.shares_volumes());
+    found.map(|(_, text)| Mistake::new("sharedVolumes", text)).collect()
 }
 
 fn overlap(one: &str, other: &str) -> bool {
@@ -85,6 +177,7 @@ pub(crate) fn write(volumes: &[Volume]) -> Map<String, Value> {
         if let Some(backup) = &volume.backup {
             fields.insert("backup".to_owned(), Value::Object(backup::write(backup)));
         }
+        fields.extend(volume.renamed_from.as_ref().map(|former| ("renamedFrom".to_owned(), json!(former.to_string()))));
         Value::Object(fields)
     };
     let mut fields = Map::new();
@@ -92,4 +185,16 @@ pub(crate) fn write(volumes: &[Volume]) -> Map<String, Value> {
         fields.insert("volumes".to_owned(), volumes.iter().map(written).collect());
     }
     fields
+}
+
+/// Writes the `sharedVolumes` field, unless it is empty.
+pub(crate) fn write_shared(volumes: &[SharedVolume]) -> Map<String, Value> {
+    let written = |SharedVolume { name, path, is_read_only }: &SharedVolume| {
+        Value::Object(tree::present([
+            ("name", Some(json!(name.as_str()))),
+            ("path", Some(json!(path))),
+            ("readOnly", is_read_only.then_some(json!(true))),
+        ]))
+    };
+    tree::present([("sharedVolumes", (!volumes.is_empty()).then(|| volumes.iter().map(written).collect()))])
 }

@@ -53,6 +53,12 @@ pub(crate) const TERMINAL: TextRule = rule(LABEL_LEN_MAX, Some("^([0-9]+[xX][0-9
 /// The name of a volume.
 pub(crate) const VOLUME: TextRule =
     rule(STRING_LEN_MAX, Some(NAME_PATTERN), |text| VolumeName::new(text).map(drop).map_err(|e| e.to_string()));
+/// The former name of a volume.
+pub(crate) const FORMER_VOLUME: TextRule = rule(
+    STRING_LEN_MAX,
+    Some("^([a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?/)?[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$"),
+    |text| text.parse::<crate::FormerName>().map(drop),
+);
 /// The name of a port.
 pub(crate) const PORT: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"), ports::check_name);
 /// A version label.

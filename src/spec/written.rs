@@ -110,7 +110,8 @@ impl ServiceSpec {
         Mistakes::check(rules.mistakes)?;
         let spec = spec.expect("a specification without mistakes can be built");
         // These rules compare groups of fields, and would repeat the error of an invalid field.
-        let rules = [container::between_fields, traffic::between_fields, backup::between_fields];
+        let rules =
+            [container::between_fields, traffic::between_fields, backup::between_fields, volumes::between_fields];
         Mistakes::check(rules.iter().flat_map(|rule| rule(&spec)).collect())?;
         Ok(spec)
     }
@@ -169,6 +170,7 @@ impl<'a> Rules<'a> {
         let container = container::read(self.top, &mut self.mistakes);
         let traffic = traffic::read(self.top, &mut self.mistakes);
         let has_image = self.asked("image").is_some();
+        let volumes = volumes::Reader { top: self.top, mounts: &mounts, can_nest: has_image };
         Some(ServiceSpec {
             name: ServiceName::new(text(self.top, "name")?).ok()?,
             tag: text(self.top, "tag")?.to_owned(),
@@ -181,7 +183,8 @@ impl<'a> Rules<'a> {
             pre_deploy,
             pre_start,
             env,
-            volumes: volumes::volumes(self.list("volumes"), &mounts, has_image, &mut self.mistakes),
+            volumes: volumes.volumes(&mut self.mistakes),
+            shared_volumes: volumes.shared_volumes(&mut self.mistakes),
             failover: backup::failover(self.top),
             logs: logs::read(self.top),
             mounts,

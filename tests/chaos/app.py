@@ -51,6 +51,8 @@ class Revision:
     password: str = DATABASE_PASSWORD
     banner: str = "banner-0"
     names: Names = Names()
+    # The names that the file states in `renamedFrom`, where they differ.
+    former_names: Names | None = None
 
 
 @dataclass(frozen=True)
@@ -144,6 +146,11 @@ class App:
             "stopSignal": "SIGINT",
             "volumes": [{"name": revision.names.volume, "path": "data", "backup": backup}],
         }
+        former = revision.former_names or revision.names
+        if former.database != revision.names.database:
+            part["renamedFrom"] = former.database
+        if former.volume != revision.names.volume:
+            part["volumes"][0]["renamedFrom"] = former.volume
         if self.settings.has_failover:
             part |= {"singleton": True, "failover": {"afterSeconds": FAILOVER_SECONDS}}
         return part

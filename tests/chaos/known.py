@@ -10,7 +10,6 @@ from .world import Finding
 UP = "deploy.*|broken-.*|change-.*|rename-.*|wrong-.*|rollback"
 REPLACES_WEB = "deploy.*|broken-worker|change-.*|rename-.*|rollback|restart|rotate-secret"
 
-EMPTY_DATABASE = r"\d+ of \d+ rows are missing, including the oldest"
 NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
 WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
@@ -27,18 +26,6 @@ DATA = (
             "backups", "scheduled snapshots have stopped, and a bucket has a pruning lock", ANY, ANY, is_transient=True
         ),
         repeat=None,
-    ),
-    KnownFailure(
-        "renamed-volume-starts-empty",
-        "A deploy that renames a volume and keeps its path starts on a new, empty one.",
-        Match("rows", EMPTY_DATABASE, "rename-volume"),
-        repeat="--seed 1435 --steps 1",
-    ),
-    KnownFailure(
-        "renamed-part-starts-empty",
-        "`up --yes` migrates an empty database after its part was renamed.",
-        Match("rows", EMPTY_DATABASE, "rename-database"),
-        repeat="--seed 1851 --steps 1",
     ),
 )
 

@@ -51,7 +51,12 @@ impl Volumes {
             VolumeChange::Remove => self.destroyed.extend(with_rows(self.present.remove(&id)).map(|()| id)),
             VolumeChange::Purge(at) => self.destroyed.extend(with_rows(self.deleted.remove(&held(at))).map(|()| id)),
             VolumeChange::SetAside(at) => self.deleted.extend(self.present.remove(&id).map(|it| (held(at), it))),
-            // Like a rename, neither of these replaces a volume.
+            // As on a disk, none of these replaces a volume.
+            VolumeChange::Rename(new) if self.present.contains_key(&new) => {}
+            VolumeChange::Rename(new) => {
+                let volume = self.present.remove(&id);
+                self.present.extend(volume.map(|it| (new, it)));
+            }
             VolumeChange::Restore(_) | VolumeChange::Install if self.present.contains_key(&id) => {}
             VolumeChange::Restore(at) => self.present.extend(self.deleted.remove(&held(at)).map(|it| (id, it))),
             VolumeChange::Install => {

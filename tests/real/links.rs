@@ -52,7 +52,15 @@ fn assert_untouched(closed: &str) {
 
 fn volume(host: &Host, plan: &LaunchPlan, name: &str, path: &str) -> GivenVolume {
     let id = VolumeId { instance: plan.instance.clone(), origin: 0, name: VolumeName::new(name).unwrap() };
-    GivenVolume { folder: host.layout.volume(&id), id, path: path.to_owned(), len_max: None, must_exist: false }
+    GivenVolume {
+        folder: host.layout.volume(&id),
+        id,
+        path: path.to_owned(),
+        len_max: None,
+        must_exist: false,
+        is_shared: false,
+        is_read_only: false,
+    }
 }
 
 /// Stores a shared directory with a subdirectory, to be placed at `site`.

@@ -67,6 +67,7 @@ mod secrets;
 mod selection;
 mod self_upgrade;
 mod settings;
+mod shared_volumes;
 mod shutdown;
 mod skip;
 mod snapshots;

@@ -242,6 +242,18 @@ fn an_instance_waits_for_its_disk_and_starts_empty_only_on_request() {
     has_starts("[]\n[rows]\n");
     reboot(&mut cluster, &|node| drop(node.ok(&["volume", "restore", "db-0/data", "--yes"])));
     has_starts("[]\n[rows]\n[rows]\n");
-    reboot(&mut cluster, &|node| drop(node.ok(&["volume", "delete", "db-0/data", "--yes"])));
+    reboot(&mut cluster, &|node| drop(node.ok(&["volume", "reset", "db-0/data", "--yes"])));
     has_starts("[]\n[rows]\n[rows]\n[]\n");
+}
+
+#[test]
+fn a_stop_takes_a_last_snapshot_for_the_failover() {
+    let cluster = Cluster::start(3);
+    deploy(&cluster, "auto", "singleton: true\nfailover: {afterSeconds: 1}");
+    let home = started(&cluster, 0, "auto", 1);
+    fs::write(file(&cluster[home], "auto", "last"), "written after the first snapshot").unwrap();
+    cluster[home].ok(&["stop"]);
+    let other = (home + 1) % 3;
+    let new = started(&cluster, other, "auto", 2);
+    assert_eq!(read(&cluster[new], "auto", "last"), "written after the first snapshot");
 }

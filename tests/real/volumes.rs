@@ -146,6 +146,8 @@ async fn limits_hold_in(quotas: PathBuf) {
         folder: quotas.join("db"),
         len_max,
         must_exist: false,
+        is_shared: false,
+        is_read_only: false,
     };
     plan.work_dir = quotas.join("work");
     plan.volumes = vec![volume(Some(4 * MEBIBYTE))];

@@ -132,7 +132,12 @@ fn status_of(view: &View, problems: &[view::Problem], network: &dyn NetworkBacke
         boot: view.me.boot,
         version: narun_core::version::own().to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
-        services: view.services.iter().map(|service| count(view, service)).collect(),
+        services: view
+            .services
+            .iter()
+            .filter(|it| !it.current.owns_shared_volumes())
+            .map(|it| count(view, it))
+            .collect(),
         leftover_runs: view.leftover_runs.iter().map(leftover).collect(),
         problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).collect(),
         network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),

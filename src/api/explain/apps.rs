@@ -66,6 +66,7 @@ fn part_of(view: &View, app: &AppView, part: &Part) -> AppPart {
     let current = &service.current;
     let Progress { verdict, desired, ready, reasons, .. } = progress(view, &part.service, current.number, None);
     let (state, reasons) = match (app.holds.get(&part.service), verdict) {
+        _ if current.owns_shared_volumes() => (PartState::Ready, Vec::new()),
         _ if current.stopped => (PartState::Stopped, reasons),
         (Some(hold), _) => (PartState::Waiting, vec![hold.to_string()]),
         (None, WaitState::Done) => (PartState::Ready, reasons),

@@ -110,6 +110,7 @@ type Audited<T> = (Extension<Subject>, Extension<Detail>, Json<T>);
 #[tracing::instrument(skip_all, fields(service, tag))]
 pub(crate) async fn deploy(
     State(state): State<ApiState>,
+    Params(options): Params<wire::DeployOptions>,
     Body(asked): Body<wire::Deploy>,
 ) -> Result<Audited<Revised>, ApiError> {
     let mut spec = ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?;
@@ -145,6 +146,7 @@ pub(crate) async fn deploy(
         rules: input::DeployRules {
             given: Some(asked.given.map_or_else(|| Given::in_file(&asked.spec), given_of)),
             must_be_new: asked.create,
+            allows_empty_volumes: options.empty_volumes,
         },
         files,
     };

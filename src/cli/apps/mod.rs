@@ -162,7 +162,8 @@ fn print_notes(checked: &AppRevised) {
 
 /// Asks whether the parts that a dry run would remove may be deleted, and returns their names.
 async fn confirm_removal(client: &Client, checked: &AppRevised, yes: bool) -> Result<Vec<String>, Failure> {
-    let removed = checked.parts.iter().filter(|part| part.change == PartChange::Removed);
+    // A part whose volumes were all renamed loses nothing.
+    let removed = checked.parts.iter().filter(|part| part.change == PartChange::Removed && !part.replaces);
     let removed: Vec<String> = removed.map(|part| part.service.clone()).collect();
     for service in &removed {
         impact::announce(client, &ImpactWanted::new(Operation::DeleteService, service)).await?;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use narun_client::wire::apps::{self as wire, AppRevised, NewPart};
 use narun_client::wire::states::PartChange;
-use narun_client::wire::{Given, Hidden, ImageRef, Revision};
+use narun_client::wire::{DeployOptions, Given, Hidden, ImageRef, Revision};
 use narun_client::{Client, ClientError};
 use narun_core::confinement::Limits;
 use narun_core::ids::FileName;
@@ -72,6 +72,9 @@ pub(crate) struct Up {
     /// Do not ask before deleting parts
     #[arg(short, long)]
     yes: bool,
+    /// Deploy although a new volume seems to replace another without `renamedFrom`; it starts without that data
+    #[arg(long)]
+    empty_volumes: bool,
     /// Look up the tags of all images again, instead of keeping their digests
     #[arg(long)]
     pull: bool,
@@ -138,7 +141,8 @@ impl Up {
             parts.push(prepared.map_err(|failure| within(part, failure))?);
         }
         let mut request = self.request(&file, &programs, &mut parts);
-        let checked = client.up(&request).await?;
+        let options = DeployOptions { empty_volumes: self.empty_volumes };
+        let checked = client.up_with(&request, options).await?;
         print_notes(&checked);
         if self.diff {
             return diff(&client, output, (&request, &checked), &parts, &programs).await;
@@ -167,7 +171,7 @@ impl Up {
             let images = program.provide(&client, &built, &prepared.history, &prepared.pulled).await;
             new.images = images.map_err(|failure| within(part, failure))?;
         }
-        let revised = client.up(&wire::Up { dry_run: false, ..request }).await?;
+        let revised = client.up_with(&wire::Up { dry_run: false, ..request }, options).await?;
         if !revised.secrets.is_empty() {
             note(format!("stored the secrets {}", super::text::quoted(&revised.secrets)));
         }
@@ -226,7 +230,8 @@ async fn prepare(
     let source: Vec<PathBuf> = part.source.iter().map(|path| file.resolve(path)).collect();
     let is_folder = Program::is_folder(&source);
     let has_image = spec.container.image.is_some();
-    if source.is_empty() && !has_image && of_host(&spec, &[]).is_none() {
+    let is_owner = spec.owns_shared_volumes(!source.is_empty());
+    if source.is_empty() && !has_image && !is_owner && of_host(&spec, &[]).is_none() {
         return Err(Failure::failed(
             "with `source: none`, `command` must be the absolute path of a program on the hosts",
         )
@@ -288,7 +293,7 @@ async fn diff(
         text += &format!("{}: {}\n", part.service, part.change);
         match &plan {
             Some(plan) if !plan.changes.is_empty() => text += &plan.text(),
-            _ if part.replaces => {
+            _ if part.replaces && part.change != PartChange::Removed => {
                 text += "  running instances would be replaced, for new files or secrets or after a failure\n";
             }
             _ => {}

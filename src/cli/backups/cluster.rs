@@ -154,7 +154,7 @@ impl Rebuild {
             let services = backup.incomplete.join("`, `");
             note(format!("warning: the backup lacks volumes of `{services}`{}", instead.unwrap_or_default()));
         }
-        note("note: a backup has no logs, jobs, run history or settings of queues, and no volumes of deleted services");
+        note("note: a backup has no logs, jobs, run history or settings of queues");
         let export = download(&client, name, label, EXPORT).await?;
         let identity = download(&client, name, label, IDENTITY).await?;
         let import = Import::of_backup(&path_of(&export), &path_of(&identity), self.nodes.clone(), !self.stopped);
@@ -166,8 +166,9 @@ impl Rebuild {
 
         // A service that runs has data of its own, or an earlier attempt has completed it.
         let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
-        let running: BTreeSet<String> = running.map(|service| service.service).collect();
         let catalog = package.catalog.clone();
+        let running = running.flat_map(|it| catalog.owner_for(&it.service).into_iter().chain([it.service]));
+        let running: BTreeSet<String> = running.collect();
         keep_running(&mut changes, &catalog, &running);
         let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
         for service in running.iter().filter(|name| volumes.iter().any(|it| it.service.name == **name)) {
@@ -209,7 +210,10 @@ impl Rebuild {
             if configuration.lacks_a_setting() {
                 note("warning: nothing was started, because a setting could not be restored");
             } else if !self.stopped {
-                let is_held = |service: &String| problems.contains_key(service) || configuration.has_finished(service);
+                let is_held = |service: &String| {
+                    let lacks_shared = catalog.owner_for(service).is_some_and(|owner| problems.contains_key(&owner));
+                    problems.contains_key(service) || lacks_shared || configuration.has_finished(service)
+                };
                 start(&client, &catalog, |service| !running.contains(service) && !is_held(service)).await?;
             }
             // A scheduled backup of half a cluster would become the newest, which the next attempt would restore.

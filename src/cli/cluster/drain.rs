@@ -118,7 +118,7 @@ fn bound_to(services: &[wire::Service], node: &str) -> Vec<String> {
     let is_bound = |service: &&wire::Service| {
         // Treat an unparsable specification as bound, so that the user is asked.
         let spec = ServiceSpec::from_yaml(&service.revision.spec);
-        !spec.is_ok_and(|spec| matches!(spec.placement, Placement::Cluster { .. }) && !spec.has_volumes())
+        !spec.is_ok_and(|spec| matches!(spec.placement, Placement::Cluster { .. }) && !spec.uses_volumes())
     };
     let instances = services.iter().filter(is_bound).flat_map(|service| &service.instances);
     let here = instances

@@ -145,6 +145,9 @@ pub(crate) struct Deploy {
     /// Validate and show what would change, without deploying
     #[arg(long, alias = "dryRun", visible_alias = "diff")]
     dry_run: bool,
+    /// Deploy although a new volume seems to replace another without `renamedFrom`; it starts without that data
+    #[arg(long)]
+    empty_volumes: bool,
     /// Number of nodes that must have stored the revision before the command returns
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     acks: u32,
@@ -224,7 +227,8 @@ impl Deploy {
                 complete: specified.by_file,
             }),
         };
-        let checked = client.deploy(&request).await?;
+        let options = wire::DeployOptions { empty_volumes: self.empty_volumes };
+        let checked = client.deploy_with(&request, options).await?;
         print_notes(&checked.notes);
         let spec = checked.spec.as_deref().and_then(|text| ServiceSpec::from_yaml(text).ok()).unwrap_or(spec);
         if let RunMode::Cron(cron) = &spec.mode {
@@ -268,7 +272,7 @@ impl Deploy {
             content.upload(&client).await?;
         }
         let request = wire::Deploy { dry_run: false, images, ..request };
-        let revised = wire::Revised { obstacles: obstacles.clone(), ..client.deploy(&request).await? };
+        let revised = wire::Revised { obstacles: obstacles.clone(), ..client.deploy_with(&request, options).await? };
         if !obstacles.is_empty() {
             let (service, revision) = (&revised.service, revised.revision);
             note(format!("warning: revision {revision} of `{service}` cannot start yet:{}", listed(obstacles)));

@@ -33,7 +33,7 @@ pub(crate) struct Row<'a> {
 /// The rows of `service list`: one per service and node, one per schedule, and one per service without any placement.
 pub(crate) fn rows(services: &[Service]) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
-    for service in services {
+    for service in services.iter().filter(|it| !narun_describe::why::owns_shared_volumes(it)) {
         let revision = &service.revision;
         let bare = |desired| Row {
             service: &service.service,

@@ -1,6 +1,7 @@
 //! `narun volume`. Wiring, plus pure table formatting.
 
 pub(crate) mod copy;
+mod reset;
 
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub(crate) enum Volume {
     List(List),
     Delete(Delete),
     Undelete(Undelete),
+    Reset(reset::Reset),
     Snapshot(crate::snapshots::Take),
     Snapshots(crate::snapshots::Snapshots),
     Restore(Restore),
@@ -128,6 +130,7 @@ impl Volume {
             Self::Snapshot(take) => take.run(&client, output).await,
             Self::Snapshots(snapshots) => snapshots.run(&client, output).await,
             Self::Undelete(undelete) => undelete.run(&client, output).await,
+            Self::Reset(reset) => reset.run(&client, output).await,
             Self::Restore(restore) => restore.run(connection, output).await,
             Self::Files(files) => files.run(&client, output).await,
             Self::Cp(cp) => cp.run(&client, output).await,

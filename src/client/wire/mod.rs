@@ -696,6 +696,16 @@ pub struct Exit {
     pub oom_kills: u32,
 }
 
+/// The query of `POST /v1/services` and `POST /v1/apps`.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(default)]
+pub struct DeployOptions {
+    /// Accept a deploy that seems to rename a volume without `renamedFrom`. The new volume lacks the data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub empty_volumes: bool,
+}
+
 /// `POST /v1/services`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]

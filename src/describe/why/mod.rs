@@ -94,6 +94,15 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
         problems.retain(|problem| history.is_err() || !is_last_run(problem));
         return [problems, cron::findings(&cron)].concat();
     }
+    if owns_shared_volumes(service) {
+        let hint = format!("`narun volume list {name}` shows them");
+        return vec![finding(
+            "shared-volumes",
+            true,
+            "has the shared volumes of its app, and runs nothing".to_owned(),
+            Some(&hint),
+        )];
+    }
     if service.revision.stopped {
         let (author, at) = (&service.revision.author, words::seconds(&service.revision.at));
         let hint = format!("`narun service start {name}` starts it");
@@ -356,4 +365,10 @@ pub fn last_exit(instance: &Instance) -> String {
         (None, None) => String::new(),
     };
     if exit.oom_kills > 0 { format!("{how} (out of memory)") } else { how }
+}
+
+/// Whether a service is the part of an app that has its shared volumes, and no program.
+pub fn owns_shared_volumes(Service { service, revision, .. }: &Service) -> bool {
+    let is_owner = |spec: narun_spec::ServiceSpec| spec.owns_shared_volumes(!revision.images.is_empty());
+    service.ends_with("-shared") && narun_spec::ServiceSpec::from_yaml(&revision.spec).is_ok_and(is_owner)
 }

@@ -348,15 +348,16 @@ impl Rules {
             self.add(asked.named(&given.path, &work_dir)?.as_fd(), PROGRAM)?;
         }
         for volume in asked.volumes {
+            let modes = Modes { write: !volume.is_read_only, create: !volume.is_read_only, ..WORK_DIR };
             match asked.named(&volume.path, &work_dir) {
                 // A volume that cannot be mounted is a link, which the program can replace. Its own directory is used
                 // instead, which does not exist yet during a check.
                 Err(LandlockError::Outside(_)) => {
                     if let Ok(folder) = open(&volume.folder) {
-                        self.add(folder.as_fd(), WORK_DIR)?;
+                        self.add(folder.as_fd(), modes)?;
                     }
                 }
-                folder => drop(self.add(folder?.as_fd(), WORK_DIR)?),
+                folder => drop(self.add(folder?.as_fd(), modes)?),
             }
         }
         for group in &asked.landlock.groups {

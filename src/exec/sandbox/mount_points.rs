@@ -20,9 +20,17 @@ use crate::launch::Start;
 
 /// Mounts the files and volumes that have relative paths. This must precede mounts that hide the working directory.
 pub(crate) fn mount_inside(given: &ToMount) -> Result<(), FilesError> {
-    for Outside { path, place, file, .. } in &given.outside {
+    for Outside { path, place, file, is_writable } in &given.outside {
         if let Some(place) = place {
-            MountTree::of(file).and_then(|tree| tree.attach(place)).map_err(|e| failed(path, &e.into()))?;
+            let mount = || {
+                let tree = MountTree::of(file)?;
+                // The modes of a secret protect it.
+                if !is_writable && file.metadata().is_dir() {
+                    tree.make_read_only()?;
+                }
+                tree.attach(place)
+            };
+            mount().map_err(|e| failed(path, &e.into()))?;
         }
     }
     for Outside { path, place, file, .. } in &given.views {

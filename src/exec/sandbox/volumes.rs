@@ -3,9 +3,9 @@
 //! Volumes are mounted at their paths. If the node cannot mount, which requires root or a mount namespace, they are
 //! symlinked from the working directory instead.
 
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{getegid, geteuid};
@@ -21,6 +21,9 @@ use super::files::Outside;
 
 /// A volume's parent directories can be traversed but not listed by other users.
 const ABOVE_MODE: u32 = 0o711;
+
+/// Programs of other users can read a shared volume. Its parent keeps the users of the host out.
+const SHARED_MODE: u32 = 0o755;
 
 /// The directory in a check's working directory that holds its volumes.
 const OF_CHECK: &str = ".volumes";
@@ -46,6 +49,10 @@ pub(crate) enum VolumeError {
          the working directory"
     )]
     OnlyRoot { name: VolumeName, path: String },
+    #[error(
+        "cannot make the volume `{name}` read-only: the node must run as root\nhint: `enforce: best-effort` runs with a writable volume"
+    )]
+    ReadOnly { name: VolumeName },
     #[error(
         "cannot limit the working directory to {mebibytes} MiB: {cause}\nhint: `diskMB` needs ext4 or XFS, mounted with `prjquota`, and a \
          node that runs as root; `enforce: best-effort` runs without the limit"
@@ -94,13 +101,20 @@ pub(crate) fn place(
                 let opened = work_dir.descend(&place, None).and_then(|(above, last)| above.enter(last, None));
                 (plan.work_dir.join(&place), opened.map_err(failed)?)
             }
-            false => (volume.folder.clone(), make(volume, &work_dir)?),
+            false => {
+                let opened = make(volume, &work_dir)?;
+                open_to_others(volume).map_err(failed)?;
+                (volume.folder.clone(), opened)
+            }
         };
         let owner = user.map(|user| (user.uid, user.gid));
         let shown = || user.map_or_else(|| "the node's user".to_owned(), |user| user.name.clone());
         let failed = |e: io::Error| VolumeError::Give { name: name(), user: shown(), cause: why(&e) };
         // An image's entrypoint gives the volume to the user that it switches to.
-        if path.is_relative() || plan.root.as_ref().is_none_or(|root| root.is_user_fixed) {
+        let is_given = path.is_relative() || plan.root.as_ref().is_none_or(|root| root.is_user_fixed);
+        // A shared volume belongs to the first program that may write to it.
+        let is_unclaimed = || opened.as_entry().is_ok_and(|it| it.metadata().uid() == geteuid().as_raw());
+        if is_given && (!volume.is_shared || (!volume.is_read_only && is_unclaimed())) {
             give(&opened, owner.unwrap_or((geteuid().as_raw(), getegid().as_raw()))).map_err(failed)?;
         }
         match limit(volume, &folder, is_check) {
@@ -109,6 +123,10 @@ pub(crate) fn place(
         }
         let failed = |e: io::Error| VolumeError::Place { name: name(), path: volume.path.clone(), cause: why(&e) };
         if !can_mount {
+            match volume.is_read_only.then(|| VolumeError::ReadOnly { name: name() }) {
+                Some(error) if !plan.confinement.best_effort => return Err(error),
+                error => left_out.extend(error.as_ref().map(ToString::to_string)),
+            }
             link(&work_dir, path, &folder, owner).map_err(failed)?;
             continue;
         }
@@ -120,7 +138,7 @@ pub(crate) fn place(
             path: path.to_owned(),
             place: (!path.is_absolute()).then(place).transpose().map_err(failed)?,
             file: opened.as_entry().map_err(failed)?,
-            is_writable: true,
+            is_writable: !volume.is_read_only,
         });
     }
     Ok(to_mount)
@@ -154,6 +172,17 @@ fn make(volume: &GivenVolume, work_dir: &Folder) -> Result<Folder, VolumeError> 
         volumes.folder(name).inspect_err(|_| drop(volumes.remove_file(name)))
     };
     take_over().map_err(|e| VolumeError::TakeOver { path: volume.path.clone(), folder: folder.clone(), cause: why(&e) })
+}
+
+/// Lets the other parts read a shared volume that is still empty. Afterwards its mode is the programs' choice.
+fn open_to_others(volume: &GivenVolume) -> io::Result<()> {
+    let Some(above) = volume.folder.parent().filter(|_| volume.is_shared) else { return Ok(()) };
+    fs::set_permissions(above, Permissions::from_mode(0o700))?;
+    let is_private = fs::metadata(&volume.folder)?.mode() & 0o777 == 0o700;
+    match is_private && fs::read_dir(&volume.folder)?.next().is_none() {
+        true => fs::set_permissions(&volume.folder, Permissions::from_mode(SHARED_MODE)),
+        false => Ok(()),
+    }
 }
 
 /// Makes the user the volume's owner. All files in it that belonged to the previous owner are transferred too.
@@ -196,8 +225,6 @@ fn link(work_dir: &Folder, path: &Path, folder: &Path, owner: Owner) -> io::Resu
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use narun_core::ids::{InstanceId, ServiceName, VolumeId};
 
     use super::*;
@@ -205,7 +232,15 @@ mod tests {
     fn volume(path: &str, folder: &Path) -> GivenVolume {
         let instance = InstanceId { service: ServiceName::new("db").unwrap(), index: 0 };
         let id = VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() };
-        GivenVolume { id, path: path.into(), folder: folder.into(), len_max: None, must_exist: false }
+        GivenVolume {
+            id,
+            path: path.into(),
+            folder: folder.into(),
+            len_max: None,
+            must_exist: false,
+            is_shared: false,
+            is_read_only: false,
+        }
     }
 
     #[test]

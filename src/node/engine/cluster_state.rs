@@ -50,6 +50,7 @@ use crate::transfers::TransferTable;
 use crate::upgrades::UpgradeTable;
 use crate::view::View;
 use crate::volumes::Volumes;
+use crate::volumes::renames::Renames;
 use crate::workflows::documents::Workflows;
 
 pub(crate) struct ClusterState {
@@ -113,6 +114,7 @@ pub(crate) struct ClusterState {
     pub(crate) pre_deploys: PreDeploys,
     pub(crate) copies: Copies,
     pub(crate) volumes: Volumes,
+    pub(crate) renames: Renames,
     pub(crate) programs: Programs,
     pub(crate) shutdown_drain: ShutdownDrain,
     pub(crate) node_drain: NodeDrain,

@@ -107,6 +107,8 @@ pub enum Feature {
     CompatRelease,
     /// The ledger commits timetables and adopts attempts.
     Adoption,
+    /// Earlier versions would report the owner of shared volumes as a service without a binary.
+    SharedVolumes,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -157,7 +159,11 @@ impl Feature {
             | Self::Neighbors
             | Self::Releases
             | Self::DeployRules => (0, 13),
-            Self::EmptyVariables | Self::MinorityPlacement | Self::CompatRelease | Self::Adoption => (0, 14),
+            Self::EmptyVariables
+            | Self::MinorityPlacement
+            | Self::CompatRelease
+            | Self::Adoption
+            | Self::SharedVolumes => (0, 14),
             Self::SpecField(since) => since,
         }
     }

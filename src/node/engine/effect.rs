@@ -167,7 +167,7 @@ pub enum ProxyControl {
 }
 
 /// A change to the folder of a volume. A deleted volume is identified by the time of its deletion.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeChange {
     /// Delete the volume permanently.
     Remove,
@@ -179,6 +179,8 @@ pub enum VolumeChange {
     Purge(Wall),
     /// Turn the staged data of a restore or a move into the volume.
     Install,
+    /// Give the volume this ID.
+    Rename(VolumeId),
 }
 
 /// The response to a successful request.

@@ -578,6 +578,8 @@ pub struct DeployRules {
     pub given: Option<Given>,
     /// Refuse the deploy if the name is in use.
     pub must_be_new: bool,
+    /// Accept what looks like the rename of a volume, although the new one lacks its data.
+    pub allows_empty_volumes: bool,
 }
 
 /// Selects all or some of a service's volumes.

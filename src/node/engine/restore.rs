@@ -201,6 +201,7 @@ impl Engine {
             shutdown_drain: Default::default(),
             node_drain: Default::default(),
             volumes: Default::default(),
+            renames: Default::default(),
             names: Default::default(),
             peers: Default::default(),
             certificates: Default::default(),

@@ -8,6 +8,7 @@ use rand::RngExt;
 use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
+use narun_core::layout::Layout;
 use narun_core::plan::ProcessEvent;
 use narun_core::proxy::proxy_instance;
 use narun_crdt::catalog::DocKey;
@@ -283,6 +284,7 @@ impl Engine {
         self.settle_drains();
         while !self.dirty.services.is_empty() || self.dirty.has_blobs() {
             let mut dirty = std::mem::take(&mut self.dirty.services);
+            dirty.extend(dirty.iter().flat_map(|name| self.cluster.volume_dependents(name)).collect::<Vec<_>>());
             for name in &dirty {
                 let round = rounds.entry(name.clone()).or_default();
                 *round += 1;
@@ -337,7 +339,7 @@ impl Engine {
             let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
             assignments.into_iter().any(|assignment| assignment.is_of(&self.cluster.me))
                 || self.cluster.leases.is_ready(&service.name, &self.cluster.me)
-                || self.cluster.is_arriving(&service.name)
+                || self.cluster.is_arriving(&self.cluster.owner_for(service).unwrap_or(service).name)
         };
         let uses = |service: &Service| -> Vec<Use> {
             let is_mine = is_mine(service);
@@ -386,7 +388,7 @@ impl Engine {
             || self.components.leftovers.is_removing(name)
             || self.components.snapshots.is_paused_for_snapshot(&self.cluster, name)
             || self.cluster.awaits_first_scan(name)
-            || self.cluster.volumes.is_removing(name);
+            || self.cluster.are_volumes_changing(name);
         if !waits && !self.cluster.is_ending && self.cluster.node_drain == NodeDrain::No {
             self.cluster.pre_deploys.settle(self.cluster.now, name, self.cluster.wanted_pre_deploy(name), out);
             self.settle_processes(name, out);
@@ -414,6 +416,8 @@ impl Engine {
         let (cluster, secrets, pre_deploys) = (&self.cluster.nodes, &self.cluster.secrets, &self.cluster.pre_deploys);
         let resources = LocalResources { copies: &self.cluster.copies, programs: &self.cluster.programs, secrets };
         let (apps, service) = (&self.cluster.apps, self.cluster.services.get(name));
+        let (renames, services, data_dir) =
+            (&self.cluster.renames, &self.cluster.services, &self.cluster.config.data_dir);
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
         let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
         let around = SettleContext {
@@ -436,6 +440,7 @@ impl Engine {
             },
             has_failed: pre_deploys.has_failed(name),
             secrets: &|rev: &Rev| secrets.given(&rev.spec),
+            follow_renames: &|plan| renames.follow(services, &Layout::new(data_dir), plan),
         };
         self.cluster.instances.settle(name, self.cluster.services.get(name), &around, &mut self.rng, out);
         self.shorten_blocking_drains(name);
@@ -464,7 +469,7 @@ impl Engine {
             Concerns::All => self.dirty.services.extend(self.cluster.all_service_names()),
             Concerns::One(name) => {
                 if (is_launched || is_failed_launch)
-                    && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.has_volumes())
+                    && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.uses_volumes())
                 {
                     self.cluster.volumes.look();
                 }

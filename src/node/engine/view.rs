@@ -327,6 +327,13 @@ pub struct RevisionView {
     pub failure: Option<Failure>,
 }
 
+impl RevisionView {
+    /// Whether the service only has the shared volumes of its app.
+    pub fn owns_shared_volumes(&self) -> bool {
+        self.spec.owns_shared_volumes(!self.images.is_empty())
+    }
+}
+
 /// The states of an instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum InstanceState {

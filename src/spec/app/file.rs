@@ -7,6 +7,7 @@ use narun_core::secret_value::SecretValue;
 
 use super::{
     App, Dependencies, ImageBuild, NO_TAG, PARTS_MAX, Part, between, check_order, needed_by, secret_name, service_name,
+    volumes,
 };
 use crate::check::{self, joined};
 use crate::fields::{Absent, Field, Shape, field};
@@ -28,7 +29,7 @@ const DEFAULTS: [&str; 6] = ["user", "group", "umask", "mode", "landlock", "cons
 const FOLDER_DEFAULTS: [&str; 2] = ["build", "writable"];
 
 /// The fields of a part that a specification does not have.
-const PART_FIELDS: [&str; 5] = ["dependsOn", "source", "files", "buildImage", "alwaysPull"];
+const PART_FIELDS: [&str; 6] = ["dependsOn", "source", "files", "buildImage", "alwaysPull", "renamedFrom"];
 
 /// A field that this module validates, or the specifications that get it.
 const fn own(name: &'static str, absent: Absent) -> Field {
@@ -92,7 +93,8 @@ impl Reader<'_, '_> {
             field("secretsFile", Shape::Text(&words::PATH), Absent::Unlike, ""),
             own("services", Absent::Refused),
         ];
-        let shared = ["env", "envFile", "preDeploy"].into_iter().chain(DEFAULTS).chain(FOLDER_DEFAULTS);
+        let shared =
+            ["env", "envFile", "preDeploy", "sharedVolumes"].into_iter().chain(DEFAULTS).chain(FOLDER_DEFAULTS);
         table.extend(shared.map(|name| own(name, Absent::Empty)));
         // As in a Compose file, `x-` fields hold the anchors that aliases refer to.
         let given: Fields = top.iter().filter(|(name, _)| !name.starts_with("x-")).cloned().collect();
@@ -107,7 +109,51 @@ impl Reader<'_, '_> {
         between::connect(&mut parts, &mut self.mistakes);
         between::check(&parts, &mut self.mistakes);
         let pre_deploy = if command.is_empty() { None } else { self.give_pre_deploy(&mut parts, command) };
+        let owner = self.owner(&name, &parts);
+        parts.extend(owner);
         Some(App { name, secrets_file, parts, pre_deploy, secrets })
+    }
+
+    /// The part that owns the `sharedVolumes`.
+    fn owner(&mut self, app: &AppName, parts: &[Part]) -> Option<Part> {
+        let declared = match tree::field(self.top, "sharedVolumes") {
+            None | Some(Node::Null) => Fields::new(),
+            Some(Node::Map(declared)) => declared.clone(),
+            Some(other) => {
+                self.wrong(
+                    "sharedVolumes",
+                    format!("found {}, expected a map from names to fields", other.described()),
+                );
+                return None;
+            }
+        };
+        volumes::check(parts, &declared, &mut self.mistakes);
+        if declared.is_empty() {
+            return None;
+        }
+        let fields = volumes::owner_fields(&declared, &mut self.mistakes);
+        let mut spec =
+            self.spec(&format!("{app}-{}", volumes::OWNER), fields, |path| volumes::place(&declared, path))?;
+        volumes::resolve_renames(app, &mut spec, None);
+        Some(volumes::owner(spec))
+    }
+
+    /// The key that a part had before.
+    fn former_key(&mut self, given: &Fields, path: &str) -> Option<ServiceName> {
+        let node = tree::field(given, "renamedFrom").filter(|node| **node != Node::Null)?;
+        let is_in_use = |key| {
+            tree::field(self.top, "services").and_then(Node::fields).is_some_and(|all| tree::field(all, key).is_some())
+        };
+        let message = match node.text().map(|key| (key, ServiceName::new(key))) {
+            Some((key, Ok(_))) if is_in_use(key) => {
+                format!("the app has a service `{key}`; if that is a new one, remove this field")
+            }
+            Some((_, Ok(key))) => return Some(key),
+            Some((_, Err(error))) => error.to_string(),
+            None => format!("found {}, expected the former key of this service", node.described()),
+        };
+        self.wrong(joined(path, "renamedFrom"), message);
+        None
     }
 
     /// A specification that has only these top-level fields.
@@ -231,7 +277,9 @@ impl Reader<'_, '_> {
             field if inherited.contains(&field) => within.to_owned(),
             _ => joined(path, within),
         };
+        let former = self.former_key(given, path);
         let mut spec = self.spec(service.as_str(), fields, place)?;
+        volumes::resolve_renames(app, &mut spec, former.as_ref());
         if source.is_empty() {
             spec.run_line_on_host();
         }

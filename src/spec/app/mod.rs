@@ -1,7 +1,8 @@
 //! Apps: the services and schedules of one product, in one file. Pure.
 //!
 //! `file` reads `narun.yaml`, and `procfile` and `compose` convert other files to that form. `order` has the rules for
-//! `dependsOn`, which the node repeats because clients are not trusted. `between` has the other rules between parts.
+//! `dependsOn`, which the node repeats because clients are not trusted. `between` has the other rules between parts,
+//! and `volumes` those for shared and renamed volumes.
 
 mod between;
 pub mod compose;
@@ -11,6 +12,7 @@ mod order;
 mod procfile;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use narun_core::ids::{AppName, NameError, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
@@ -21,6 +23,7 @@ use crate::{ServiceSpec, TAG_LEN_MAX, words};
 pub use image_build::ImageBuild;
 pub use order::{Dependencies, check_order, needed_by};
 pub use procfile::{from_procfile, name_of_folder};
+pub use volumes::owner_name;
 
 /// The maximum number of services and schedules in an app. A node writes all their revisions in one turn.
 pub const PARTS_MAX: usize = 100;
@@ -34,7 +37,7 @@ pub struct App {
     pub name: AppName,
     /// The `.env` file whose values become secrets.
     pub secrets_file: Option<String>,
-    /// In the order written.
+    /// In the order written, followed by the owner of the shared volumes, if there are any.
     pub parts: Vec<Part>,
     /// The part whose specification has the app's `preDeploy`.
     pub pre_deploy: Option<ServiceName>,

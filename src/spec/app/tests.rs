@@ -137,3 +137,41 @@ fn a_folder_names_its_app() {
     assert_eq!(name_of_folder(&"a-".repeat(50)).unwrap().as_str().len(), 39);
     assert_eq!(name_of_folder("商店"), None);
 }
+
+#[test]
+fn shared_volumes_become_a_part_and_former_names_are_completed() {
+    let app = App::parse(
+        "{name: shop, sharedVolumes: {uploads: {renamedFrom: web/media}, cache: null}, services: {
+          web: {order: start-first, sharedVolumes: [{name: uploads, path: a, readOnly: true}]},
+          pg: {renamedFrom: db, volumes: [{name: data, path: a}, {name: log, path: b, renamedFrom: wal}]}}}",
+    )
+    .unwrap();
+    let volumes = app.parts.iter().flat_map(|part| &part.spec.volumes);
+    let former: Vec<String> = volumes.filter_map(|it| Some(it.renamed_from.as_ref()?.to_string())).collect();
+    assert_eq!(former, ["shop-db/data", "shop-db/wal", "shop-web/media"]);
+    let owners: Vec<bool> = app.parts.iter().map(|it| it.spec.owns_shared_volumes(!it.source.is_empty())).collect();
+    assert_eq!(owners, [false, false, true]);
+    for Part { spec, .. } in &app.parts {
+        assert_eq!(ServiceSpec::from_stored(&spec.to_stored()).as_ref(), Ok(spec));
+    }
+}
+
+#[test]
+fn mistakes_in_shared_and_renamed_volumes_name_their_place() {
+    const MOUNT: &str = "sharedVolumes: [{name: a, path: a}]";
+    for (shared, services, expected) in [
+        ("{}", format!("web: {{{MOUNT}}}"), "services.web.sharedVolumes[0].name"),
+        ("[a]", "web: {}".to_owned(), "expected a map"),
+        ("{a: 1}", "web: {}".to_owned(), "sharedVolumes.a"),
+        ("{a: {path: a}}", "web: {}".to_owned(), "sharedVolumes.a.path"),
+        ("{a: {backup: {keep: 0}}}", "web: {}".to_owned(), "sharedVolumes.a.backup.keep"),
+        ("{a: {}}", "shared: {}".to_owned(), "services.shared"),
+        ("{a: {}}", format!("web: {{{MOUNT}, nodes: [{{name: n1}}]}}"), "`nodes`"),
+        ("{a: {}}", format!("web: {{{MOUNT}, volumes: [{{name: b, path: b}}]}}"), "`volumes`"),
+        ("{}", "web: {renamedFrom: db}, db: {}".to_owned(), "services.web.renamedFrom"),
+        ("{}", "web: {volumes: [{name: a, path: a, renamedFrom: a/b/c}]}".to_owned(), "volumes[0].renamedFrom"),
+    ] {
+        let found = mistakes(&format!("{{name: shop, sharedVolumes: {shared}, services: {{{services}}}}}"));
+        assert!(found.contains(expected), "{found}");
+    }
+}

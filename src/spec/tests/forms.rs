@@ -202,11 +202,17 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
             let singleton =
                 mode == RunMode::Service && placement == Placement::Cluster { replicas: 1 } && args.is_empty();
             let name_of = |text| VolumeName::new(text).unwrap();
-            let volume =
-                Volume { name: name_of("data"), path: "/.kept/data".into(), size_mb: args.len() as u64, backup: None };
+            let volume = Volume {
+                renamed_from: None,
+                name: name_of("data"),
+                path: "/.kept/data".into(),
+                size_mb: args.len() as u64,
+                backup: None,
+            };
             let port = |name: &str, port| Port::new(name, port);
             let ports = vec![port("http", None), port("a-1", Some(80))];
             let mut spec = ServiceSpec {
+                shared_volumes: Vec::new(),
                 volumes: if on_change == OnChange::Restart { vec![volume] } else { Vec::new() },
                 name,
                 tag,

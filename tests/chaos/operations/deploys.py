@@ -152,17 +152,21 @@ def change_variable(world: World) -> bool:
 
 
 def rename(world: World, role: str) -> bool:
-    """Renames a part or the volume. narun may refuse a rename that would leave data behind."""
+    """Renames a part or the volume. If narun refuses to leave data behind, follows its hint."""
     expected = world.expected
     names = replace(expected.checkout.names, **{role: f"{role}{unique(world)}"})
     has_data = role in ("database", "volume")
     world.step.may_fail_requests |= has_data
-    result = up(world, replace(new_release(world), names=names))
+    revision = replace(new_release(world), names=names, former_names=None)
+    result = up(world, revision)
+    if "renamedFrom" in result.stderr:
+        world.step.deploy_errors.clear()
+        result = up(world, replace(revision, former_names=expected.checkout.names))
     if result.succeeded:
         expected.history = {number: old for number, old in expected.history.items() if old.names == names}
         if role == "schedule":
             expected.slots_since = time.time()
-    return has_data or world.require_progress(result)
+    return world.require_progress(result)
 
 
 def roll_back(world: World) -> bool:

@@ -30,7 +30,7 @@ pub(crate) fn run_as_wanted(world: &World, is_judged: impl Fn(&ServiceView) -> b
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };
     let drained = drained(world, &view);
     let is_movable = |service: &&ServiceView| {
-        matches!(service.current.spec.placement, Placement::Cluster { .. }) && !service.current.spec.has_volumes()
+        matches!(service.current.spec.placement, Placement::Cluster { .. }) && !service.current.spec.uses_volumes()
     };
     let movable = view.services.iter().map(|it| &**it).filter(is_movable).filter_map(|it| living.get(&it.name));
     let moving: BTreeSet<usize> = movable.flatten().map(|(host, _)| *host).collect();
@@ -61,10 +61,10 @@ fn check(
 ) -> Result<(), String> {
     let open = world.up().iter().any(|host| !drained.contains(host));
     let spec = &service.current.spec;
-    let program = Program::of_args(&spec.args).ok_or_else(|| format!("strange arguments {:?}", spec.args))?;
     if service.current.stopped {
         return if runs.is_empty() { Ok(()) } else { Err(format!("stopped, and {} live", runs.len())) };
     }
+    let program = Program::of_args(&spec.args).ok_or_else(|| format!("strange arguments {:?}", spec.args))?;
     // A binary that no running host holds cannot start anywhere until a holder returns.
     let images = &service.current.images;
     let held = world.up().iter().any(|host| images.iter().all(|image| world.hosts[*host].shelf.holds(&image.hash)));

@@ -16,6 +16,9 @@ static SCHEMA: LazyLock<Value> = LazyLock::new(narun_spec::json_schema);
 /// The fields that identify a deploy and its fake program.
 const RESERVED: [&str; 3] = ["name", "tag", "args"];
 
+/// The fields that refer to other deploys or parts. The operations set them.
+const RELATIONS: [&str; 2] = ["renamedFrom", "sharedVolumes"];
+
 const NUMBERS: [u64; 8] = [0, 1, 2, 3, 5, 20, 80, 6_000];
 
 /// Small enough for a timer to expire within a world.
@@ -27,7 +30,7 @@ pub(super) fn fields() -> impl Iterator<Item = &'static String> {
 }
 
 fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    schema["properties"].as_object().into_iter().flatten()
+    schema["properties"].as_object().into_iter().flatten().filter(|(name, _)| !RELATIONS.contains(&name.as_str()))
 }
 
 pub(super) struct Editor<'a> {

@@ -145,7 +145,11 @@ impl History {
     pub(super) fn has(&self, service: &ServiceName, kinds: &[Kind]) -> bool {
         let app = team_of(service.as_str()).filter(|_| self.releases_of(service).any(|release| release.is_part));
         let has = |subject: &str, kind| self.asked.get(&(subject.to_owned(), kind)).is_some_and(|count| *count > 0);
-        kinds.iter().any(|kind| has(service.as_str(), *kind) || app.is_some_and(|app| has(app, *kind)))
+        // What happens to shared volumes happens to the parts that mount them.
+        let shares = self.releases_of(service).any(|release| release.spec.shares_volumes());
+        let owner = app.filter(|_| shares).map(|app| format!("{app}-shared"));
+        let subjects: Vec<&str> = [service.as_str()].into_iter().chain(app).chain(owner.as_deref()).collect();
+        kinds.iter().any(|kind| subjects.iter().any(|subject| has(subject, *kind)))
     }
 
     /// Whether all releases of a service are plain, and users have not disturbed it.

@@ -26,13 +26,6 @@ impl Known {
 
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        name: "a change that renames a volume starts on an empty one, in some cases without a warning",
-        checks: &[Check::NoEmptyVolume],
-        symptoms: &["in place of the volume"],
-        needs: &[],
-        seed: 18113,
-    },
-    Known {
         name: "an instance starts empty on a node that has not heard of its volume elsewhere",
         checks: &[Check::NoEmptyVolume, Check::RowsSurvive],
         symptoms: &["has not heard of its volume"],
@@ -45,13 +38,6 @@ pub(super) const KNOWN: &[Known] = &[
         symptoms: &["after a revision without it has moved"],
         needs: &[],
         seed: 10825,
-    },
-    Known {
-        name: "a renamed part starts on an empty volume",
-        checks: &[Check::NoEmptyVolume],
-        symptoms: &["was renamed"],
-        needs: &["apps::up"],
-        seed: 4097,
     },
     Known {
         name: "a failed deploy keeps its secrets",

@@ -15,6 +15,7 @@ mod known;
 mod names;
 mod operations;
 mod outcome;
+mod renames;
 mod repairs;
 mod runs;
 mod script;

@@ -30,6 +30,12 @@ const KNOWN_MISSES_MAX: usize = 10;
 
 const PROGRESS_EVERY: u64 = 25;
 
+/// Selects the seeds whose worlds have all of these areas, such as `Volumes,Apps`.
+const AREAS_VARIABLE: &str = "NARUN_SIM_AREAS";
+
+/// How many seeds are looked at for each one that has those areas.
+const SKIPPED_MAX: usize = 1_000;
+
 #[derive(Default)]
 struct Totals {
     counts: Counts,
@@ -65,6 +71,11 @@ impl Totals {
     }
 }
 
+fn has_areas(seed: u64, names: &str) -> bool {
+    let areas = Script::of(seed).setup.areas.clone();
+    names.split(',').all(|name| areas.iter().any(|area| format!("{area:?}") == name))
+}
+
 fn script_of(seed: u64) -> Script {
     let Ok(steps) = std::env::var(STEPS_VARIABLE) else { return Script::of(seed) };
     let steps: Vec<usize> = steps.split_terminator(',').map(|it| it.parse().expect("steps are numbers")).collect();
@@ -73,7 +84,15 @@ fn script_of(seed: u64) -> Script {
 
 #[test]
 fn seeds() {
-    let seeds = selected_seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS));
+    let mut seeds = selected_seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS));
+    let areas = std::env::var(AREAS_VARIABLE).ok();
+    if let Some(areas) = &areas {
+        seeds = (seeds[0]..)
+            .take(SKIPPED_MAX * seeds.len())
+            .filter(|seed| has_areas(*seed, areas))
+            .take(seeds.len())
+            .collect();
+    }
     let (next, totals) = (AtomicUsize::new(0), Mutex::new(Totals::default()));
     let totals_now = || totals.lock().unwrap_or_else(PoisonError::into_inner);
     let failures_max = variable("NARUN_SIM_FAILURES").map_or(FAILURES_MAX, |count| count as usize);
@@ -99,7 +118,10 @@ fn seeds() {
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(search))));
     let unused = if seeds.len() > 1 { totals_now().print() } else { Vec::new() };
     assert_eq!(totals_now().failed, [0; 0], "these seeds have failed");
-    assert!(unused.is_empty() || seeds.len() < COVERS_ALL_FROM, "these have a count of zero: {unused:?}");
+    assert!(
+        unused.is_empty() || seeds.len() < COVERS_ALL_FROM || areas.is_some(),
+        "these have a count of zero: {unused:?}"
+    );
 }
 
 /// A known failure that no longer occurs must leave the list.

@@ -137,6 +137,12 @@ impl<'a> Overlay<'a> {
         DirBuilder::new().recursive(true).mode(0o711).create(above)?;
         // The volume has the image's modes, and may hold set-user-ID programs.
         fs::set_permissions(above, Permissions::from_mode(0o700))?;
+        if volume.must_exist {
+            return Ok(());
+        }
+        // The instances that share a volume may start at the same time.
+        let lock = File::open(above)?;
+        lock.lock()?;
         if volume.folder.symlink_metadata().is_ok() {
             return Ok(());
         }

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::ids::AppName;
 use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName, WorkflowName};
 use narun_core::image::Image;
 use narun_crdt::access::Action;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::revision::Revision;
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::traffic::DEFAULT_PAGE;
 use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::traffic::Tls;
@@ -102,6 +104,7 @@ impl List<'_> {
         match request {
             Request::Deploy(deploy) => {
                 self.revision(&deploy.spec, &deploy.images, &deploy.files);
+                self.renamed_volumes(&deploy.spec, None);
                 deploy.files.iter().for_each(|file| self.new_file(file));
             }
             Request::RollBack { service, revision } => {
@@ -209,10 +212,11 @@ impl List<'_> {
             }
             Request::SetApiRoute(_) => self.document(DocKind::ApiRoute),
             // These give no program any input, or only inputs that its deployer declared.
+            Request::Stop { service } | Request::StopWithRuns { service } | Request::Start { service } => {
+                let names = cluster.sharers(service).map(|sharer| &sharer.name).chain([service]);
+                names.for_each(|name| self.document(DocKind::Service(name.clone())));
+            }
             Request::Scale { service, .. }
-            | Request::Stop { service }
-            | Request::StopWithRuns { service }
-            | Request::Start { service }
             | Request::Restart { service }
             | Request::Reload { service }
             | Request::Suspend { service, .. }
@@ -330,11 +334,19 @@ impl List<'_> {
         let plan = self.cluster.plan_up(up).ok();
         for (at, part) in up.parts.iter().enumerate() {
             if plan.as_ref().is_none_or(|plan| plan.parts[at].draft.is_some()) {
-                self.revision(&part.spec, &part.images, &part.files);
+                match part.owns_shared_volumes() {
+                    true => self.document(DocKind::Service(part.spec.name.clone())),
+                    false => self.revision(&part.spec, &part.images, &part.files),
+                }
+                if part.owns_shared_volumes() || part.spec.shares_volumes() {
+                    self.sharers(&up.app);
+                }
+                self.renamed_volumes(&part.spec, Some(&up.app));
                 part.files.iter().for_each(|file| self.new_file(file));
             }
         }
-        for planned in plan.iter().flat_map(|plan| &plan.parts) {
+        let parts = plan.iter().flat_map(|plan| plan.parts.iter().zip(&up.parts));
+        for (planned, _) in parts.filter(|(_, part)| !part.owns_shared_volumes()) {
             self.deleted_data(&planned.spec, planned.draft.as_ref().and_then(|draft| draft.origin));
         }
         plan.iter().for_each(|plan| self.removed_parts(&plan.removed));
@@ -345,6 +357,14 @@ impl List<'_> {
         let Ok(plan) = self.cluster.plan_app_rollback(rollback) else { return };
         for planned in &plan.parts {
             let Some(draft) = &planned.draft else { continue };
+            let is_owner = planned.spec.owns_shared_volumes(!draft.images.is_empty());
+            if is_owner || planned.spec.shares_volumes() {
+                self.sharers(&rollback.app);
+            }
+            self.renamed_volumes(&planned.spec, Some(&rollback.app));
+            if is_owner {
+                continue;
+            }
             self.deleted_service(&planned.spec.name, true);
             self.deleted_data(&planned.spec, draft.origin);
             self.earlier_revision(&planned.spec, &draft.images);
@@ -526,6 +546,9 @@ impl List<'_> {
     fn volume(&mut self, id: &VolumeId) {
         let name = &id.instance.service;
         self.document(DocKind::Service(name.clone()));
+        if self.cluster.services.get(name).is_some_and(Service::owns_shared_volumes) {
+            return self.service(name, None);
+        }
         match self.cluster.last_to_mount(name, id.origin, &id.name) {
             Some(last) => self.program(Object::new("service", name), Some(&Object::new("volume", &id.name)), &last),
             None => self.items.push(Affected::Reserved(format!("using `{id}`, whose program is no longer known,"))),
@@ -538,8 +561,29 @@ impl List<'_> {
         if cluster.services.unreadable().contains(name) {
             self.unknown_program(owner(), through);
         }
-        for rev in cluster.services.get(name).into_iter().flat_map(|service| cluster.live_revisions(service)) {
-            self.program(owner(), through, &rev.spec);
+        let own = cluster.services.get(name).filter(|service| !service.owns_shared_volumes());
+        for service in own.into_iter().chain(cluster.sharers(name)) {
+            let owner = || Object::new("service", &service.name);
+            cluster.live_revisions(service).for_each(|rev| self.program(owner(), through, &rev.spec));
+        }
+    }
+
+    /// The programs that mount the shared volumes of an app, and thus read what any of them writes.
+    fn sharers(&mut self, app: &AppName) {
+        if let Some(owner) = narun_spec::app::owner_name(app) {
+            self.service(&owner, None);
+        }
+    }
+
+    /// The last programs that had a new revision's volumes under other names.
+    fn renamed_volumes(&mut self, spec: &ServiceSpec, app: Option<&AppName>) {
+        let cluster = self.cluster;
+        let names = cluster.next_renames(spec, cluster.origin_of(&spec.name), app).into_iter();
+        for key in names.flat_map(|it| [it.from, it.to]).collect::<BTreeSet<_>>() {
+            let is_held = cluster.reports.volumes_of(&key.service).any(|(_, held)| VolumeKey::of(&held.id) == key);
+            if is_held || cluster.services.declares(&key) {
+                self.volume(&key.at(0));
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use narun_core::reason::Reason;
 use narun_crdt::app::Part;
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::Restart;
-use narun_spec::app::{Dependencies, needed_by};
+use narun_spec::app::{Dependencies, needed_by, owner_name};
 
 use super::{App, Apps, undone};
 use crate::ClusterState;
@@ -56,7 +56,12 @@ impl ClusterState {
             }
             _ => waits_for_all && !self.is_part_ready(other),
         };
-        if let Some(other) = all.iter().filter(|other| part.depends_on.contains(&other.name)).find(is_awaited) {
+        let owner = service.current.revision.app.as_ref().filter(|_| service.current.spec.shares_volumes());
+        let owner = owner.and_then(|of| owner_name(&of.app));
+        let unknown = all.iter().find(|other| Some(&other.service) == owner.as_ref() && self.in_line(other).is_none());
+        if let Some(other) =
+            unknown.or_else(|| all.iter().filter(|it| part.depends_on.contains(&it.name)).find(is_awaited))
+        {
             return Some(Reason::PartNotReady { service: other.service.to_string() });
         }
         let runner = all.iter().find(|other| other.has_pre_deploy && other.name != part.name)?;

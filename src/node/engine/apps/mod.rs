@@ -4,7 +4,7 @@
 //! - `holds` keeps a part from starting before the app's `preDeploy` has succeeded and its dependencies are ready.
 //! - `rollout` follows the current revision. One node records its success, or rolls it back, and repairs the parts
 //!   after concurrent revisions.
-//! - `volumes` keeps the data of the parts that leave an app.
+//! - `volumes` keeps the data of the parts that leave an app, and `shared` places its shared volumes.
 //! - `scope` gives a token the parts of the apps in its scope, and `view` is the read model.
 
 mod holds;
@@ -12,10 +12,13 @@ mod plan;
 mod rollback;
 mod rollout;
 mod scope;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod up;
 pub mod view;
+#[cfg(test)]
+mod volume_tests;
 pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,12 +80,12 @@ impl Apps {
     }
 
     /// What the last revision of a service records about its app, even if the service is deleted.
-    fn part_of(&self, service: &ServiceName) -> Option<&PartOf> {
+    pub(crate) fn part_of(&self, service: &ServiceName) -> Option<&PartOf> {
         self.view.owners.get(service)
     }
 
     /// The services whose last revisions name this app, including deleted ones.
-    fn owned<'a>(&'a self, app: &'a AppName) -> impl Iterator<Item = (&'a ServiceName, Stamp)> {
+    pub(crate) fn owned<'a>(&'a self, app: &'a AppName) -> impl Iterator<Item = (&'a ServiceName, Stamp)> {
         let alike = self
             .view
             .owners

@@ -39,7 +39,7 @@ pub struct AppRevised {
 pub struct PartRevised {
     pub service: ServiceName,
     pub change: PartChange,
-    /// Whether running instances are replaced.
+    /// Whether running instances are replaced. Those of a removed part are if it was renamed.
     pub replaces: bool,
     /// The specification that is stored. `None` for a removed part.
     pub spec: Option<ServiceSpec>,
@@ -126,6 +126,7 @@ impl Editor<'_> {
         changed.try_for_each(|planned| {
             self.cluster().check_named_nodes(&planned.spec).and(self.cluster().check_fields_known(&planned.spec))
         })?;
+        self.cluster().volumes_in(&plan).check_places(self.cluster())?;
         self.submit_plan(plan, &request.remove, request.dry_run, out)
     }
 
@@ -146,10 +147,12 @@ impl Editor<'_> {
             .map(|app| &app.current)
             .filter(|current| plan.repeats(&current.revision));
         let (same, mut parts) = (same.map(|current| current.id), plan.revised());
+        let volumes = self.cluster().volumes_in(&plan);
         for part in &mut parts {
-            part.notes.extend(self.cluster().volume_notes(&plan, &part.service));
+            part.replaces |= part.change == PartChange::Removed && volumes.is_succeeded(&part.service);
+            part.notes.extend(self.cluster().volume_notes(&plan, &volumes, &part.service));
         }
-        let unconfirmed = plan.removed.iter().filter(|service| !confirmed.contains(service));
+        let unconfirmed = plan.removed.iter().filter(|it| !confirmed.contains(it) && !volumes.is_succeeded(it));
         let unconfirmed: Vec<String> = unconfirmed.map(|service| format!("`{service}`")).collect();
         let (revision, id) = match same {
             Some(id) => (id.number, Some(id).filter(|_| !dry_run)),

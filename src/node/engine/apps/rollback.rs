@@ -16,6 +16,7 @@ use crate::services::leftovers::KEPT_FOR;
 use crate::services::rollbacks::ROLLBACK;
 use crate::services::undelete::DELETE;
 use crate::services::{Rev, Service};
+use crate::volumes::renames::keys;
 
 /// A request to roll an app back, or to restore it after its deletion.
 #[derive(Clone, Debug)]
@@ -128,12 +129,19 @@ impl ClusterState {
         })?;
         self.check_secrets(&earlier.spec)?;
         let draft = Draft { like: Some(earlier.id.number), ..Draft::of_revision(&earlier, ROLLBACK) };
+        let mut volumes = keys(&earlier.spec, earlier.revision.origin);
+        let renamed = volumes.find_map(|(key, _)| self.renames.successor(&self.services, &key.at(0)));
         let Some(service) = self.services.get(name) else {
             // The target's own data if it still exists, and otherwise that of the last revision.
             let own = self.recent_removals(name).into_iter().find(|it| it.origin == earlier.revision.origin);
+            let own = own.or_else(|| renamed.map(|_| earlier.revision.clone()));
             let origin = own.or_else(|| self.last_of_deleted(name)).map(|revision| revision.origin);
             return Ok(planned((*earlier.spec).clone(), Some(Draft { origin, ..draft }), PartChange::New, false));
         };
+        if let Some(id) = renamed.filter(|_| service.current.revision.origin != earlier.revision.origin) {
+            let text = format!("`{name}` is another part by now; the data of that revision is in `{id}`");
+            return Err(Refusal::conflict(text).hint(format!("first remove `{name}` from the app with `narun up`")));
+        }
         let (spec, current) = (with_scaling(&earlier, service), &service.current);
         let is_same = earlier.content_hash == current.content_hash;
         let draft = Draft {

@@ -22,7 +22,7 @@ use crate::tests::{BINARY, Node, exchange, two_nodes};
 use crate::view::ProblemCode;
 
 /// The request for the app `shop` with these fields. `VERSION` in them stands for the tag.
-fn request(tag: &str, fields: &str) -> Up {
+pub(super) fn request(tag: &str, fields: &str) -> Up {
     let app = narun_spec::app::App::parse(&format!("{{name: shop, {}}}", fields.replace("VERSION", tag))).unwrap();
     let image = Image {
         platform: Platform::new("linux", "amd64"),
@@ -35,7 +35,7 @@ fn request(tag: &str, fields: &str) -> Up {
     let part = |part: &narun_spec::app::Part| NewPart {
         name: part.name.clone(),
         spec: narun_spec::ServiceSpec { tag: tag.to_owned(), ..part.spec.clone() },
-        images: vec![image.clone()],
+        images: (!part.spec.owns_shared_volumes(!part.source.is_empty())).then(|| image.clone()).into_iter().collect(),
         files: Vec::new(),
         depends_on: part.depends_on.clone(),
         has_pre_deploy: app.pre_deploy.as_ref() == Some(&part.name),
@@ -43,10 +43,19 @@ fn request(tag: &str, fields: &str) -> Up {
         given: part.given,
     };
     let (parts, secrets, remove) = (app.parts.iter().map(part).collect(), BTreeMap::new(), BTreeSet::new());
-    Up { app: app.name, tag: tag.to_owned(), commit: None, parts, secrets, remove, dry_run: false }
+    Up {
+        app: app.name,
+        tag: tag.to_owned(),
+        commit: None,
+        parts,
+        secrets,
+        remove,
+        allows_empty_volumes: false,
+        dry_run: false,
+    }
 }
 
-fn up(node: &mut Node, up: Up) -> Answer {
+pub(super) fn up(node: &mut Node, up: Up) -> Answer {
     node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
     node.request(Request::Up(Box::new(up)))
 }
@@ -58,7 +67,7 @@ fn changes(answer: Answer) -> Vec<String> {
     changed.map(|part| format!("{:?} {}", part.change, part.service)).collect()
 }
 
-fn roll_back(node: &mut Node, revision: Option<u32>, remove: &[&str]) -> Answer {
+pub(super) fn roll_back(node: &mut Node, revision: Option<u32>, remove: &[&str]) -> Answer {
     let remove = remove.iter().map(|it| name(it)).collect();
     node.request(Request::RollBackApp(Box::new(AppRollback {
         app: "shop".parse().unwrap(),
@@ -176,7 +185,7 @@ fn a_rollback_does_not_run_an_earlier_migration_after_a_later_one() {
 }
 
 #[test]
-fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
+fn a_replaced_part_with_an_image_keeps_its_volumes_under_the_old_name() {
     use narun_core::oci::{Config, Container, Digest, Layer};
     let layer = Layer { blob: narun_core::release::Blob { hash: BINARY, size: 100 }, diff_id: Digest([1; 32]) };
     let config = Config { cmd: vec!["serve".to_owned()], ..Config::default() };
@@ -189,16 +198,17 @@ fn a_renamed_part_with_an_image_keeps_its_volumes_under_the_old_name() {
         let mut new =
             request("v1", &format!("services: {{{key}: {{image: 'db:1', volumes: [{{name: v, path: /v}}]}}}}"));
         (new.parts[0].images, new.remove) = (vec![image.clone()], [name("shop-a"), name("shop-b")].into());
+        new.allows_empty_volumes = true;
         let Response::AppRevised(revised) = up(node, new).unwrap() else { panic!("another response") };
         revised.parts.into_iter().flat_map(|part| part.notes).filter(|it| it.contains("volume")).collect::<Vec<_>>()
     };
     assert_eq!(rename(&mut node, "a"), [""; 0]);
     let notes = rename(&mut node, "b");
-    assert!(notes[0].contains("the data stays with `shop-a`") && notes[1].contains("are kept"), "{notes:?}");
+    assert!(notes[0].contains("`v` of `shop-a`") && notes[1].contains("are kept"), "{notes:?}");
     assert!(node.engine.cluster.last_of_deleted(&name("shop-a")).unwrap().keep_data);
     assert_eq!(rename(&mut node, "b"), [""; 0]);
     node.wait(crate::services::leftovers::KEPT_FOR);
-    assert_eq!(rename(&mut node, "a"), ["the volumes of `shop-b` are kept until `narun volume delete shop-b`"]);
+    assert_eq!(rename(&mut node, "a")[1..], ["the volumes of `shop-b` are kept until `narun volume delete shop-b`"]);
     assert_eq!(node.engine.view().service("shop-a").unwrap().current.origin, 0);
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{AppName, SecretName, ServiceName};
+use narun_core::ids::{AppName, SecretName, ServiceName, VolumeId};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_crdt::app::{Part, Stamp};
@@ -22,7 +22,8 @@ use crate::services::draft::{Draft, same_images};
 use crate::services::requests::PAUSE;
 use crate::services::{Rev, Service};
 use crate::view::RevisionHealth;
-use crate::volumes::dropped_volumes;
+use crate::volumes::path_note;
+use crate::volumes::renames::keys;
 
 /// The maximum number of apps in a cluster.
 const APPS_MAX: usize = 1_000;
@@ -42,6 +43,8 @@ pub struct Up {
     pub secrets: BTreeMap<SecretName, bool>,
     /// The services that may be deleted.
     pub remove: BTreeSet<ServiceName>,
+    /// Accept what looks like the rename of a volume, although the new one lacks its data.
+    pub allows_empty_volumes: bool,
     /// Check everything and store nothing.
     pub dry_run: bool,
 }
@@ -90,6 +93,7 @@ impl Up {
         if self.parts.iter().filter(|part| part.has_pre_deploy).count() > 1 {
             return Err(Refusal::invalid("only one part can have the app's `preDeploy`"));
         }
+        self.check_shared_volumes()?;
         let is_schedule =
             |name: &ServiceName| self.parts.iter().any(|part| part.name == *name && part.spec.mode != RunMode::Service);
         app::check_order(&all, is_schedule).map_err(Refusal::invalid)
@@ -108,7 +112,7 @@ impl ClusterState {
             self.plan_part(up, new).map_err(within)
         };
         let parts: Vec<Planned> = up.parts.iter().map(plan).collect::<Result<_, _>>()?;
-        Ok(Plan {
+        let plan = Plan {
             app: up.app.clone(),
             tag: up.tag.clone(),
             commit: up.commit.clone(),
@@ -118,7 +122,9 @@ impl ClusterState {
             keep_data: false,
             removed: self.left_out(&up.app, &parts),
             parts,
-        })
+        };
+        self.volumes_in(&plan).check(self, up.allows_empty_volumes)?;
+        Ok(plan)
     }
 
     fn plan_part(&self, up: &Up, new: &NewPart) -> Result<Planned, Refusal> {
@@ -126,13 +132,12 @@ impl ClusterState {
         self.check_owner(&up.app, &spec.name)?;
         let known = self.services.get(&spec.name);
         let mut notes = Vec::new();
-        if let Some(known) = known {
+        if let Some(known) = known.filter(|_| !new.owns_shared_volumes()) {
             notes.extend(keep_pause(&mut spec, known));
             notes.extend(inherit::inherit(&mut spec, new.given, &known.inheritable()));
-            // In a Compose file, a new file in a bound directory is enough for this.
-            notes.extend(dropped_volumes(known, &spec));
         }
         let files = self.check_part(up, new, &mut spec)?;
+        notes.extend(path_note(known, &spec, &new.images));
         notes.extend(self.why_stops_first(&spec));
         notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
@@ -151,14 +156,15 @@ impl ClusterState {
             has_pre_deploy: new.has_pre_deploy,
             secrets,
         };
-        let draft = Draft { stopped: new.stopped, ..Draft::of_deploy(new.images.clone(), files) };
+        let draft =
+            Draft { stopped: new.stopped || new.owns_shared_volumes(), ..Draft::of_deploy(new.images.clone(), files) };
         let shortage = up.dry_run.then(|| self.memory_note(&self.revision(&spec, draft.clone(), None))).flatten();
         notes.extend(shortage.map(|text| format!("`{}`: {text}", spec.name)));
         let (files, change) = (new.files.clone(), PartChange::New);
         let planned = Planned { part, spec, draft: None, files, change, replaces: false, notes };
         Ok(match known {
             Some(known) => self.plan_update(up, known, planned, draft),
-            None => self.plan_addition(&up.app, planned, draft),
+            None => self.plan_addition(up, planned, draft),
         })
     }
 
@@ -180,7 +186,10 @@ impl ClusterState {
         };
         // With any other `onChange`, instances get a new value by themselves.
         let keeps_values = spec.mode == RunMode::Service && spec.on_change == OnChange::Ignore;
-        let is_restarted = (keeps_values && planned.part.secrets.iter().any(is_new_value)) || self.is_stuck(known);
+        // An instance may still have the volumes of an owner that was deleted.
+        let has_lost_owner = current.spec.shares_volumes() && self.owner_for(known).is_none();
+        let is_restarted =
+            (keeps_values && planned.part.secrets.iter().any(is_new_value)) || self.is_stuck(known) || has_lost_owner;
         // An attempt with the same launch hash would count as failed already, and its `preDeploy` would not run again.
         let outcomes = self.outcomes(known);
         let has_failed = |rev: &Rev| {
@@ -208,6 +217,9 @@ impl ClusterState {
 
     /// Validates a part like a deploy, and returns the files that it mounts.
     fn check_part(&self, up: &Up, new: &NewPart, spec: &mut ServiceSpec) -> Result<Vec<Pinned>, Refusal> {
+        if new.owns_shared_volumes() {
+            return self.check_shared_owner(up, spec).map(|()| Vec::new());
+        }
         let is_announced = |name: &SecretName| up.dry_run && up.secrets.contains_key(name);
         let mut checked = spec.clone();
         checked.env.retain(|variable| !variable.secret.as_ref().is_some_and(is_announced));
@@ -230,25 +242,41 @@ impl ClusterState {
         }
     }
 
-    /// Completes the plan for a part that does not exist. One that has just left the app's file gets its data back.
-    fn plan_addition(&self, app: &AppName, mut planned: Planned, mut draft: Draft) -> Planned {
-        let name = &planned.part.service;
-        let is_last = |removal: &Revision| self.last_of_deleted(name).is_some_and(|last| last.number == removal.number);
-        let removal = self.recent_removals(name).pop().filter(|removal| is_last(removal) && !removal.keep_data);
-        let by = removal.as_ref().and_then(|removal| removal.app.as_ref()).map(|of| of.stamp);
-        let line = self.apps.all.get(app).into_iter().flat_map(App::line);
+    /// The origin of a part that does not exist, unless it is the usual one. A part that has just left the app's file
+    /// gets its data back, but not if that data has gone to a part that stays.
+    pub(super) fn next_origin(&self, up: &Up, spec: &ServiceSpec) -> Option<u32> {
+        let name = Some(&spec.name).filter(|name| self.services.get(name).is_none())?;
+        let line = self.apps.all.get(&up.app).into_iter().flat_map(App::line);
         let mut since_down = line.take_while(|rev| !rev.revision.parts.is_empty());
-        match removal {
-            Some(removal) if since_down.any(|rev| Some(rev.revision.stamp) == by) => {
-                draft.origin = Some(removal.origin);
-            }
-            Some(_) if !planned.spec.volumes.is_empty() => planned.notes.push(format!(
+        let removal = self.last_removal(name).filter(|removal| {
+            since_down.any(|rev| Some(rev.revision.stamp) == removal.app.as_ref().map(|of| of.stamp))
+        });
+        let origin = removal.map(|removal| removal.origin);
+        let stays = |id: VolumeId| {
+            let part = up.parts.iter().find(|part| part.spec.name == id.instance.service);
+            part.is_some_and(|part| part.spec.volumes.iter().any(|volume| volume.name == id.name))
+        };
+        let mut volumes = keys(spec, origin.unwrap_or_else(|| self.origin_of(name)));
+        let is_taken = volumes.any(|(key, _)| self.renames.successor(&self.services, &key.at(0)).is_some_and(stays));
+        is_taken.then(|| self.unused_origin(name)).or(origin)
+    }
+
+    /// The revision with which its app has removed a part within the last day, without keeping its data.
+    fn last_removal(&self, name: &ServiceName) -> Option<Revision> {
+        let is_last = |removal: &Revision| self.last_of_deleted(name).is_some_and(|last| last.number == removal.number);
+        self.recent_removals(name).pop().filter(|removal| is_last(removal) && !removal.keep_data)
+    }
+
+    /// Completes the plan for a part that does not exist.
+    fn plan_addition(&self, up: &Up, mut planned: Planned, draft: Draft) -> Planned {
+        let (app, name, origin) = (&up.app, &planned.part.service, self.next_origin(up, &planned.spec));
+        if origin.is_none() && planned.spec.has_volumes() && self.last_removal(name).is_some() {
+            planned.notes.push(format!(
                 "`{name}` starts with empty volumes; for a day, `narun down {app}` followed by `narun app rollback \
                  {app} REVISION` restores those of an earlier revision"
-            )),
-            _ => {}
+            ));
         }
-        Planned { draft: Some(draft), ..planned }
+        Planned { draft: Some(Draft { origin, ..draft }), ..planned }
     }
 }
 

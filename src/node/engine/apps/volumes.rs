@@ -1,13 +1,16 @@
 //! The volumes of parts that leave their app. Pure.
 //!
 //! In a Compose file, a volume outlives the services that mount it. Here it belongs to one service, so a part that runs
-//! a container image keeps its data when it is removed or renamed, until a user deletes the volumes.
+//! a container image keeps its data when it is removed, until a user deletes the volumes.
 
 use narun_core::ids::{AppName, ServiceName};
+use narun_crdt::revision::VolumeKey;
 use narun_spec::ServiceSpec;
 
-use super::plan::Plan;
+use super::plan::{Plan, Planned};
 use crate::ClusterState;
+use crate::services::Service;
+use crate::volumes::comparison::Comparison;
 
 /// Whether the data of a part stays when the part leaves its app.
 pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
@@ -25,39 +28,55 @@ impl ClusterState {
     pub(super) fn has_image_volumes(&self, app: &AppName) -> bool {
         // A later version may have written a part's specification.
         let is_unreadable = |name: &ServiceName| self.services.unreadable().contains(name);
-        let outlives = |name| self.services.get(name).is_some_and(|service| outlives_part(&service.current.spec));
+        let has_both = |spec: &ServiceSpec| spec.container.image.is_some() && spec.uses_volumes();
+        let outlives = |name| self.services.get(name).is_some_and(|service| has_both(&service.current.spec));
         self.apps.owned(app).any(|(name, _)| is_unreadable(name) || outlives(name))
+    }
+
+    /// The parts that a deleted app had last, if it has kept their data.
+    fn kept_by_down(&self, name: &AppName) -> impl Iterator<Item = &ServiceName> + use<'_> {
+        let last = self.apps.all.get(name).filter(|app| app.is_deleted).and_then(|app| app.line().nth(1));
+        let parts = last.into_iter().flat_map(|rev| &rev.revision.parts).map(|part| &part.service);
+        parts.filter(|name| self.has_kept_data(name))
+    }
+
+    /// What a plan does to the volumes of its app.
+    pub(super) fn volumes_in<'a>(&self, plan: &'a Plan) -> Comparison<'a> {
+        let origin =
+            |it: &Planned| it.draft.as_ref().and_then(|it| it.origin).unwrap_or_else(|| self.origin_of(&it.spec.name));
+        let specs: Vec<_> = plan.parts.iter().map(|planned| (&planned.spec, origin(planned))).collect();
+        let removed = plan.removed.iter().chain(self.kept_by_down(&plan.app)).cloned();
+        self.compare_volumes(&specs, &removed.collect::<Vec<_>>(), Some(&plan.app))
     }
 
     /// Whether a plan keeps the data of the parts that it removes. For `down`, the request decides.
     pub(super) fn keeps_removed_data(&self, plan: &Plan) -> bool {
-        let mut removed = plan.removed.iter().filter_map(|name| self.services.get(name));
-        plan.keep_data || (!plan.parts.is_empty() && removed.any(|service| outlives_part(&service.current.spec)))
+        let (volumes, mut removed) =
+            (self.volumes_in(plan), plan.removed.iter().filter_map(|it| self.services.get(it)));
+        let outlives = |service: &Service| outlives_part(&service.current.spec) && !volumes.is_succeeded(&service.name);
+        plan.keep_data || (!plan.parts.is_empty() && removed.any(outlives))
     }
 
-    /// For a removed part, that its volumes are kept. For another, the new volumes whose names a former part had.
-    pub(super) fn volume_notes(&self, plan: &Plan, name: &ServiceName) -> Vec<String> {
-        let spec_of = |name: &ServiceName| match self.services.get(name) {
-            Some(service) => Some((*service.current.spec).clone()),
-            None => ServiceSpec::from_stored(&self.last_of_deleted(name).filter(|last| last.keep_data)?.spec).ok(),
+    /// A note for a new volume whose name is that of a volume which a deleted part has kept.
+    fn kept_volume_note(&self, app: &AppName, VolumeKey { service, name, .. }: &VolumeKey) -> Option<String> {
+        let has_kept = |other: &&ServiceName| {
+            let last = self.last_of_deleted(other).filter(|last| last.keep_data);
+            let spec = last.and_then(|last| ServiceSpec::from_stored(&last.spec).ok());
+            spec.is_some_and(|spec| outlives_part(&spec) && spec.volumes.iter().any(|it| it.name == *name))
         };
-        let Some(planned) = plan.parts.iter().find(|planned| planned.part.service == *name) else {
-            let note = format!("the volumes of `{name}` are kept until `narun volume delete {name}`");
-            return spec_of(name).filter(outlives_part).map(|_| note).into_iter().collect();
-        };
-        let has = |spec: &ServiceSpec, volume: &_| spec.volumes.iter().any(|it| it.name == *volume);
-        let before = spec_of(name);
-        let volumes = planned.spec.volumes.iter().map(|volume| &volume.name);
-        let added = volumes.filter(|volume| before.as_ref().is_none_or(|before| !has(before, *volume)));
-        let note = |volume| {
-            let keeps = |other| plan.parts.iter().any(|it| it.part.service == other && has(&it.spec, volume));
-            let had = |other: &ServiceName| spec_of(other).is_some_and(|it| outlives_part(&it) && has(&it, volume));
-            let (other, _) = self.apps.owned(&plan.app).find(|(other, _)| had(other) && !keeps((*other).clone()))?;
-            Some(format!(
-                "`{name}` starts with an empty volume `{volume}`; the data stays with `{other}`, and returns if that \
-                 service mounts the volume again"
-            ))
-        };
-        added.filter_map(note).collect()
+        let mut others = self.apps.owned(app).map(|(other, _)| other).filter(|other| *other != service);
+        let other = others.find(has_kept).filter(|_| !self.has_kept_data(service))?;
+        Some(format!("`{service}` starts with an empty volume `{name}`; `renamedFrom` takes over the one of `{other}`"))
+    }
+
+    /// For a removed part, that its volumes are kept. For another, which volumes it gains and loses.
+    pub(super) fn volume_notes(&self, plan: &Plan, volumes: &Comparison<'_>, name: &ServiceName) -> Vec<String> {
+        if !plan.removed.contains(name) {
+            let unused = volumes.added(name).filter_map(|key| self.kept_volume_note(&plan.app, key));
+            return volumes.notes(name).into_iter().chain(unused).collect();
+        }
+        let is_kept = self.services.get(name).is_some_and(|it| outlives_part(&it.current.spec));
+        let note = format!("the volumes of `{name}` are kept until `narun volume delete {name}`");
+        (is_kept && !volumes.is_succeeded(name)).then_some(note).into_iter().collect()
     }
 }

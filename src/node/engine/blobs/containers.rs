@@ -123,6 +123,7 @@ fn named(images: &[Image], reference: &Reference) -> Vec<Image> {
 pub(crate) fn volume_note(spec: &ServiceSpec, images: &[Image]) -> Option<String> {
     let kept =
         spec.volumes.iter().map(|volume| &volume.path).chain(spec.container.host_mounts.iter().map(|it| &it.path));
+    let kept = kept.chain(spec.shared_volumes.iter().map(|volume| &volume.path));
     let kept: Vec<&String> = kept.chain(spec.container.tmpfs.iter().map(|tmpfs| &tmpfs.path)).collect();
     let is_lost = |path: &&String| !kept.iter().any(|kept| std::path::Path::new(path).starts_with(kept));
     let declared = &images.first()?.container.as_ref()?.config.volumes;

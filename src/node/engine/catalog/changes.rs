@@ -113,6 +113,7 @@ impl Engine {
     }
 
     pub(crate) fn service_changed(&mut self, name: &ServiceName) {
+        let dependents = self.cluster.volume_dependents(name);
         let entry = self.cluster.catalog.get(&DocKey::service(name));
         self.cluster.services.update(
             name,
@@ -120,6 +121,13 @@ impl Engine {
             &self.cluster.files,
             &self.cluster.secrets,
         );
+        let (service, document) = (self.cluster.services.get(name), entry.map(|entry| entry.content()));
+        let renamed = self.cluster.renames.update(name, service, document);
+        if !renamed.is_empty() {
+            self.components.snapshots.holders_changed(&mut self.dirty);
+            self.dirty.files = true;
+        }
+        self.dirty.services.extend(dependents.into_iter().chain(renamed));
         self.cluster.traffic.update_service(name, self.cluster.services.get(name));
         self.cluster.names.service_changed(name, self.cluster.services.get(name));
         let owner = self.cluster.app_of(name);

@@ -217,6 +217,6 @@ impl ClusterState {
 impl crate::services::Service {
     /// Whether narun chooses the nodes of the service's instances and may move them.
     pub(crate) fn is_movable(&self) -> bool {
-        matches!(self.current.spec.placement, Placement::Cluster { .. }) && !self.current.spec.has_volumes()
+        matches!(self.current.spec.placement, Placement::Cluster { .. }) && !self.current.spec.uses_volumes()
     }
 }

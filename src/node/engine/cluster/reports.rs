@@ -231,7 +231,7 @@ impl Reports {
     /// Forbids a launch to create the volumes that its node has had. They may have vanished since the last scan.
     pub(crate) fn require_volumes(&self, node: &NodeKey, plan: &mut LaunchPlan) {
         for volume in &mut plan.volumes {
-            volume.must_exist = self.volumes_on(node).iter().any(|held| held.id == volume.id);
+            volume.must_exist |= self.volumes_on(node).iter().any(|held| held.id == volume.id);
         }
     }
 

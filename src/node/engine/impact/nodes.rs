@@ -68,7 +68,11 @@ impl ClusterState {
             let service = self.services.get(&held.id.instance.service);
             let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
                 true => "stays on that disk and is lost to the cluster; no instance uses it",
-                false if self.snapshots.of(&held.id).next().is_some() => {
+                false if service.is_some_and(|it| it.owns_shared_volumes()) => {
+                    "stays on that disk, and the parts that mount it stop until `narun volume restore` or \
+                     `narun up --empty-volumes`"
+                }
+                false if self.snapshots_of(&held.id).next().is_some() => {
                     match service.is_some_and(|service| service.current.spec.failover.is_some()) {
                         true => "stays on that disk; `failover` starts its service from the newest snapshot",
                         false => {
@@ -110,6 +114,9 @@ impl ClusterState {
         let mut consequences = Vec::new();
         for service in self.reports.services_of(node).filter_map(|name| self.services.get(name)) {
             let (fate, what) = match (service.is_movable(), self.has_other_node(service, node), how) {
+                _ if service.current.spec.shares_volumes() => {
+                    (Fate::Stops, "stops, and runs again where its shared volumes are moved or restored")
+                }
                 (true, true, _) => (Fate::Moves, "moves to another node"),
                 (true, false, NodeOperation::Remove) => (Fate::Stops, "stops: no other node can run it"),
                 (true, false, _) => (Fate::Moves, "must move, but no other node can run it"),

@@ -99,6 +99,10 @@ impl ClusterState {
         };
         consequences
             .extend(self.volumes_of(service).map(|(node, held)| self.of_volume(Fate::Kept, (node, held), what)));
+        consequences.extend(self.sharers(name).map(|sharer| &sharer.name).map(|sharer| {
+            let text = format!("`{sharer}` stops, because it mounts the volumes of `{name}`");
+            Consequence::new(Fate::Stops, Kind::Service, sharer, text)
+        }));
         let routes = service.current.spec.traffic.routes.iter().filter(|route| self.traffic.serves(name, route));
         let hosts: std::collections::BTreeSet<&String> = routes.map(|route| &route.host).collect();
         consequences.extend(hosts.into_iter().map(|host| {

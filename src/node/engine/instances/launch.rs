@@ -17,11 +17,12 @@ use narun_core::reason;
 use narun_core::release::GivenRelease;
 use narun_core::root::GivenRoot;
 use narun_core::time::{Mono, Wall};
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::shared_file::Pinned;
 use narun_ledger_core::run::{Fence, Run};
 use narun_spec::workflow::STEP_PROGRAM;
 use narun_spec::workflow::recipe::{Recipe, places};
-use narun_spec::{Health, ListenSocket, Mount, Placement, RunMode, ServiceSpec, Source, Volume};
+use narun_spec::{Health, ListenSocket, Mount, Placement, RunMode, ServiceSpec, SharedVolume, Source, Volume};
 
 use super::container;
 use crate::EngineConfig;
@@ -124,6 +125,7 @@ impl Start<'_> {
             env: _,
             mounts: _,
             volumes: _,
+            shared_volumes: _,
             supervision: _,
             // `give_root`, `given_ports`, `own_network` and `connect` read these.
             container: _,
@@ -174,7 +176,7 @@ impl Start<'_> {
             log_dir: layout.log_dir(self.id),
             work_dir,
             // A started run is not undone when its node is lost, because it holds a fence.
-            replaceable: self.run.is_none() && matches!(placement, Placement::Cluster { .. }) && !spec.has_volumes(),
+            replaceable: self.run.is_none() && matches!(placement, Placement::Cluster { .. }) && !spec.uses_volumes(),
             revision: self.rev.revision.number,
             confinement,
             identity: None,
@@ -499,17 +501,33 @@ fn notify(health: &Health, config: &EngineConfig) -> Option<Notify> {
 
 /// The volumes of a revision's instance.
 fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume> {
-    let given = |volume: &Volume| {
+    let given = |id: VolumeId, path: &String, size_mb: u64| GivenVolume {
+        path: path.clone(),
+        folder: layout.volume(&id),
+        len_max: (size_mb > 0).then(|| size_mb.saturating_mul(1 << 20)),
+        must_exist: false,
+        is_shared: false,
+        is_read_only: false,
+        id,
+    };
+    let own = |volume: &Volume| {
         let id = VolumeId { instance: instance.clone(), origin: rev.revision.origin, name: volume.name.clone() };
+        given(id, &volume.path, volume.size_mb)
+    };
+    let shared = |SharedVolume { name, path, is_read_only }: &SharedVolume| {
+        let owner = rev.owner.as_ref();
+        let service = owner.map_or(&instance.service, |owner| &owner.spec.name).clone();
+        let key = VolumeKey { service, origin: owner.map_or(0, |owner| owner.origin), name: name.clone() };
+        let declared = owner.and_then(|owner| owner.spec.volumes.iter().find(|volume| volume.name == *name));
         GivenVolume {
-            path: volume.path.clone(),
-            folder: layout.volume(&id),
-            len_max: (volume.size_mb > 0).then(|| volume.size_mb.saturating_mul(1 << 20)),
-            must_exist: false,
-            id,
+            // An earlier revision must not create a volume that the app no longer has.
+            must_exist: declared.is_none(),
+            is_shared: true,
+            is_read_only: *is_read_only,
+            ..given(key.at(0), path, declared.map_or(0, |volume| volume.size_mb))
         }
     };
-    rev.spec.volumes.iter().map(given).collect()
+    rev.spec.volumes.iter().map(own).chain(rev.spec.shared_volumes.iter().map(shared)).collect()
 }
 
 /// How the processes of a revision are asked to stop.

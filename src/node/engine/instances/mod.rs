@@ -103,6 +103,8 @@ pub(crate) struct SettleContext<'a> {
     pub(crate) has_failed: bool,
     /// The secrets that a revision is given.
     pub(crate) secrets: &'a dyn Fn(&Rev) -> Vec<GivenSecret>,
+    /// Gives a plan's volumes their current names.
+    pub(crate) follow_renames: &'a dyn Fn(&mut LaunchPlan),
 }
 
 /// A revision, as it is started on this node.
@@ -436,7 +438,12 @@ impl Instances {
 
     /// Whether an instance may have a process on this node.
     pub(crate) fn is_active(&self, name: &ServiceName, index: u32) -> bool {
-        self.all_of(name).any(|(at, one)| *at == index && !one.is_idle())
+        self.active(name).any(|at| at == index)
+    }
+
+    /// The indices of a service that may have a process on this node.
+    pub(crate) fn active(&self, name: &ServiceName) -> impl Iterator<Item = u32> {
+        self.all_of(name).filter(|(_, one)| !one.is_idle()).map(|(index, _)| *index)
     }
 
     /// The run ID, revision and ports of an instance that is running on this node.
@@ -540,6 +547,7 @@ impl Instances {
                     plan.reloads = asked.as_ref().map_or(plan.reloads, |asked| asked.current.rev.revision.reloads);
                     one.use_slot(start_first::slot(choice.version.rev, one, outgoing.get(&index)));
                     (plan.slot, plan.overlaps) = (one.slot(), outgoing.contains_key(&index));
+                    (around.follow_renames)(&mut plan);
                     around.known.require_volumes(&around.me, &mut plan);
                     self.refreshes.started(&plan);
                     out.act(Effect::Launch(Box::new(plan)));
@@ -941,7 +949,10 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Settle
         // This node has no data for a volume that the current revision has dropped.
         let has_its_volumes = |one: &&InstanceReport| {
             let is_kept = |volume: &Volume| asked.service.current.spec.volumes.iter().any(|it| it.name == volume.name);
-            asked.satisfied_by(one.launch_hash).is_some_and(|rev| rev.spec.volumes.iter().all(is_kept))
+            asked.satisfied_by(one.launch_hash).is_some_and(|rev| {
+                rev.spec.volumes.iter().all(is_kept)
+                    && (!rev.spec.shares_volumes() || asked.service.current.spec.shares_volumes())
+            })
         };
         match lost.get(index).copied().filter(ran_well).filter(has_its_volumes) {
             Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),

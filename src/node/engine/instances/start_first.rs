@@ -86,7 +86,9 @@ impl ClusterState {
         };
         // Drains and constraints have their own rules.
         let must_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
-        if must_leave || self.assignments.get(name).into_iter().flatten().any(is_ready) {
+        let assignments = || self.assignments.get(name).into_iter().flatten();
+        let awaits_volumes = service.current.spec.shares_volumes() && assignments().any(|it| it.withheld.is_some());
+        if must_leave || awaits_volumes || assignments().any(is_ready) {
             return BTreeSet::new();
         }
         let here = self.reports.report(name, &self.me).into_iter().flat_map(|report| &report.instances);

@@ -158,6 +158,11 @@ impl Attempts {
         self.all.iter().filter(|(_, one)| is_it(one)).map(|(name, _)| *name).collect()
     }
 
+    /// The instance indices of those runs.
+    pub(super) fn indices_of(&self, service: &ServiceName) -> Vec<u32> {
+        self.programs_of(service).iter().map(|name| self.all[name].id.index).collect()
+    }
+
     pub(super) fn step_tokens(&self) -> impl Iterator<Item = (RunId, &StepToken)> {
         let running = self.all.iter().filter(|(_, one)| matches!(one.phase, Phase::Handed(_)));
         running.filter_map(|(name, one)| Some((*name, one.token.as_ref()?)))
@@ -415,6 +420,10 @@ impl Engine {
                         if let Some(rev) = attempt.job.as_ref().filter(|_| plan.build_dir().is_some()) {
                             super::builds::prepare(&mut plan, &rev.spec, &Layout::new(&self.cluster.config.data_dir));
                         }
+                        if attempt.job.is_none() {
+                            let layout = Layout::new(&self.cluster.config.data_dir);
+                            self.cluster.renames.follow(&self.cluster.services, &layout, &mut plan);
+                        }
                         self.cluster.reports.require_volumes(&self.cluster.me, &mut plan);
                         attempt.build_dir = plan.build_dir();
                         attempt.token = StepToken::of(&plan);
@@ -500,11 +509,15 @@ impl Engine {
             let error = || format!("the instance `{id}` did not stop within {} s", WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }
+        if rev.spec.shares_volumes() && self.components.snapshots.pauses_sharer(&self.cluster, &id.service).is_some() {
+            let error = || format!("a snapshot of its volumes did not end within {} s", WAIT_MAX.as_secs());
+            return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
+        }
         if self.cluster.awaits_first_scan(&id.service) {
             let error = || format!("the volumes were not listed within {} s", WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }
-        if self.components.leftovers.is_removing(&id.service) || self.cluster.volumes.is_removing(&id.service) {
+        if self.components.leftovers.is_removing(&id.service) || self.cluster.are_volumes_changing(&id.service) {
             let error = || format!("earlier data of `{}` was not removed within {} s", id.service, WAIT_MAX.as_secs());
             return if self.cluster.now.mono < until { LaunchDecision::Wait } else { LaunchDecision::Fail(error()) };
         }

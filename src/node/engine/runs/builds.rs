@@ -33,6 +33,8 @@ pub(super) fn prepare(plan: &mut LaunchPlan, spec: &ServiceSpec, layout: &Layout
         folder: layout.build_caches().join(key.to_string()),
         len_max: None,
         must_exist: false,
+        is_shared: false,
+        is_read_only: false,
     });
     for (name, below) in CACHE_VARIABLES {
         if !plan.env.iter().any(|(own, _)| own == name) {

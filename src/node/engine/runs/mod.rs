@@ -148,6 +148,11 @@ impl Runs {
         self.attempts.are_of(cron)
     }
 
+    /// The instance indices of a schedule's runs that have a process on this node.
+    pub(crate) fn running_indices(&self, cron: &ServiceName) -> Vec<u32> {
+        self.attempts.indices_of(cron)
+    }
+
     /// Stops the runs of a schedule on this node. Returns whether any has yet to exit.
     pub(crate) fn stop_programs(&mut self, now: Mono, cron: &ServiceName, out: &mut Out) -> bool {
         let runs = self.attempts.programs_of(cron);

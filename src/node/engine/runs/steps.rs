@@ -95,6 +95,8 @@ impl Given {
                 folder,
                 len_max: None,
                 must_exist: false,
+                is_shared: false,
+                is_read_only: false,
             });
         }
         let Some(GivenPlan { path, name, sealed }) = self.plan else { return };

@@ -44,7 +44,7 @@ pub(crate) fn prepare_job(
         let text = format!("`{}` is not a job", spec.name);
         return Err(Refusal::invalid(text).hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
     };
-    if spec.has_volumes() {
+    if spec.uses_volumes() {
         let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
         return Err(Refusal::invalid(text).hint("write to a host path or to a server instead"));
     }

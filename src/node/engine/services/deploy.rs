@@ -101,7 +101,15 @@ impl ClusterState {
             (Some(given), Some(service)) => inherit::inherit(spec, given, &service.inheritable()),
             _ => Vec::new(),
         };
-        notes.extend(known.into_iter().flat_map(|known| crate::volumes::dropped_volumes(known, spec)));
+        if spec.shares_volumes() {
+            return Err(
+                Refusal::invalid("only the parts of an app can have `sharedVolumes`").hint("see `narun up --help`")
+            );
+        }
+        let volumes = self.compare_volumes(&[(spec, self.origin_of(&spec.name))], &[], None);
+        volumes.check(self, rules.allows_empty_volumes)?;
+        notes.extend(volumes.notes(&spec.name));
+        notes.extend(crate::volumes::path_note(known, spec, images));
         notes.extend(self.why_stops_first(spec));
         notes.extend(crate::runs::overlap_note(spec));
         notes.extend(self.host_network_note(spec, images, false));

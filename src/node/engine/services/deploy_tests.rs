@@ -24,7 +24,7 @@ fn deploy(node: &mut Node, fields: &str, must_be_new: bool) -> Answer {
         first_lines: BTreeMap::new(),
         files: Vec::new(),
         stopped: false,
-        rules: DeployRules { given: Some(Given::in_file(&text)), must_be_new },
+        rules: DeployRules { given: Some(Given::in_file(&text)), must_be_new, allows_empty_volumes: false },
     })))
 }
 

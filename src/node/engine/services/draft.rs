@@ -105,8 +105,8 @@ impl ClusterState {
             number: 0,
             parent,
             spec: spec.to_stored(),
+            stopped: draft.stopped || spec.owns_shared_volumes(!draft.images.is_empty()),
             images: draft.images,
-            stopped: draft.stopped,
             generation: draft.generation,
             author: self.me,
             author_name: self.config.name.to_string(),
@@ -122,6 +122,7 @@ impl ClusterState {
             by: None,
             places: None,
             app: None,
+            renames: Vec::new(),
         }
     }
 
@@ -143,7 +144,9 @@ impl ClusterState {
             claimed: self.traffic.claimed(spec, self.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
         });
-        let revision = Revision { observed, app, by: self.requester.clone(), ..self.revision(spec, draft, parent) };
+        let revision = self.revision(spec, draft, parent);
+        let renames = self.next_renames(spec, revision.origin, app.as_ref().map(|of| &of.app));
+        let revision = Revision { observed, app, by: self.requester.clone(), renames, ..revision };
         Revision { places: places.or_else(|| self.places_for(&revision)), ..revision }.within_limit()
     }
 }

@@ -255,6 +255,7 @@ fn service_of(revision: &Revision) -> Option<Service> {
     let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
     let current = Rev {
         is_released: false,
+        owner: None,
         id: RevisionId { number: revision.number, hash: [0; 4] },
         launch_hash: revision.launch_hash(&spec, &revision.files, &[]),
         content_hash: revision.content_hash(&spec, &revision.files),

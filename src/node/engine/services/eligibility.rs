@@ -138,7 +138,7 @@ impl ClusterState {
         prefers_root(spec, is_part)
             && is_root(node) == Some(false)
             && self.reports.report(&service.name, node).is_none_or(|report| report.instances.is_empty())
-            && self.volumes_of(service).all(|(holder, _)| holder != node)
+            && self.volumes_of(self.owner_for(service).unwrap_or(service)).all(|(holder, _)| holder != node)
             && self.nodes.members().keys().any(is_better)
     }
 
@@ -167,6 +167,10 @@ impl ClusterState {
             _ if !self.is_up(node) => return Some("it is down".to_owned()),
             _ if self.drain_of(node) != Drain::No => return Some("it is drained".to_owned()),
             Fit::Unknown => return Some("it has not reported what it can run".to_owned()),
+            Fit::Fits if service.owns_shared_volumes() => {
+                let why = |it: &Service| Some(format!("`{}`: {}", it.name, self.why_cannot_take(it, node)?));
+                return self.sharers(&service.name).find_map(why);
+            }
             Fit::Fits => Vec::new(),
             Fit::Unfit(obstacles) => obstacles,
         };
@@ -215,6 +219,19 @@ impl ClusterState {
              `consistency: stop` in `backup`",
             spec.name
         ))
+    }
+
+    /// How unsuitable a member is for some work: `None` if it cannot run it, and otherwise the lower, the better.
+    pub(crate) fn unsuitability(&self, work: Work<'_>, member: &Admission) -> Option<u32> {
+        let told = self.reports.facts(&member.key).map(Told::from);
+        let is_drained = self.drain_of(&member.key) != Drain::No;
+        let lacks_root = work.spec.wants_own_network() && told.and_then(|it| it.capacity).is_none_or(|it| !it.is_root);
+        match ineligible(work, Worker { name: &member.name, role: member.role, is_drained, told }) {
+            _ if !self.secrets.closed_to(work.spec, &member.key).is_empty() => None,
+            None => Some(lacks_root.into()),
+            Some(Ineligible::Untold) => Some(2),
+            Some(_) => None,
+        }
     }
 
     fn eligible_capacities(&self, work: Work<'_>) -> BTreeMap<&NodeName, &Capacity> {
@@ -275,6 +292,7 @@ fn fit(work: Work<'_>, role: Role, told: Option<Told<'_>>) -> Fit {
         Some((_, Some(true))) => {}
         Some((program, Some(false))) => obstacles.push(Obstacle::NoProgram(program.to_owned())),
         Some((_, None)) => has_told = false,
+        None if work.spec.owns_shared_volumes(!work.images.is_empty()) => {}
         None if work.images.iter().any(|image| image.platform.runs_on(platform)) => {}
         None => obstacles.push(Obstacle::NoBinary(platform.clone())),
     }

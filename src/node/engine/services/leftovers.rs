@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{
-    RunId, ServiceName, WorkflowRunId, attempt_digits, job_digits, job_service, workflow_run_digits,
+    RunId, ServiceName, VolumeId, WorkflowRunId, attempt_digits, job_digits, job_service, workflow_run_digits,
     workflow_run_service,
 };
 use narun_core::time::Mono;
@@ -267,7 +267,9 @@ impl Leftovers {
 impl ClusterState {
     /// Whether data belongs to no service and is not in use.
     fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
-        if self.services.unreadable().contains(name) {
+        let mut volumes = self.reports.volumes_on(&self.me).iter().map(|held| &held.id);
+        let awaits_rename = |id: &VolumeId| id.instance.service == *name && self.due_name(id).is_some();
+        if self.services.unreadable().contains(name) || volumes.any(awaits_rename) {
             return false;
         }
         match self.services.get(name) {

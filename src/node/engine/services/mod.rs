@@ -27,15 +27,17 @@ pub(crate) mod undelete;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::{BlobHash, FileName, SecretName, ServiceName};
+use narun_core::ids::{AppName, BlobHash, FileName, SecretName, ServiceName};
 use narun_crdt::document::{Content, Outlived, RevisionId};
 use narun_crdt::revision::{Observed, Revision};
 use narun_crdt::shared_file::Pinned;
+use narun_spec::app::owner_name;
 use narun_spec::{RunMode, ServiceSpec, inherit};
 
 use crate::files::Files;
 use crate::secrets::Secrets;
 use crate::view::RevisionStatus;
+use crate::volumes::shared::Owner;
 
 pub(crate) use schedules::CANCEL;
 
@@ -56,6 +58,8 @@ pub struct Rev {
     pub status: RevisionStatus,
     /// Whether a user has released the revision's blobs.
     pub is_released: bool,
+    /// The owner of the shared volumes that it mounts.
+    pub(crate) owner: Option<Owner>,
 }
 
 impl Rev {
@@ -75,6 +79,7 @@ impl Rev {
             launch_hash,
             status: RevisionStatus::Current,
             is_released: false,
+            owner: None,
         })
     }
 
@@ -182,11 +187,27 @@ impl Services {
                 for used in service.uses() {
                     self.users.entry(used).or_default().insert(name.clone());
                 }
+                let app = service.current.revision.app.as_ref().map(|of| of.app.clone());
                 self.readable.insert(name.clone(), service);
+                app.into_iter().for_each(|app| self.link_sharers(&app));
             }
             None => {
                 self.unreadable.insert(name.clone());
             }
+        }
+    }
+
+    /// Tells the revisions of an app's parts who owns their shared volumes.
+    fn link_sharers(&mut self, app: &AppName) {
+        let is_part = |it: &Service| it.current.revision.app.as_ref().is_some_and(|of| of.app == *app);
+        let owner =
+            owner_name(app).and_then(|name| self.get(&name)).filter(|it| is_part(it) && it.owns_shared_volumes());
+        let Some(Service { current, .. }) = owner else { return };
+        let owner = Owner { origin: current.revision.origin, spec: current.spec.clone() };
+        let alike = self.readable.range_mut(app.to_service_name()..).map(|(_, service)| service);
+        for part in alike.take_while(|it| it.name.as_str().starts_with(app.as_str())).filter(|it| is_part(it)) {
+            let revisions = part.history.iter_mut().chain([&mut part.current]);
+            revisions.filter(|rev| rev.spec.shares_volumes()).for_each(|rev| rev.owner = Some(owner.clone()));
         }
     }
 

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use narun_core::ids::{NodeKey, NodeName, ServiceName, VolumeName};
+use narun_core::ids::{NodeKey, NodeName, ServiceName, VolumeId, VolumeName};
 use narun_crdt::transfer::Kind;
 use narun_spec::{Place, Placement};
 
@@ -82,6 +82,12 @@ pub enum Withheld {
     Unrestored,
     /// The data of this volume is gone from the node.
     Missing(VolumeName),
+    /// The node has one of its volumes under this other name.
+    Unrenamed(Box<VolumeId>),
+    /// The part that owns its shared volumes was deleted.
+    OwnerDeleted(ServiceName),
+    /// A snapshot of the shared volumes needs all programs stopped.
+    Snapshot,
     /// A transfer has taken the volumes to this other node.
     Moved(NodeName),
     /// The node's volumes are of an earlier generation.
@@ -106,6 +112,9 @@ impl fmt::Display for Withheld {
             Self::Transfer(kind) => write!(f, "a {} of its volumes is in progress", kind.word()),
             Self::Unrestored => f.write_str("the restore of its volumes has failed"),
             Self::Missing(name) => write!(f, "the data of its volume `{name}` is missing"),
+            Self::Unrenamed(id) => write!(f, "its data is in the volume `{id}`, which has yet to be renamed"),
+            Self::OwnerDeleted(name) => write!(f, "`{name}`, which had its shared volumes, was deleted"),
+            Self::Snapshot => f.write_str("a snapshot of its volumes is being taken"),
             Self::Moved(node) => write!(f, "its volumes have moved to `{node}`"),
             Self::Outdated => f.write_str("another node has a later generation of its volumes"),
             Self::Unconfirmed => f.write_str("the ledger has not confirmed that its volumes are current"),

@@ -13,10 +13,11 @@ use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::Mono;
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::Placement;
+use narun_spec::backup::Consistency;
 
 use super::eligibility::Fit;
 use super::outcomes::is_given_up;
-use super::placement::{Assignment, Candidate, Drain, Layout, Preferences, layout};
+use super::placement::{Assignment, Candidate, Drain, Layout, Preferences, Withheld, layout};
 use super::reservations::{Counts, Mebibytes, Reservations, Room, memory_of};
 use super::{Service, programs};
 use crate::cluster::Availability;
@@ -141,6 +142,9 @@ impl Engine {
     /// Stores the assignments of a service. Returns true if they have changed.
     fn assign(&mut self, name: &ServiceName, mut assignments: Vec<Assignment>) -> bool {
         self.components.transfers.hold_for_volumes(&self.cluster, name, &mut assignments);
+        if self.components.snapshots.pauses_sharer(&self.cluster, name) == Some(Consistency::Stop) {
+            assignments.iter_mut().for_each(|it| it.withheld = it.withheld.take().or(Some(Withheld::Snapshot)));
+        }
         let is_changed = self.cluster.assignments.get(name) != Some(&assignments);
         if is_changed {
             self.cluster.assignments.insert(name.clone(), assignments);

@@ -83,7 +83,7 @@ fn why_bound(service: &Service) -> Option<&'static str> {
     match spec.placement {
         _ if spec.mode != RunMode::Service => Some("it is a schedule"),
         _ if service.current.revision.stopped => Some("it is stopped"),
-        _ if spec.has_volumes() => Some("its instances stay with their volumes"),
+        _ if spec.uses_volumes() => Some("its instances stay with their volumes"),
         _ if spec.singleton => Some("a singleton cannot move without a gap"),
         Placement::Named(_) | Placement::EachNode { .. } => Some("its specification names its nodes"),
         Placement::Cluster { .. } => None,

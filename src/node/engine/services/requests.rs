@@ -60,6 +60,7 @@ impl Editor<'_> {
             let text = format!("`{name}` cannot be scaled to {replicas}: the limit is {REPLICAS_MAX}");
             return Err(Refusal::invalid(text));
         }
+        check_has_program(service)?;
         let mut placement = service.current.spec.placement.clone();
         rescale(&mut placement, name, node, replicas)?;
         let spec = service.current.spec.with_placement(placement).map_err(|error| {
@@ -75,8 +76,25 @@ impl Editor<'_> {
         Ok(self.revise(&spec, draft, out))
     }
 
+    /// Applies a request about the owner of shared volumes to the parts that mount them.
+    fn for_sharers(
+        &mut self,
+        owner: &ServiceName,
+        request: fn(&mut Self, &ServiceName, &mut Out) -> Answer,
+        out: &mut Out,
+    ) -> Answer {
+        let mut changed = false;
+        for name in self.cluster().sharers(owner).map(|it| it.name.clone()).collect::<Vec<_>>() {
+            changed |= matches!(request(self, &name, out)?, Response::Revised { changed: true, .. });
+        }
+        Ok(Response::Revised { revision: self.cluster().existing(owner)?.current.revision.number, changed })
+    }
+
     pub(crate) fn stop(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let service = self.cluster().existing(name)?;
+        if service.owns_shared_volumes() {
+            return self.for_sharers(name, Self::stop, out);
+        }
         if service.current.revision.stopped {
             return Ok(unchanged(service));
         }
@@ -97,6 +115,9 @@ impl Editor<'_> {
 
     pub(crate) fn start(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let service = self.cluster().existing(name)?;
+        if service.owns_shared_volumes() {
+            return self.for_sharers(name, Self::start, out);
+        }
         let is_service = service.current.spec.mode == RunMode::Service;
         let paused = is_service
             && self.cluster().reports.reports(name).any(|(_, report)| report.instances.iter().any(is_given_up));
@@ -161,6 +182,7 @@ impl ClusterState {
     /// Looks up a service, and rejects cron specs and stopped services.
     pub(crate) fn running(&self, name: &ServiceName) -> Result<&Service, Refusal> {
         let service = self.existing(name)?;
+        check_has_program(service)?;
         if service.current.spec.mode != RunMode::Service {
             let text = format!("`{name}` is a schedule: each run starts a new process");
             return Err(Refusal::invalid(text).hint(format!("`narun cron run {name}` runs it now")));
@@ -170,6 +192,15 @@ impl ClusterState {
                 .hint(format!("`narun service start {name}` starts it")));
         }
         Ok(service)
+    }
+}
+
+fn check_has_program(service: &Service) -> Result<(), Refusal> {
+    match service.owns_shared_volumes() {
+        true => {
+            Err(Refusal::invalid(format!("`{}` has the shared volumes of its app, and no instances", service.name)))
+        }
+        false => Ok(()),
     }
 }
 

@@ -107,6 +107,16 @@ impl ClusterState {
         last_alive(self.deleted(name)?, number).map(|(_, spec, revision)| (spec, revision))
     }
 
+    /// An origin that no revision of a service has had.
+    pub(crate) fn unused_origin(&self, name: &ServiceName) -> u32 {
+        let key = DocKey::service(name);
+        let last = match self.catalog.get(&key) {
+            Some(entry) => entry.content().revisions.keys().map(|id| id.number).max(),
+            None => self.catalog.last_forgotten(&key),
+        };
+        last.map_or(0, |last| last + 1)
+    }
+
     /// The origin of the next revision of a service.
     pub(crate) fn origin_of(&self, name: &ServiceName) -> u32 {
         let key = DocKey::service(name);
@@ -117,8 +127,7 @@ impl ClusterState {
             (Some(content), Some(last)) if content.deleted_at.is_none() || last.keep_data => last.origin,
             // Older members would drop the origin when they write the next revision.
             _ if self.all_know("volumes", Feature::Volumes).is_err() => 0,
-            (Some(content), _) => content.revisions.keys().map(|id| id.number).max().map_or(0, |last| last + 1),
-            (None, _) => self.catalog.last_forgotten(&key).map_or(0, |last| last + 1),
+            _ => self.unused_origin(name),
         }
     }
 

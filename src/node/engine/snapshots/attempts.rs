@@ -89,6 +89,9 @@ struct SnapshotRun {
     made: Vec<Blob>,
     /// The instant that the snapshot shows.
     at: Wall,
+    /// The instances that are paused, and those of them that have yet to be frozen or thawed.
+    writers: Vec<InstanceId>,
+    remaining: Vec<InstanceId>,
     paused_at: Option<Mono>,
     paused: Duration,
     /// Until when the attempt counts as using the disk.
@@ -245,6 +248,8 @@ impl Snapshots {
             parents: Vec::new(),
             made: Vec::new(),
             at: cluster.now.wall,
+            writers: Vec::new(),
+            remaining: Vec::new(),
             paused_at: None,
             paused: Duration::ZERO,
             busy_until: cluster.now.mono,
@@ -264,8 +269,23 @@ impl Snapshots {
     pub(crate) fn is_paused_for_snapshot(&self, cluster: &ClusterState, name: &ServiceName) -> bool {
         let pauses = |run: &SnapshotRun| run.is_frozen() || !cluster.instances.is_active(name, run.instance().index);
         let mut runs = self.attempts.open.iter();
-        runs.any(|run| run.paused_at.is_some() && run.instance().service == *name && pauses(run))
+        let is_paused = runs.any(|run| run.paused_at.is_some() && run.instance().service == *name && pauses(run));
+        (is_paused || self.pauses_sharer(cluster, name) == Some(Consistency::Freeze))
             && cluster.services.get(name).is_some_and(|service| service.wants_instances())
+    }
+
+    /// How a snapshot is keeping a part from writing to its app's shared volumes.
+    pub(crate) fn pauses_sharer(&self, cluster: &ClusterState, name: &ServiceName) -> Option<Consistency> {
+        let mut paused = self.attempts.open.iter().filter(|run| run.paused_at.is_some()).peekable();
+        paused.peek()?;
+        let service = cluster.services.get(name)?;
+        let writes = service.current.spec.shared_volumes.iter().any(|volume| !volume.is_read_only);
+        let owner = cluster.owner_for(service).filter(|_| writes).map(|owner| &owner.name);
+        let is_its = |run: &&SnapshotRun| {
+            let of = &run.instance().service;
+            Some(of) == owner || (of != name && run.writers.iter().any(|writer| writer.service == *name))
+        };
+        paused.find(is_its).map(|run| run.consistency)
     }
 
     /// Applies the keeper's response to an attempt. Returns any other event.
@@ -287,6 +307,7 @@ impl Snapshots {
             (Stage::Before, Some(error)) => fail(cluster, &mut run, &format!("`before` failed: {error}"), out),
             (Stage::After, Some(error)) => fail(cluster, &mut run, &format!("`after` failed: {error}"), out),
             (_, Some(error)) => fail(cluster, &mut run, error, out),
+            (Stage::Freezing | Stage::Thawing, None) if !run.remaining.is_empty() => ask_keeper(cluster, &mut run, out),
             (Stage::Freezing, None) => {
                 begin_last_pass(cluster, &mut run, out);
                 run.deadline = run.paused_at.map(|since| since + run.freeze_limit);
@@ -340,8 +361,8 @@ impl Snapshots {
             }
             (Event::Read(..), Stage::LastPass) => {
                 run.enter(Stage::Thawing);
-                let name = expect_check(cluster, &mut run, Duration::ZERO, out);
-                out.act(Effect::Snapshots(Task::Thaw { name, instance: run.instance().clone() }));
+                run.remaining.clone_from(&run.writers);
+                ask_keeper(cluster, &mut run, out);
             }
             (Event::Written(_, Ok(contents)), Stage::Finishing) => run.written(cluster, contents, out),
             _ => {}
@@ -415,7 +436,10 @@ impl Snapshots {
                     begin_first_pass(cluster, run, &self.attempts.failing, out);
                 }
             }
-            Stage::Stopping if !cluster.instances.is_active(&instance.service, instance.index) => {
+            Stage::Stopping
+                if !cluster.instances.is_active(&instance.service, instance.index)
+                    && cluster.writing_here(&instance.service).is_empty() =>
+            {
                 begin_last_pass(cluster, run, out);
             }
             Stage::LastPass if is_late => {
@@ -465,9 +489,11 @@ fn expect_check(cluster: &ClusterState, run: &mut SnapshotRun, within: Duration,
 /// Runs a command beside the instance. Returns false if there is no command, or no program to prepare.
 fn run_command(cluster: &ClusterState, run: &mut SnapshotRun, command: Option<Vec<String>>, out: &mut Out) -> bool {
     let Some(command) = command else { return false };
-    let (id, name) = (run.instance().clone(), expect_check(cluster, run, COMMAND_WITHIN, out));
-    let running = cluster.services.get(&id.service).and_then(|service| cluster.instances.running(service, id.index));
-    let plan = running.and_then(|(beside, rev, ports)| {
+    let name = expect_check(cluster, run, COMMAND_WITHIN, out);
+    let mut candidates = cluster.writing_here(&run.instance().service).into_iter().chain([run.instance().clone()]);
+    let running =
+        candidates.find_map(|id| Some((cluster.instances.running(cluster.services.get(&id.service)?, id.index)?, id)));
+    let plan = running.and_then(|((beside, rev, ports), id)| {
         let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(&rev.spec));
         let probe = Probe {
             run: beside,
@@ -505,17 +531,35 @@ fn begin_first_pass(cluster: &ClusterState, run: &mut SnapshotRun, failing: &BTr
     out.act(Effect::Snapshots(Task::Open(run.id(), parts)));
 }
 
+/// Freezes or thaws the next of the remaining instances.
+fn ask_keeper(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
+    let (Some(instance), limit) = (run.remaining.pop(), run.freeze_limit) else { return };
+    let task = match run.stage {
+        Stage::Freezing => {
+            out.mutate(Mutation::ForgetProbes(instance.clone()));
+            Task::Freeze { name: expect_check(cluster, run, limit, out), instance, limit }
+        }
+        _ => Task::Thaw { name: expect_check(cluster, run, Duration::ZERO, out), instance },
+    };
+    out.act(Effect::Snapshots(task));
+}
+
 fn pause(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     let instance = run.instance().clone();
+    run.writers = cluster.writing_here(&instance.service);
+    if run.writers.is_empty() {
+        run.writers.push(instance.clone());
+    } else if run.consistency == Consistency::Stop {
+        // Sharers are stopped through their assignments.
+        out.dirty.services.insert(instance.service.clone());
+    }
     run.at = cluster.now.wall;
     match run.consistency {
         Consistency::None => return run.enter(Stage::After),
         Consistency::Freeze => {
             run.enter(Stage::Freezing);
-            out.mutate(Mutation::ForgetProbes(instance.clone()));
-            let limit = run.freeze_limit;
-            let name = expect_check(cluster, run, limit, out);
-            out.act(Effect::Snapshots(Task::Freeze { name, instance, limit }));
+            run.remaining.clone_from(&run.writers);
+            ask_keeper(cluster, run, out);
         }
         Consistency::Stop => {
             run.enter(Stage::Stopping);
@@ -540,15 +584,16 @@ fn resume(cluster: &ClusterState, run: &mut SnapshotRun, out: &mut Out) {
     run.paused = cluster.now.mono.since(since);
     let name = &run.instance().service;
     out.dirty.services.insert(name.clone());
-    let restarts = run.consistency == Consistency::Stop && cluster.instances.has(name);
+    let restarts = run.consistency == Consistency::Stop
+        && (cluster.instances.has(name) || run.writers.iter().any(|it| it.service != *name));
     run.deadline = (restarts && !run.after.is_empty()).then(|| cluster.now.mono + READY_WITHIN);
 }
 
 fn fail(cluster: &ClusterState, run: &mut SnapshotRun, error: &str, out: &mut Out) {
     run.error.get_or_insert_with(|| one_line(error));
-    if run.is_frozen() {
+    for instance in run.writers.iter().filter(|_| run.is_frozen()) {
         let name = RunId(out.rng.random());
-        out.act(Effect::Snapshots(Task::Thaw { name, instance: run.instance().clone() }));
+        out.act(Effect::Snapshots(Task::Thaw { name, instance: instance.clone() }));
     }
     out.act(Effect::Snapshots(Task::Close(run.id())));
     match run.stage {
@@ -597,8 +642,7 @@ impl ClusterState {
     }
 
     pub(super) fn is_ready_here(&self, instance: &InstanceId) -> bool {
-        let report = self.reports.report(&instance.service, &self.me);
-        report.is_some_and(|report| report.instances.iter().any(|one| one.index == instance.index && one.ready))
+        self.users_on(&self.me, instance).any(|one| one.ready) || self.is_shared_by_schedules(&instance.service)
     }
 
     /// Removes blobs that the shell has written in vain, unless the store had them before.

@@ -252,7 +252,7 @@ impl ClusterState {
         for snapshot in self.snapshots.complete().filter(|it| !matches!(it.cause, Cause::Move(_))) {
             let holders = self.snapshot_holders(snapshot).into_iter().collect();
             if let Some(fate) = fate(&holders).filter(|_| self.snapshot_source(snapshot).buckets.is_empty()) {
-                *counts.entry((snapshot.volume.to_string(), fate)).or_default() += 1;
+                *counts.entry((self.current_id(&snapshot.volume).to_string(), fate)).or_default() += 1;
             }
         }
         let consequence = |((subject, fate), count): ((String, Fate), usize)| {
@@ -268,9 +268,9 @@ impl ClusterState {
 
     /// The nodes whose loss would also destroy the volume of a snapshot.
     pub(super) fn volume_nodes(&self, snapshot: &Snapshot) -> BTreeSet<NodeKey> {
-        let service = &snapshot.volume.instance.service;
-        let is_per_node = self.is_per_node(service);
-        let nodes = self.reports.volumes_of(service).filter(|(_, held)| held.id == snapshot.volume);
+        let volume = self.current_id(&snapshot.volume);
+        let is_per_node = self.is_per_node(&volume.instance.service);
+        let nodes = self.reports.volumes_of(&volume.instance.service).filter(|(_, held)| held.id == volume);
         nodes.map(|(node, _)| *node).filter(|node| !is_per_node || *node == snapshot.node).collect()
     }
 

@@ -275,7 +275,7 @@ impl ClusterState {
     /// The complete snapshots of the volume on a node, oldest first.
     fn series(&self, node: &NodeKey, volume: &VolumeId) -> Vec<&Arc<Snapshot>> {
         let is_per_node = self.is_per_node(&volume.instance.service);
-        self.snapshots.of(volume).filter(|it| !is_per_node || it.node == *node).collect()
+        self.snapshots_of(volume).filter(|it| !is_per_node || it.node == *node).collect()
     }
 
     /// Whether a node has the copy of a volume that its service uses, or would use.
@@ -309,11 +309,12 @@ impl ClusterState {
     /// The schedule of a volume's snapshots. A service that has never run has only a copy of another's data.
     fn slots_of(&self, volume: &VolumeId) -> Option<Schedule> {
         let service = self.services.get(&volume.instance.service)?;
-        let has_run = !service.current.revision.stopped || service.history.iter().any(|it| !it.revision.stopped);
-        self.backup_of(volume).filter(|_| has_run)?.slots(&service.name)
+        let mut programs = self.sharers(&service.name).chain([service]).flat_map(|it| &it.history);
+        self.backup_of(volume).filter(|_| programs.any(|it| !it.revision.stopped))?.slots(&service.name)
     }
 
     pub(crate) fn backup_of(&self, volume: &VolumeId) -> Option<&Backup> {
+        let volume = self.current_id(volume);
         let current = &self.services.get(&volume.instance.service)?.current;
         let declared = current.spec.volumes.iter().find(|it| it.name == volume.name);
         declared.filter(|_| current.revision.origin == volume.origin)?.backup.as_ref()

@@ -95,9 +95,10 @@ impl ClusterState {
         let series = self.series(node, id);
         let newest = series.last();
         let age = newest.map_or("it has no snapshot".to_owned(), |it| format!("its newest snapshot is from {}", it.at));
-        let is_its = |it: &&Attempt| it.instance == *instance && it.volumes.contains(name);
-        let attempts = self.snapshots.reports.get(node).into_iter().flat_map(|it| &it.attempts).filter(is_its);
-        let last = attempts.clone().rfind(|it| matches!(it.cause, Cause::Slot(_)) && !it.state.is_open());
+        let reported = self.snapshots.reports.get(node).into_iter().flat_map(|it| &it.attempts);
+        let of_instance = reported.filter(|it| it.instance == *instance);
+        let mut attempts = of_instance.clone().filter(|it| it.volumes.contains(name));
+        let last = attempts.rfind(|it| matches!(it.cause, Cause::Slot(_)) && !it.state.is_open());
         if let Some(Attempt { started, state: State::Failed(error), .. }) = last
             && newest
                 .is_none_or(|it| it.at < *started || (matches!(it.cause, Cause::Slot(_)) && !self.is_everywhere(it)))
@@ -112,7 +113,9 @@ impl ClusterState {
         let deployed = self.services.get(&instance.service)?.current.revision.at;
         let schedule = self.slots_of(id).filter(|_| !self.reports.is_missing(node, id))?;
         let due = schedule.next_after(newest.map_or(deployed, |it| it.at).max(*since));
-        let running = attempts.clone().rfind(|it| it.state.is_open() && self.is_up(node));
+        // An attempt for the instance's other volumes delays this one too.
+        let running = of_instance.filter(|it| it.state.is_open() && self.is_up(node));
+        let running = running.max_by_key(|it| it.volumes.contains(name));
         let is_overdue = |due: &Wall| {
             let delays_next = |by| schedule.next_after(*due).is_some_and(|next| now.since(next) > by);
             match running {

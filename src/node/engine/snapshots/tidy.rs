@@ -184,7 +184,7 @@ impl ClusterState {
 
     /// Whether a snapshot is of a volume that its node has lost or deleted, and that no transfer has restored.
     fn is_of_lost_volume(&self, snapshot: &Snapshot) -> bool {
-        let Snapshot { volume, node, at, .. } = snapshot;
+        let (Snapshot { node, at, .. }, volume) = (snapshot, &self.current_id(&snapshot.volume));
         self.services.get(&volume.instance.service).is_some_and(|service| {
             self.volumes_of(service).all(|(holder, held)| holder != node || held.id != *volume || held.since > *at)
                 && self.transferred(service).all(|(index, _)| index != volume.instance.index)
@@ -210,7 +210,7 @@ impl ClusterState {
             let lost = series.iter().rposition(|it| self.is_of_lost_volume(it));
             let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes), lost]).flatten().collect();
             let surplus = series.iter().enumerate().filter(|(at, _)| !kept.contains(at) && !last.contains(at));
-            expired.extend(surplus.map(|(_, snapshot)| (volume, snapshot.id)));
+            expired.extend(surplus.map(|(_, snapshot)| (&snapshot.volume, snapshot.id)));
         }
         expired
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun_core::ids::{NodeName, TargetName};
+use narun_core::ids::{NodeName, TargetName, VolumeId};
 use narun_core::time::Wall;
 use narun_crdt::access::Grant;
 use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
@@ -29,6 +29,8 @@ pub struct SnapshotsView {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotView {
+    /// The volume under the name that it has now.
+    pub volume: VolumeId,
     pub source: Source,
     /// The members that have the snapshot, each with whether it is up.
     pub holders: Vec<(NodeName, bool)>,
@@ -129,7 +131,14 @@ impl ClusterState {
         let (is_local, is_of_lost_data) = (self.is_local(snapshot), self.is_of_lost_data(snapshot));
         let verified_at =
             snapshot.buckets.iter().filter_map(|name| self.verified_at(name, snapshot.id, snapshot.at)).max();
-        SnapshotView { source: self.snapshot_source(snapshot), holders, is_local, is_of_lost_data, verified_at }
+        SnapshotView {
+            volume: self.current_id(&snapshot.volume),
+            source: self.snapshot_source(snapshot),
+            holders,
+            is_local,
+            is_of_lost_data,
+            verified_at,
+        }
     }
 
     pub(super) fn is_local(&self, snapshot: &Arc<Snapshot>) -> bool {

@@ -249,7 +249,7 @@ impl ClusterState {
             origin,
             name: it.name.clone(),
         });
-        let snapshots = ids.filter_map(|id| self.snapshots.of(&id).next_back().map(|it| (it.at, it.node)));
+        let snapshots = ids.filter_map(|id| self.snapshots_of(&id).next_back().map(|it| (it.at, it.node)));
         // The node that a move leaves takes snapshots after the move has started.
         let snapshots = snapshots.filter(|(_, node)| last.is_none_or(|last| last.from != Some(*node)));
         let newest = snapshots.chain(last.map(|last| (last.started, last.to))).max().map(|(_, node)| node);

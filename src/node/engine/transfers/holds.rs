@@ -1,6 +1,8 @@
 //! What transfers mean for placement: where an instance belongs, and when it must not run. Pure.
 
-use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use std::collections::BTreeSet;
+
+use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeId};
 use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
 use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
@@ -34,11 +36,13 @@ impl Transfers {
 
     /// Withholds the instances that must not run on their volumes for now.
     pub(crate) fn hold_for_volumes(&self, cluster: &ClusterState, name: &ServiceName, assignments: &mut [Assignment]) {
-        let Some(service) = cluster.services.get(name).filter(|it| it.current.spec.has_volumes()) else { return };
+        let Some(service) = cluster.services.get(name).filter(|it| it.current.spec.uses_volumes()) else { return };
         for Assignment { index, node, withheld, .. } in assignments {
             let Some(node) = node else { continue };
             let hold = cluster.volume_hold(service, *index, node);
-            *withheld = hold.or(withheld.take()).or_else(|| self.lacks_start_permit(cluster, service, node));
+            let unconfirmed =
+                || self.lacks_start_permit(cluster, service, node).filter(|_| service.current.spec.has_volumes());
+            *withheld = hold.or(withheld.take()).or_else(unconfirmed);
         }
     }
 }
@@ -52,25 +56,40 @@ impl ClusterState {
 
     /// The record of a volume that a transfer has left behind.
     pub(crate) fn replaced(&self, node: &NodeKey, held: &HeldVolume) -> Option<&Replaced> {
-        let custody = self.transfers.all.get(&held.id.instance).filter(|_| !bug!(GenerationIgnored))?;
-        custody.replaced.iter().find(|one| one.node == *node && one.volume == *held)
+        let mut records = self.replacements(node, &held.id).filter(|_| !bug!(GenerationIgnored));
+        records.find(|one| one.volume.since == held.since)
+    }
+
+    /// What transfers have recorded about a node's copies of a volume, under any of its names.
+    fn replacements(&self, node: &NodeKey, id: &VolumeId) -> impl Iterator<Item = &Replaced> + use<'_> {
+        let (node, mut ids) = (*node, self.renames.other_ids(id));
+        ids.push(id.clone());
+        let instances: BTreeSet<&InstanceId> = ids.iter().map(|id| &id.instance).collect();
+        let custodies: Vec<&Custody> = instances.into_iter().filter_map(|it| self.transfers.all.get(it)).collect();
+        custodies
+            .into_iter()
+            .flat_map(|it| &it.replaced)
+            .filter(move |it| it.node == node && ids.contains(&it.volume.id))
+    }
+
+    pub(crate) fn has_open_transfer(&self, instance: &InstanceId) -> bool {
+        self.transfers.open(instance).is_some_and(|open| self.nodes.is_member(&open.to))
     }
 
     /// Whether a volume that was set aside may have writes that its successor lacks.
     pub(crate) fn is_kept_aside(&self, node: &NodeKey, deleted: &HeldVolume) -> bool {
-        let is_it =
-            |one: &Replaced| (&one.node, &one.volume.id, one.kept_as) == (node, &deleted.id, Some(deleted.since));
-        self.transfers.all.get(&deleted.id.instance).is_some_and(|custody| custody.replaced.iter().any(is_it))
+        self.replacements(node, &deleted.id).any(|one| one.kept_as == Some(deleted.since))
     }
 
     /// Why an instance must not run on a node for now, as far as its volumes are the cause.
     pub(crate) fn volume_hold(&self, service: &Service, index: u32, node: &NodeKey) -> Option<Withheld> {
         if !service.current.spec.has_volumes() {
-            return None;
+            return self.shared_hold(service, node);
         }
         let instance = InstanceId { service: service.name.clone(), index };
         let missing = || self.missing_volume(service, index, node).map(|id| Withheld::Missing(id.name.clone()));
-        self.transfer_hold(service, instance, node).or_else(missing)
+        let unrenamed = || Some(Withheld::Unrenamed(Box::new(self.unrenamed_on(service, index, node).pop()?.clone())));
+        self.transfer_hold(service, instance, node).or_else(missing).or_else(unrenamed)
     }
 
     fn transfer_hold(&self, service: &Service, instance: InstanceId, node: &NodeKey) -> Option<Withheld> {
@@ -85,7 +104,8 @@ impl ClusterState {
         if let Some(transfer) = both.find(|it| it.stage.holds_instance()) {
             return Some(Withheld::Transfer(transfer.kind));
         }
-        let is_own = |(holder, held): (&NodeKey, &HeldVolume)| holder == node && held.id.instance == instance;
+        let is_own =
+            |(holder, held): (&NodeKey, &HeldVolume)| holder == node && held.id.instance.index == instance.index;
         let home = switched.and(self.bound_by(service, &instance, custody));
         if latest.is_some_and(|it| (it.stage, it.kind) == (Stage::Failed, Kind::Restore))
             && home != Some(*node)

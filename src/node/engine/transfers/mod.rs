@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{InstanceId, ServiceName, VolumeId};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::roster::HeldVolume;
 use narun_crdt::snapshot::SnapshotId;
 use narun_crdt::transfer::{Custody, Replaced, Transfer};
 use narun_ledger_core::command::Command;
@@ -197,7 +198,8 @@ fn write_transfer(cluster: &ClusterState, instance: &InstanceId, news: Custody, 
     let mut custody = cluster.transfers.all.get(instance).cloned().into_iter().fold(news, Custody::join);
     custody.replaced.retain(|Replaced { node, volume, kept_as }| {
         let is_kept = || cluster.reports.deleted_volumes_on(node).iter().any(|held| Some(held.since) == *kept_as);
-        let is_there = cluster.reports.volumes_on(node).contains(volume) || is_kept();
+        let is_it = |held: &HeldVolume| held.since == volume.since && cluster.is_same_volume(&held.id, &volume.id);
+        let is_there = cluster.reports.volumes_on(node).iter().any(is_it) || is_kept();
         cluster.nodes.is_member(node) && (is_there || !cluster.is_up(node))
     });
     let key = DocKey::transfer(instance);

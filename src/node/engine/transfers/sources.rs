@@ -59,8 +59,7 @@ impl ClusterState {
         };
         let snapshots = |volume: &Volume| -> Vec<&Arc<Snapshot>> {
             let id = VolumeId { instance: instance.clone(), origin, name: volume.name.clone() };
-            self.snapshots
-                .of(&id)
+            self.snapshots_of(&id)
                 .rev()
                 .filter(|it| is_eligible(it) && is_of_instance(it) && self.is_readable(it))
                 .collect()
@@ -77,10 +76,10 @@ impl ClusterState {
             // The lost data continued from the last restore, and not from the snapshots that this had undone.
             let is_later = |last: &&Transfer| newest.is_none_or(|newest| newest.at < last.started);
             let restored = last.filter(|last| is_lost && last.kind != Kind::Move).filter(is_later);
-            let restored = restored.and_then(|last| last.sources.iter().find(|it| it.volume == volume.name));
-            let restored =
-                restored.filter(|it| self.snapshot_of(it).is_some_and(|snapshot| self.is_readable(snapshot)));
-            restored.cloned().or_else(|| newest.map(|snapshot| source(&volume.name, snapshot)))
+            let id = |name: &VolumeName| VolumeId { instance: instance.clone(), origin, name: name.clone() };
+            let is_its = |it: &&Source| self.is_same_volume(&id(&it.volume), &id(&volume.name));
+            let restored = restored.and_then(|last| self.snapshot_of(last.sources.iter().find(is_its)?));
+            restored.filter(|it| self.is_readable(it)).or(newest.copied()).map(|it| source(&volume.name, it))
         };
         spec.volumes.iter().filter_map(newest).collect()
     }
@@ -94,14 +93,14 @@ impl ClusterState {
         volumes: &[&VolumeName],
     ) -> Result<Vec<Source>, Refusal> {
         let snapshots: Vec<&Arc<Snapshot>> = self.snapshots.with_id(id).collect();
-        let named =
-            |volume: &&VolumeName| Some(source(volume, snapshots.iter().find(|it| it.volume.name == **volume)?));
+        let name_of = |it: &Snapshot| self.current_id(&it.volume).name;
+        let named = |volume: &&VolumeName| Some(source(volume, snapshots.iter().find(|it| name_of(it) == **volume)?));
         let sources: Vec<Source> = match (&snapshots[..], volumes) {
             ([], _) => {
                 return Err(Refusal::not_found(format!("no complete snapshot `{id}`"))
                     .hint("`narun volume snapshots` lists the snapshots"));
             }
-            ([snapshot], [volume]) if service.current.spec.volumes.iter().all(|it| it.name != snapshot.volume.name) => {
+            ([snapshot], [volume]) if service.current.spec.volumes.iter().all(|it| it.name != name_of(snapshot)) => {
                 vec![source(volume, snapshot)]
             }
             _ => volumes.iter().filter_map(named).collect(),

@@ -143,9 +143,7 @@ impl Transfers {
                 return Ok(Some(Transfer { reason, ..next(Stage::Cancelled) }));
             }
         }
-        let is_idle = !cluster.instances.is_active(&instance.service, instance.index)
-            && !cluster.runs.has_attempts(&instance.service)
-            && cluster.volumes.is_current();
+        let is_idle = !cluster.is_used_here(instance) && cluster.volumes.is_current();
         let [first, last] = open.passes();
         Ok(match open.stage {
             Stage::Copying if is_source => {
@@ -182,10 +180,7 @@ impl Transfers {
             },
             Stage::Loaded if open.kind != Kind::Move && is_destination => {
                 let runs = |from: &NodeKey| {
-                    let report = cluster.reports.report(&instance.service, from).filter(|_| !cluster.is_lost(from));
-                    report.is_some_and(|it| {
-                        it.instances.iter().any(|one| one.index == instance.index && one.pid.is_some())
-                    })
+                    !cluster.is_lost(from) && cluster.users_on(from, instance).any(|one| one.pid.is_some())
                 };
                 (!open.from.as_ref().is_some_and(runs)).then(|| next(Stage::Switched))
             }
@@ -339,6 +334,10 @@ impl ClusterState {
         if let Some(lost) = needed.iter().flatten().find(|node| self.is_lost(node)) {
             return Err(TransferFailure(format!("`{}` is down", self.shown(lost))));
         }
+        let mut unrenamed = self.unrenamed_on(service, instance.index, &self.me).into_iter();
+        if open.kind == Kind::Move && unrenamed.any(|id| id.instance != *instance) {
+            return Err(TransferFailure("a volume of another part was renamed to one of its own".to_owned()));
+        }
         let is_held = || self.holders_of(service, instance.index).contains(&self.me);
         match open.kind == Kind::Move && open.from == Some(self.me) && !is_held() {
             true => Err(TransferFailure(format!("`{}` no longer has the current volumes", self.config.name))),
@@ -354,7 +353,8 @@ impl ClusterState {
         };
         let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
         let kept_as = is_newer.then_some(self.now.wall);
-        let volumes = self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance == *instance);
+        let volumes =
+            self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance.index == instance.index);
         volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
     }
 

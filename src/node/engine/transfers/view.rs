@@ -115,7 +115,7 @@ impl ClusterState {
     }
 
     pub(crate) fn volume_problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
+        let mut problems: Vec<_> = self.services.iter().filter_map(|service| self.deleted_owner(service)).collect();
         for service in self.services.iter().filter(|service| service.current.spec.has_volumes()) {
             for (index, node) in self.lost_places(service) {
                 problems.push(self.lost_problem(service, index, node));
@@ -141,6 +141,7 @@ impl ClusterState {
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
             problems.extend(self.blocked_deletions(service));
             problems.extend(self.missing_volumes(service));
+            problems.extend(self.removed_home(service));
         }
         let kept = self.reports.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
         problems
@@ -165,8 +166,12 @@ impl ClusterState {
     /// The indices that should run, with the lost node that has their volumes.
     fn lost_places(&self, service: &Service) -> Vec<(u32, NodeKey)> {
         let spec = &service.current.spec;
-        if service.current.revision.stopped {
+        if self.is_stopped(service) {
             return Vec::new();
+        }
+        if service.owns_shared_volumes() {
+            let home = service.home_name().and_then(|name| self.nodes.by_name(name));
+            return home.map(|it| (0, it.key)).filter(|(_, node)| self.is_lost(node)).into_iter().collect();
         }
         if crate::volumes::runs_once(spec) {
             let is_awaited = |node: &NodeKey| self.nodes.is_member(node) || spec.failover.is_some();

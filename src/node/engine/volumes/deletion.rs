@@ -148,6 +148,7 @@ impl ClusterState {
         let is_wanted = |node: &NodeKey, id: &VolumeId| {
             let mut assignments = self.assignments.get(&service.name).into_iter().flatten();
             assignments.any(|it| it.index == id.instance.index && it.is_of(node))
+                || (service.owns_shared_volumes() && !self.is_stopped(service))
         };
         let blocked = self.reports.volumes_of(&service.name).filter(move |(node, held)| {
             self.node_settings.discarded(node).contains(held)

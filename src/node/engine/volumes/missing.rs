@@ -27,13 +27,22 @@ impl ClusterState {
         let mut volumes: BTreeMap<&VolumeId, Wall> = present.iter().map(|id| (id, self.now.wall)).collect();
         let (mut missing, mut gone) = (Vec::new(), Vec::new());
         for HeldVolume { id, since } in &before.volumes {
-            let service = self.services.get(&id.instance.service).filter(|it| it.current.revision.origin == id.origin);
+            let is_new = |other: &&VolumeId| before.volumes.iter().all(|held| held.id != **other);
+            let others = self.renames.other_ids(id);
+            let renamed = others.iter().filter(is_new).find_map(|other| present.get(other));
+            if let Some(renamed) = renamed.filter(|_| !present.contains(id) && !before.missing.contains(id)) {
+                volumes.insert(renamed, *since);
+                gone.push(id.instance.clone());
+                continue;
+            }
+            let due = self.due_name(id);
+            let VolumeId { instance, origin, .. } = due.as_ref().unwrap_or(id);
+            let service = self.services.get(&instance.service).filter(|it| it.current.revision.origin == *origin);
             let known = known_marks.get(id);
             let is_same = known.is_none_or(|known| {
                 // Data that was put there while the node or the service was stopped is a user's decision.
-                let is_chosen = |found| {
-                    (found > known && !self.volumes.is_known) || service.is_some_and(|it| it.current.revision.stopped)
-                };
+                let is_chosen =
+                    |found| (found > known && !self.volumes.is_known) || service.is_some_and(|it| self.is_stopped(it));
                 marks.get(id).is_some_and(|found| found == known || is_chosen(found))
             });
             if service.is_some() && !self.volumes.removing.contains(id) && !(present.contains(id) && is_same) {
@@ -56,23 +65,30 @@ impl ClusterState {
 
     /// Whether a service had volumes here before this node started, and the node has yet to look for them.
     pub(crate) fn awaits_first_scan(&self, name: &ServiceName) -> bool {
-        !self.volumes.is_known && self.reports.volumes_on(&self.me).iter().any(|it| it.id.instance.service == *name)
+        let is_its = |held: &HeldVolume| {
+            let owner = &held.id.instance.service;
+            owner == name || self.volume_dependents(owner).contains(name)
+        };
+        !self.volumes.is_known && self.reports.volumes_on(&self.me).iter().any(is_its)
     }
 
     /// A volume of an instance whose data a node lacks.
     pub(crate) fn missing_volume(&self, service: &Service, index: u32, node: &NodeKey) -> Option<&VolumeId> {
-        self.reports.missing_volumes_on(node).iter().find(|VolumeId { instance, origin, name }| {
+        let own = self.reports.missing_volumes_on(node).iter().find(|VolumeId { instance, origin, name }| {
             (&instance.service, instance.index, *origin) == (&service.name, index, service.current.revision.origin)
                 && service.current.spec.volumes.iter().any(|volume| volume.name == *name)
-        })
+        });
+        own.or_else(|| self.unrenamed_on(service, index, node).into_iter().find(|id| self.reports.is_missing(node, id)))
     }
 
     pub(crate) fn missing_volumes(&self, service: &Service) -> Vec<Problem> {
         let missing = self.volumes_of(service).filter(|(node, held)| self.reports.is_missing(node, &held.id));
         let problem = |(node, HeldVolume { id, .. }): (&NodeKey, &HeldVolume)| {
             let (node, folder) = (self.shown(node), Layout::new("").volume(id));
-            let restore = match self.snapshots.of(id).next_back() {
-                Some(newest) => format!("`narun volume restore {id}` restores the snapshot of {}; ", newest.at),
+            let restore = match self.snapshots_of(id).next_back() {
+                Some(newest) => {
+                    format!("`narun volume restore {}` restores the snapshot of {}; ", self.current_id(id), newest.at)
+                }
                 None => String::new(),
             };
             Problem {
@@ -84,7 +100,7 @@ impl ClusterState {
                     folder.display()
                 ),
                 hint: format!(
-                    "mount its disk, or stop the service and put a copy there; {restore}`narun volume delete {id} --node \
+                    "mount its disk, or stop the service and put a copy there; {restore}`narun volume reset {id} --node \
                      {node}` starts it with an empty volume"
                 ),
             }

@@ -4,17 +4,23 @@
 //! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
 //! node is down. The node sets the data aside and deletes it a day later; `deletion` has the requests.
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
-//! `missing` notices data that has vanished in any other way.
+//! `missing` notices data that has vanished in any other way. `renames` keeps the data when its name changes,
+//! `comparison` checks a deploy for that, and `shared` has the rules for volumes that several parts mount.
 
+pub(crate) mod comparison;
 pub(crate) mod deletion;
 mod missing;
+pub(crate) mod renames;
+pub(crate) mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
+use narun_core::ids::{NodeKey, ServiceName, VolumeId};
+use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::{HeldVolume, InstanceReport, Volumes as Report};
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
@@ -86,11 +92,6 @@ impl Volumes {
     pub(crate) fn is_current(&self) -> bool {
         self.is_known && !self.is_due && !self.is_asked
     }
-
-    /// Whether a volume of a service is being removed.
-    pub(crate) fn is_removing(&self, service: &ServiceName) -> bool {
-        self.removing.iter().any(|id| id.instance.service == *service)
-    }
 }
 
 /// Whether one node at a time runs a specification, under a lease.
@@ -102,15 +103,26 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
     }
 }
 
-/// A note for each volume that a new specification lacks. If it was renamed, the instances start on an empty one.
-pub(crate) fn dropped_volumes(service: &Service, spec: &ServiceSpec) -> Vec<String> {
-    let before = service.current.spec.volumes.iter().map(|volume| &volume.name);
-    let dropped = before.filter(|name| spec.volumes.iter().all(|volume| volume.name != **name));
-    let note = |name| format!("`{}` no longer has the volume `{name}`; `narun volume list` shows its data", spec.name);
-    dropped.map(note).collect()
+/// A note for a new volume with a relative path, if the program runs in a folder and would look for it there.
+pub(crate) fn path_note(before: Option<&Service>, spec: &ServiceSpec, images: &[Image]) -> Option<String> {
+    fn paths(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+        spec.volumes.iter().map(|it| &it.path).chain(spec.shared_volumes.iter().map(|it| &it.path))
+    }
+    let is_new = |path: &&String| before.is_none_or(|before| paths(&before.current.spec).all(|it| it != *path));
+    let path = paths(spec).filter(|path| !path.starts_with('/')).find(is_new)?.escape_debug();
+    images
+        .iter()
+        .any(|image| image.release.is_some())
+        .then(|| format!("`{}` finds its volume at `$NARUN_INSTANCE_ROOT/{path}`, not in its folder", spec.name))
 }
 
 impl ClusterState {
+    /// Whether this node is changing a volume that a service mounts.
+    pub(crate) fn are_volumes_changing(&self, name: &ServiceName) -> bool {
+        let mut owners = self.volumes.removing.iter().map(|id| &id.instance.service);
+        owners.any(|owner| owner == name || self.volume_dependents(owner).contains(name))
+    }
+
     /// The changes to this node's volumes that are due.
     pub(crate) fn volume_changes(&self, transfers: &Transfers, unsynced: &Unsynced) -> Vec<(VolumeId, VolumeChange)> {
         // A user may have undone a deletion while this node was down.
@@ -118,10 +130,7 @@ impl ClusterState {
             return Vec::new();
         }
         let (me, settings, here) = (&self.me, &self.node_settings, self.reports.volumes_on(&self.me));
-        let is_used = |id: &VolumeId| {
-            let InstanceId { service, index } = &id.instance;
-            self.instances.is_active(service, *index) || self.runs.has_attempts(service)
-        };
+        let is_used = |id: &VolumeId| self.is_volume_used_here(id);
         let discarded = settings.discarded(me).iter().filter(|held| here.contains(held) && !is_used(&held.id));
         let deletions = discarded.map(|held| match settings.purged(me).contains(held) || bug!(DeletedVolumeWiped) {
             true => (held.id.clone(), VolumeChange::Remove),
@@ -143,24 +152,36 @@ impl ClusterState {
             Some((held.id.clone(), change))
         });
         let changes = deletions.chain(replaced).chain(transfers.installations(self)).chain(of_deleted);
-        changes.filter(|(id, _)| !unsynced.waits_for_sync(self, &id.instance.service)).collect()
+        let is_durable = |id: &VolumeId| !unsynced.waits_for_sync(self, &id.instance.service);
+        let changes =
+            changes.chain(self.due_renames()).filter(|(id, _)| is_durable(id) && is_durable(&self.current_id(id)));
+        changes.collect()
     }
 }
 
 impl ClusterState {
-    /// A service's current volumes with their nodes, except those that are pending deletion or were replaced.
+    /// A service's current volumes with their nodes, except those that are pending deletion or were replaced. Some
+    /// may still have a former name.
     pub(crate) fn volumes_of<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
         let volumes = self.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
-        volumes.filter(move |(node, held)| {
+        let own = volumes.filter(move |(node, held)| {
             held.id.origin == service.current.revision.origin
                 && spec.volumes.iter().any(|volume| volume.name == held.id.name)
-                && !self.node_settings.discarded(node).contains(held)
-                && self.replaced(node, held).is_none()
-        })
+                && self.is_current_copy(node, held)
+        });
+        own.chain(self.unrenamed(service))
+    }
+
+    pub(crate) fn is_current_copy(&self, node: &NodeKey, held: &HeldVolume) -> bool {
+        !self.node_settings.discarded(node).contains(held) && self.replaced(node, held).is_none()
+    }
+
+    fn has_volume(&self, node: &NodeKey, id: &VolumeId) -> bool {
+        self.reports.volumes_on(node).iter().any(|held| held.id == *id)
     }
 
     /// The nodes to which instances are bound by their volumes.
@@ -169,6 +190,10 @@ impl ClusterState {
         service: &Service,
         incumbents: &BTreeMap<u32, Vec<Incumbent>>,
     ) -> BTreeMap<u32, NodeKey> {
+        let shared = self.shared_home(service).and_then(|name| self.nodes.by_name(name));
+        if let (Some(home), Placement::Cluster { replicas }) = (shared, &service.current.spec.placement) {
+            return (0..*replicas).map(|index| (index, home.key)).collect();
+        }
         let mut homes: BTreeMap<u32, (_, NodeKey)> = BTreeMap::new();
         for (node, held) in self.volumes_of(service) {
             let index = held.id.instance.index;
@@ -181,8 +206,11 @@ impl ClusterState {
         homes.into_iter().map(|(index, (_, node))| (index, node)).chain(self.transferred(service)).collect()
     }
 
-    /// For a singleton or a cluster-wide cron spec, the obstacle for a node if the service's volumes are elsewhere.
+    /// For a sharer, a singleton or a cluster-wide cron spec, the obstacle for a node if the volumes are elsewhere.
     pub(crate) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
+        if let Some(home) = self.shared_home(service) {
+            return (self.name_of(node) != Some(home)).then(|| Obstacle::Volumes(home.clone()));
+        }
         if !runs_once(&service.current.spec) {
             return None;
         }
@@ -229,7 +257,8 @@ impl ClusterState {
 
     pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
         let view = |(node, held): (&NodeKey, &HeldVolume)| {
-            let VolumeId { instance, origin, name } = &held.id;
+            let current = Some(self.current_id(&held.id)).filter(|id| !self.has_volume(node, id));
+            let VolumeId { instance, origin, name } = current.as_ref().unwrap_or(&held.id);
             let service = self.services.get(&instance.service);
             let service = service.filter(|service| service.current.revision.origin == *origin);
             let is_wanted = |service: &Service| {
@@ -244,6 +273,12 @@ impl ClusterState {
                 Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
                 Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
                 Some(service) if is_wanted(service) => VolumeState::Idle,
+                Some(service)
+                    if service.owns_shared_volumes()
+                        && !self.services.declares(&VolumeKey::of(current.as_ref().unwrap_or(&held.id))) =>
+                {
+                    VolumeState::Unused
+                }
                 Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
                     VolumeState::Idle
                 }
@@ -277,11 +312,11 @@ impl ClusterState {
             let Some(service) = self.services.get(&id.instance.service) else { return true };
             let Rev { revision, spec, launch_hash, .. } = &service.current;
             // An instance of an earlier revision with the same origin may use it.
-            let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
+            let is_earlier = one.launch_hash != *launch_hash && !service.owns_shared_volumes();
+            let is_given = is_earlier || spec.volumes.iter().any(|volume| volume.name == id.name);
             revision.origin == id.origin && is_given
         };
-        let report = self.reports.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
-        let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
+        let mut running = self.users_on(node, &id.instance).filter(|one| one.pid.is_some());
         running.any(has_it) && self.nodes.status(node).0 != NodeStatus::Down
     }
 }
@@ -292,7 +327,7 @@ mod tests {
     use std::time::Duration;
 
     use narun_blobs_core::event::BlobEvent;
-    use narun_core::ids::{NodeName, VolumeName};
+    use narun_core::ids::{InstanceId, NodeName, VolumeName};
     use narun_gossip_core::event::NetworkEvent;
 
     use super::*;

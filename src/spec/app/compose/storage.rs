@@ -10,7 +10,7 @@ use narun_core::ids::NAME_LEN_MAX;
 use super::keys::{Keys, Report};
 use super::process::SIZE;
 use super::service::Service;
-use super::{Entry, Project, valid_name, values};
+use super::{EXTENSION, Entry, Project, valid_name, values};
 use crate::mounts::cleaned;
 use crate::tree::{present, shortened};
 
@@ -132,8 +132,14 @@ impl Storage {
         keys.ignore(&["name", "labels"], "the volume belongs to its service, and starts empty");
         keys.reject("external", "not supported; narun cannot use Docker's volumes, but can bind their directory");
         keys.reject("driver_opts", "not supported; mount the file system on the node, and bind its absolute path");
-        keys.finish();
+        let mut own = keys.map(EXTENSION);
+        let former = own.text("renamedFrom");
+        [own, keys].into_iter().for_each(Keys::finish);
         self.shared_volume(service, mount, name, &valid_name(name));
+        let added = service.part.get_mut("volumes").and_then(|volumes| volumes.as_array_mut()?.last_mut());
+        if let Some((added, former)) = added.zip(former) {
+            added["renamedFrom"] = json!(former.split('/').map(valid_name).collect::<Vec<_>>().join("/"));
+        }
     }
 
     /// Adds a volume that Compose would share among all containers that mount `source`.

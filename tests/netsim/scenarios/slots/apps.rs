@@ -36,7 +36,16 @@ async fn up(world: &mut World, host: usize, tag: &str, worker: Program, has_extr
         });
     }
     let (app, tag, remove) = (AppName::new("shop").unwrap(), tag.to_owned(), [service_name("shop-extra")].into());
-    let up = Up { app, tag, commit: None, parts, secrets: Default::default(), remove, dry_run: false };
+    let up = Up {
+        app,
+        tag,
+        commit: None,
+        parts,
+        secrets: Default::default(),
+        remove,
+        allows_empty_volumes: false,
+        dry_run: false,
+    };
     world.ask(host, Request::Up(Box::new(up))).await.expect("a response").expect("the app is valid");
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{ServiceName, VolumeId};
+use narun_core::plan::GivenVolume;
 use narun_crdt::notification::{Format, State};
 use narun_engine::view::VolumeView;
 use narun_spec::Placement;
@@ -44,7 +45,10 @@ pub(in crate::search) struct Data {
     dropped: BTreeMap<ServiceName, bool>,
 }
 
-fn key(run: &Run, release: &Release, path: &str) -> StoreKey {
+fn key(run: &Run, release: &Release, GivenVolume { id, path, is_shared, .. }: &GivenVolume) -> StoreKey {
+    if *is_shared {
+        return (id.instance.service.to_string(), 0, path.clone(), None);
+    }
     let has_one_home = match &release.spec.placement {
         Placement::Cluster { .. } => true,
         Placement::Named(places) => places.len() == 1,
@@ -63,7 +67,7 @@ impl Data {
             // A host that has not heard of its removal continues with its own copy.
             let found = found.filter(|(_, installation)| world.is_member(run.host) || *installation > 0);
             let Some((rows, installation)) = found else { continue };
-            let (key, copy) = (key(run, release, &given.path), (run.host, installation));
+            let (key, copy) = (key(run, release, given), (run.host, installation));
             let (before, mut copies) = (self.stores.remove(&key), Vec::new());
             let rival = before.as_ref().and_then(|store| store.rival.or_else(|| rival_of(run, store)));
             if let Some(store) = before.filter(|store| !store.rows.is_empty()) {
@@ -71,7 +75,7 @@ impl Data {
                     world
                         .trace
                         .verdict(Check::NoEmptyVolume, judge_empty(world, history, run, release, &store, &given.id));
-                } else if store.volume == given.id {
+                } else if store.volume == given.id || !store.rows.is_disjoint(&rows) {
                     self.judge_rows(world, history, run, &store, &rows);
                     judge_copy(world, history, run, &store, copy);
                     copies = store.copies;
@@ -84,7 +88,10 @@ impl Data {
 
     fn judge_rows(&mut self, world: &World, history: &History, run: &Run, store: &Store, rows: &Rows) {
         let (service, missing) = (run.service(), store.rows.difference(rows).count());
-        if history.rewound.contains(service) || history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes]) {
+        let was_asked = |service: &ServiceName| {
+            history.rewound.contains(service) || history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes])
+        };
+        if was_asked(service) || was_asked(&store.volume.instance.service) {
             return;
         }
         let is_disturbed = !history.faults.is_empty() || history.has_any(&[Kind::End]) || history.had_departure();
@@ -100,13 +107,13 @@ impl Data {
     pub(in crate::search) fn each_second(&mut self, world: &World, history: &History, runs: &Runs) {
         for run in runs.0.values().filter(|run| run.is_instance() && run.program.serves()) {
             let Some(release) = history.release(run.service(), &run.plan.args) else { continue };
-            for given in &run.plan.volumes {
+            for given in run.plan.volumes.iter().filter(|given| !given.is_read_only) {
                 self.next_row += 1;
                 let write = |rows: &mut Rows| rows.insert(self.next_row);
                 world.hosts[run.host]
                     .keeper
                     .with_volumes(|it| it.present.get_mut(&given.id).map(|it| write(&mut it.rows)));
-                let store = self.stores.get_mut(&key(run, release, &given.path));
+                let store = self.stores.get_mut(&key(run, release, given));
                 let is_here = |store: &&mut Store| store.copies.last().is_some_and(|(host, _)| *host == run.host);
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
@@ -147,7 +154,10 @@ fn judge_empty(
     let services = [run.service(), &store.volume.instance.service];
     let asks = [Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes];
     let was_asked = services.iter().any(|it| history.has(it, &asks) || history.rewound.contains(*it));
-    let was_warned = release.notes.iter().any(|note| note.contains(&format!("volume `{}`", store.volume.name)));
+    let warns = |it: &Release| it.notes.iter().any(|note| note.contains(&format!("volume `{}`", store.volume.name)));
+    // The deploy that has warned of a replacement may have been superseded before it started.
+    let is_replaced = (&id.instance.service, &id.name) != (&store.volume.instance.service, &store.volume.name);
+    let was_warned = warns(release) || (is_replaced && history.releases_of(run.service()).any(warns));
     // A departure lists the volumes that stay behind.
     let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
     let was_left =
@@ -164,7 +174,9 @@ fn judge_empty(
     let cause = match () {
         () if id.instance.service != store.volume.instance.service => format!(", after {} was renamed", services[1]),
         () if id.name != store.volume.name => format!(", in place of the volume `{}`", store.volume.name),
-        () if (was_left || is_new_here) && !has_vanished && !store.known_to.contains(&run.host) => NOT_HEARD.to_owned(),
+        () if (is_new_here || (was_left && !has_vanished)) && !store.known_to.contains(&run.host) => {
+            NOT_HEARD.to_owned()
+        }
         () if was_left && !has_vanished => ", although it has a snapshot of the node that left".to_owned(),
         () if is_new_here && !has_vanished && was_dropped => ", after a revision without it has moved".to_owned(),
         () => cause(history, run, store),

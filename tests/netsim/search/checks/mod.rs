@@ -93,7 +93,12 @@ impl Scene<'_> {
     /// Whether a problem names a service, one of its instances, or its app.
     fn is_reported(&self, service: &ServiceName) -> bool {
         let app = self.view.apps.owners.get(service).map(|of| of.app.as_str());
-        self.problems.iter().any(|it| it.subject.starts_with(service.as_str()) || Some(it.subject.as_str()) == app)
+        let shares = self.view.service(service.as_str()).is_some_and(|it| it.current.spec.shares_volumes());
+        let owner = app.filter(|_| shares).map(|app| format!("{app}-shared"));
+        let is_about = |subject: &str| {
+            owner.iter().map(String::as_str).chain([service.as_str()]).any(|it| subject.starts_with(it))
+        };
+        self.problems.iter().any(|it| is_about(&it.subject) || Some(it.subject.as_str()) == app)
     }
 
     /// The problems, for a message.

@@ -50,7 +50,7 @@ pub(super) fn can_run(scene: &Scene, service: &ServiceView) -> bool {
     let (release, spec) = (scene.release(service), &service.current.spec);
     // A fault can cost a `preDeploy` its run, and narun does not repeat it.
     let is_unconditional = scene.is_repaired || (spec.pre_deploy.is_empty() && !release.is_part);
-    let is_at_home = spec.volumes.is_empty() || scene.is_repaired || has_its_volumes(scene, &service.name);
+    let is_at_home = !spec.uses_volumes() || scene.is_repaired || has_its_volumes(scene, &service.name);
     release.program.serves() && scene.has_means_for(service) && is_unconditional && is_at_home
 }
 
@@ -64,6 +64,9 @@ fn has_its_volumes(scene: &Scene, service: &ServiceName) -> bool {
 
 /// Whether users have broken a service, or `status` tells them to look at it.
 pub(in crate::search) fn needs_repair(scene: &Scene, service: &ServiceView) -> bool {
+    if service.current.owns_shared_volumes() {
+        return false;
+    }
     let release = scene.release(service);
     let is_good = release.program.serves() || matches!(release.program, Program::Ends { code: 0, .. });
     let is_good = is_good && (release.template == Template::Schedule) != release.program.serves();
@@ -84,8 +87,10 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         let needs_ledger = spec.singleton || !spec.pre_deploy.is_empty() || scene.release(service).is_part;
         // Maintenance is no failure.
         let is_drained = |host: usize| is_drained(scene.world, host);
-        let has_volume =
-            |host: usize| scene.world.hosts[host].keeper.volumes().iter().any(|id| id.instance.service == *name);
+        let has_volume = |host: usize| {
+            spec.shares_volumes()
+                || scene.world.hosts[host].keeper.volumes().iter().any(|id| id.instance.service == *name)
+        };
         // A part may wait for another one.
         let app_of = |service: &ServiceName| scene.view.apps.owners.get(service).map(|of| &of.app);
         let mut parts = scene.view.apps.owners.keys().filter(|other| app_of(other) == app_of(name));

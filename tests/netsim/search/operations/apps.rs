@@ -1,4 +1,5 @@
 //! Operations on apps. An app has a database, a web service that depends on it, a worker, and at times a fourth part.
+//! In some worlds, the web service and the worker share a volume.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,10 @@ use narun_spec::inherit::Given;
 use super::secrets::{password, secret_name, store};
 use super::services::{release_of, upload};
 use crate::operations::service_name;
+use crate::random;
 use crate::search::files::{AppFile, Part, Template};
 use crate::search::history::Release;
+use crate::search::renames;
 use crate::search::script::Area;
 use crate::search::user::User;
 
@@ -25,6 +28,7 @@ const NAMES: [(&str, &str); 4] = [(STORE, "vault"), (FRONT, "face"), ("queue", "
 const STORE: &str = "store";
 const FRONT: &str = "front";
 const EXTRA: &str = "extra";
+const OWNER: &str = "shared";
 
 pub(in crate::search) async fn up(mut user: User) -> Option<()> {
     let last = user.with_history(|history| history.app_files.get(user.team).cloned());
@@ -65,7 +69,62 @@ fn part(user: &mut User, role: &'static str, has_password: bool) -> Part {
     if has_password && role != STORE {
         file.fields.insert("env".to_owned(), json!({"PASSWORD": {"secret": format!("{}.PASSWORD", user.team)}}));
     }
+    if has_shared_volume(user) && role != STORE {
+        file.fields.retain(|field, _| field != "nodes");
+        file.fields.insert(
+            "sharedVolumes".to_owned(),
+            json!([{"name": "uploads", "path": "uploads", "readOnly": role == EXTRA}]),
+        );
+    }
     Part { name: role, role, file }
+}
+
+fn has_shared_volume(user: &User) -> bool {
+    user.setup.has(Area::Volumes) && random::stream(user.setup.plan.seed, "shared").random_bool(0.6)
+}
+
+/// The part that the command adds for the `sharedVolumes` of a file.
+fn owner(user: &User, tag: &str) -> NewPart {
+    let consistency = *random::pick(&mut random::stream(user.setup.plan.seed, "pause"), &["freeze", "none"]);
+    let backup = json!({"schedule": "*/10 * * * * *", "keep": 3, "consistency": consistency});
+    let volumes = json!([{"name": "uploads", "path": "uploads", "backup": backup}]);
+    // A repair gives every part a new revision.
+    let (name, description) = (part_name(user, OWNER), if user.careful.is_some() { tag } else { "uploads" });
+    let spec = json!({"name": name.as_str(), "tag": tag, "description": description, "volumes": volumes}).to_string();
+    NewPart {
+        name: service_name(OWNER),
+        spec: ServiceSpec::parse(&spec).expect("the specification is valid"),
+        images: Vec::new(),
+        files: Vec::new(),
+        depends_on: Vec::new(),
+        has_pre_deploy: false,
+        stopped: false,
+        given: Given::in_file(&spec),
+    }
+}
+
+/// Sends a dry run. If it is stopped for the sake of data, follows one of the hints and sends it again.
+async fn check(user: &mut User, up: &mut Up) -> Option<Response> {
+    let refusal = match user.try_send(Request::Up(Box::new(up.clone()))).await {
+        Err(refusal) if renames::is_about_data(&refusal) => refusal,
+        checked => return checked.ok(),
+    };
+    if refusal.message.contains("shared volumes") {
+        let owner = part_name(user, OWNER);
+        user.with_history(|history| history.rewound.insert(owner));
+    }
+    up.allows_empty_volumes = user.careful.is_some() || refusal.message.contains("shared volumes") || user.dares(0.2);
+    for part in up.parts.iter_mut().filter(|_| !up.allows_empty_volumes) {
+        let names = NAMES.iter().find(|(first, second)| [*first, *second].contains(&part.name.as_str()));
+        let names: Vec<ServiceName> = names.iter().flat_map(|(a, b)| [a, b]).map(|it| part_name(user, it)).collect();
+        renames::add_former_names(
+            &user.view(),
+            &mut part.spec,
+            &names.iter().map(ServiceName::as_str).collect::<Vec<_>>(),
+        );
+    }
+    user.say(if up.allows_empty_volumes { "again with empty volumes" } else { "again with former names" });
+    user.send(Request::Up(Box::new(up.clone()))).await
 }
 
 /// Gives the app new code, which may be broken, and now and then adds, removes, renames or edits a part.
@@ -104,13 +163,15 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     let last = user.with_history(|history| history.app_files.get(user.team).and_then(|last| last.password.clone()));
     let is_new = file.password != last || user.view().secrets.iter().all(|known| known.name != secret);
     let secrets = file.password.iter().map(|_| (secret.clone(), is_new)).collect();
-    let (parts, releases): (Vec<NewPart>, Vec<Release>) =
+    let (mut parts, releases): (Vec<NewPart>, Vec<Release>) =
         file.parts.iter().map(|part| new_part(user, &file, part)).unzip();
     for Part { name, file, .. } in &file.parts {
         user.say(&format!("{name} as {}, {:?}: {}", file.mark, file.program, json!(file.fields)));
     }
-    let check = Up { app, tag, commit: None, parts, secrets, remove: all_parts(user), dry_run: true };
-    let Response::AppRevised(checked) = user.send(Request::Up(Box::new(check.clone()))).await? else { return None };
+    parts.extend(has_shared_volume(user).then(|| owner(user, &tag)));
+    let remove = all_parts(user);
+    let mut check = Up { app, tag, commit: None, parts, secrets, remove, allows_empty_volumes: false, dry_run: true };
+    let Response::AppRevised(checked) = self::check(user, &mut check).await? else { return None };
     user.with_history(|history| {
         for (release, part) in releases.into_iter().zip(&file.parts) {
             let notes = checked.parts.iter().flat_map(|part| part.notes.clone()).collect();

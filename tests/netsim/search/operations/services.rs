@@ -22,6 +22,7 @@ use narun_spec::{RunMode, ServiceSpec};
 use crate::operations::service_name;
 use crate::search::files::{SpecFile, Template};
 use crate::search::history::Release;
+use crate::search::renames;
 use crate::search::user::User;
 
 pub(super) async fn deploy_worker(user: User) -> Option<()> {
@@ -64,14 +65,31 @@ pub(in crate::search) async fn deploy_file(user: &mut User, name: ServiceName, m
     user.author().release(&mut file, mark);
     let (mut release, images) = release_of(user, &name, &file);
     user.say(&format!("{name} as {}, {:?}: {}", file.mark, file.program, json!(file.fields)));
-    let deploy = |dry_run| {
-        let (spec, images, acks_timeout) = (ServiceSpec::clone(&release.spec), images.clone(), Duration::from_secs(20));
-        let (first_lines, files, rules) = (BTreeMap::new(), Vec::new(), DeployRules::default());
-        let deploy = Deploy { spec, images, acks: 1, acks_timeout, dry_run, first_lines, files, stopped: false, rules };
-        Request::Deploy(Box::new(deploy))
+    let acks_timeout = Duration::from_secs(20);
+    let (spec, first_lines, files, rules) =
+        (ServiceSpec::clone(&release.spec), BTreeMap::new(), Vec::new(), DeployRules::default());
+    let mut check = Deploy {
+        spec,
+        images: images.clone(),
+        acks: 1,
+        acks_timeout,
+        dry_run: true,
+        first_lines,
+        files,
+        stopped: false,
+        rules,
     };
-    let (dry_run, deploy) = (deploy(true), deploy(false));
-    let Response::Checked { notes, .. } = user.send(dry_run).await? else { panic!("a dry run has stored something") };
+    let mut checked = user.try_send(Request::Deploy(Box::new(check.clone()))).await;
+    if checked.as_ref().is_err_and(renames::is_about_data) {
+        match user.dares(0.2) {
+            true => check.rules.allows_empty_volumes = true,
+            false => renames::add_former_names(&user.view(), &mut check.spec, &[name.as_str()]),
+        }
+        user.say(&format!("again with {:?}, {:?}", check.rules, check.spec.volumes));
+        checked = user.try_send(Request::Deploy(Box::new(check.clone()))).await;
+    }
+    let Response::Checked { notes, .. } = checked.ok()? else { panic!("a dry run has stored something") };
+    let deploy = Request::Deploy(Box::new(Deploy { dry_run: false, ..check }));
     release.notes = notes;
     let is_first = user.with_history(|history| {
         history.releases.insert((name.clone(), file.mark.clone()), release);

@@ -39,7 +39,16 @@ fn up(node: &mut Node, app: &str, parts: &[(&str, &str)]) {
     let is_left_out = |name: &ServiceName| app.parts.iter().all(|part| part.spec.name != *name);
     let remove = before.map(|service| service.name.clone()).filter(is_left_out).collect();
     let (parts, tag) = (app.parts.iter().map(part).collect(), "v1".to_owned());
-    let up = Up { app: app.name, tag, commit: None, parts, secrets: BTreeMap::new(), remove, dry_run: false };
+    let up = Up {
+        app: app.name,
+        tag,
+        commit: None,
+        parts,
+        secrets: BTreeMap::new(),
+        remove,
+        allows_empty_volumes: false,
+        dry_run: false,
+    };
     node.request(Request::Up(Box::new(up))).unwrap();
 }
 

@@ -1,0 +1,294 @@
+//! Tests of renamed and shared volumes, on two nodes that are driven by hand.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_blobs_core::event::BlobEvent;
+use narun_core::ids::VolumeId;
+use narun_core::refusal::{Refusal, RefusalCode};
+
+use super::Up;
+use super::tests::{request, roll_back, up};
+use crate::effect::{Effect, VolumeChange};
+use crate::input::{Departing, FilesEvent, Input, Request, WhichVolumes};
+use crate::solo_cluster::name;
+use crate::tests::{BINARY, Node, exchange, two_nodes};
+use crate::view::VolumeState;
+
+/// A node and its volumes. The content of a volume is the name under which it was created.
+struct Host {
+    node: Node,
+    disk: BTreeMap<VolumeId, String>,
+}
+
+struct Hosts([Host; 2]);
+
+impl Host {
+    /// Carries out the pending effects, and returns what has started with which content.
+    fn obey(&mut self) -> Vec<String> {
+        let mut started = Vec::new();
+        loop {
+            for plan in self.node.obey_keeping(|it| matches!(it, Effect::ListVolumes | Effect::ChangeVolumes(_))) {
+                for volume in &plan.volumes {
+                    let content = self.disk.entry(volume.id.clone()).or_insert_with(|| volume.id.to_string());
+                    let mode = if volume.is_read_only { " read-only" } else { "" };
+                    started.push(format!("{}: {content}{mode}", plan.instance));
+                }
+            }
+            let asked = self.node.take(|effect| match effect {
+                Effect::ListVolumes => Some(Vec::new()),
+                Effect::ChangeVolumes(changes) => Some(changes.clone()),
+                _ => None,
+            });
+            if asked.is_empty() {
+                return started;
+            }
+            for (id, change) in asked.into_iter().flatten() {
+                if let (Some(content), VolumeChange::Rename(new)) = (self.disk.remove(&id), change) {
+                    assert_eq!(self.disk.insert(new, content), None);
+                }
+            }
+            self.scan();
+        }
+    }
+
+    fn scan(&mut self) {
+        let present = self.disk.keys().cloned().collect();
+        self.node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: BTreeSet::new() }));
+    }
+}
+
+impl Hosts {
+    fn new() -> Self {
+        let (a, b) = two_nodes();
+        Self([a, b].map(|mut node| {
+            node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+            Host { node, disk: BTreeMap::new() }
+        }))
+    }
+
+    /// Runs the cluster until it is steady, and returns what has started, sorted.
+    fn run(&mut self) -> Vec<String> {
+        let ([a, b], mut started) = (&mut self.0, Vec::new());
+        for _ in 0..16 {
+            exchange(&mut a.node, &mut b.node);
+            for host in [&mut *a, &mut *b] {
+                started.extend(host.obey());
+                host.node.wait(Duration::from_millis(400));
+            }
+        }
+        started.sort();
+        started
+    }
+
+    fn up(&mut self, fields: &str) -> Result<Vec<String>, Refusal> {
+        up(&mut self.0[0].node, request("v1", fields))?;
+        Ok(self.run())
+    }
+
+    /// The volumes on all disks, sorted.
+    fn volumes(&self) -> Vec<String> {
+        let all: BTreeSet<&VolumeId> = self.0.iter().flat_map(|host| host.disk.keys()).collect();
+        all.into_iter().map(ToString::to_string).collect()
+    }
+
+    /// The index of the only host with volumes.
+    fn home(&self) -> usize {
+        assert!(self.0.iter().any(|host| host.disk.is_empty()));
+        usize::from(self.0[0].disk.is_empty())
+    }
+}
+
+fn database(key: &str, of_part: &str, volume: &str) -> String {
+    format!("services: {{{key}: {{{of_part} volumes: [{{path: data, name: {volume}}}]}}}}")
+}
+
+fn hint(refused: Result<Vec<String>, Refusal>) -> String {
+    let refusal = refused.unwrap_err();
+    assert_eq!(refusal.code, RefusalCode::Conflict);
+    refusal.hint.unwrap()
+}
+
+#[test]
+fn data_follows_renames_of_its_part_and_its_volume_and_returns_with_a_rollback() {
+    let mut hosts = Hosts::new();
+    assert_eq!(hosts.up(&database("db", "", "data")).unwrap(), ["shop-db-0: shop-db-0/data"]);
+    assert!(hint(hosts.up(&database("pg", "", "data"))).contains("`renamedFrom: db`"));
+    assert!(hint(hosts.up(&database("pg", "renamedFrom: typo,", "data"))).contains("`renamedFrom: db`"));
+    assert_eq!(hosts.up(&database("pg", "renamedFrom: db,", "data")).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+
+    assert!(hint(hosts.up(&database("pg", "renamedFrom: db,", "main"))).contains("`renamedFrom: data`"));
+    let both = database("pg", "renamedFrom: db,", "main, renamedFrom: data");
+    assert_eq!(hosts.up(&both).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+    assert_eq!(hosts.up(&database("pg", "", "main")).unwrap(), [""; 0], "the fields can be removed");
+    assert_eq!(hosts.volumes(), ["shop-pg-0/main"]);
+
+    roll_back(&mut hosts.0[1].node, Some(1), &[]).unwrap();
+    assert_eq!(hosts.run(), ["shop-db-0: shop-db-0/data"]);
+    assert_eq!(hosts.volumes(), ["shop-db-0/data"]);
+}
+
+#[test]
+fn a_replacement_starts_empty_only_on_request() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    let replaced = Up { allows_empty_volumes: true, ..request("v1", &database("db", "", "main")) };
+    up(&mut hosts.0[0].node, replaced).unwrap();
+    assert_eq!(hosts.run(), ["shop-db-0: shop-db-0/main"]);
+    assert!(hint(hosts.up(&database("db", "", "data, renamedFrom: main"))).contains("volume delete"));
+}
+
+#[test]
+fn the_former_key_of_a_part_can_name_a_new_one_but_that_of_a_volume_cannot() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    hosts.up(&database("old", "renamedFrom: db,", "data")).unwrap();
+    let part = "{volumes: [{name: data, path: data}]}";
+    assert_eq!(hosts.up(&format!("services: {{old: {part}, db: {part}}}")).unwrap().len(), 1);
+    assert_eq!(hosts.volumes(), ["shop-db-0/data", "shop-old-0/data"]);
+    let refusal = roll_back(&mut hosts.0[0].node, Some(1), &["shop-old"]).unwrap_err();
+    assert_eq!(refusal.code, RefusalCode::Conflict, "`db` would have the data of its successor");
+
+    let renamed = |more| {
+        format!("services: {{db: {part}, old: {{volumes: [{{name: main, path: data, renamedFrom: data}}{more}]}}}}")
+    };
+    hosts.up(&renamed("")).unwrap();
+    assert!(hint(hosts.up(&renamed(", {name: data, path: other}"))).contains("former name"));
+}
+
+#[test]
+fn a_concurrent_revision_that_wins_takes_renamed_data_back() {
+    let mut hosts = Hosts::new();
+    let spec =
+        |volume| format!("{{name: db, tag: v1, nodes: [{{name: n1}}], volumes: [{{path: data, name: {volume}}}]}}");
+    hosts.0[0].node.deploy(&spec("data")).unwrap();
+    hosts.run();
+    hosts.0[0].node.deploy(&spec("main, renamedFrom: data")).unwrap();
+    assert_eq!(hosts.0[0].obey(), ["db-0: db-0/data"]);
+    hosts.0[1].node.wait(Duration::from_secs(1));
+    for _ in 0..3 {
+        hosts.0[1].node.request(Request::Restart { service: name("db") }).unwrap();
+    }
+    assert!(hosts.run().iter().all(|it| it == "db-0: db-0/data"));
+    let current = hosts.0[0].node.engine.view().services[0].current.spec.volumes[0].name.clone();
+    assert_eq!(hosts.volumes(), [format!("db-0/{current}")]);
+}
+
+#[test]
+fn a_renamed_part_waits_for_data_that_is_missing() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    let home = hosts.home();
+    let unmounted = std::mem::take(&mut hosts.0[home].disk);
+    hosts.0[home].scan();
+    assert_eq!(hosts.up(&database("pg", "renamedFrom: db,", "data")).unwrap(), [""; 0]);
+    assert!(hosts.0[0].node.problems().iter().any(|it| it.code.words().0 == "volume-missing"));
+    hosts.0[home].disk = unmounted;
+    assert_eq!(hosts.run(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+const SHARED: &str = "sharedVolumes: {uploads: {}}, services: {
+    web: {replicas: 2, order: start-first, sharedVolumes: [{name: uploads, path: uploads}]},
+    thumbs: {sharedVolumes: [{name: uploads, path: in, readOnly: true}]}}";
+
+fn sharers(content: &str) -> [String; 3] {
+    [format!("shop-thumbs-0: {content} read-only"), format!("shop-web-0: {content}"), format!("shop-web-1: {content}")]
+}
+
+#[test]
+fn parts_that_share_a_volume_run_stop_and_wait_together() {
+    let mut hosts = Hosts::new();
+    assert_eq!(hosts.up(SHARED).unwrap(), sharers("shop-shared-0/uploads"));
+    assert_eq!(hosts.up(SHARED).unwrap(), [""; 0]);
+    let (home, owner) = (hosts.home(), || name("shop-shared"));
+    let states = |hosts: &Hosts| hosts.0[0].node.engine.view().volumes.iter().map(|it| it.state).collect::<Vec<_>>();
+    assert_eq!(states(&hosts), [VolumeState::Used]);
+
+    hosts.0[0].node.request(Request::Stop { service: owner() }).unwrap();
+    hosts.run();
+    assert_eq!(states(&hosts), [VolumeState::Idle]);
+    hosts.0[0].node.request(Request::Start { service: owner() }).unwrap();
+    assert_eq!(hosts.run(), sharers("shop-shared-0/uploads"));
+
+    let unmounted = std::mem::take(&mut hosts.0[home].disk);
+    hosts.0[home].scan();
+    assert_eq!((hosts.run(), states(&hosts)), (vec![], vec![VolumeState::Idle]));
+    hosts.0[home].disk = unmounted;
+    assert_eq!(hosts.run(), sharers("shop-shared-0/uploads"));
+}
+
+#[test]
+fn the_volume_of_a_part_becomes_a_shared_one_on_its_node() {
+    for node in ["n1", "n2"] {
+        let mut hosts = Hosts::new();
+        hosts.up(&database("web", &format!("nodes: [{{name: {node}}}],"), "uploads")).unwrap();
+        assert!(hint(hosts.up(SHARED)).contains("`renamedFrom: web/uploads`"));
+        let renamed = SHARED.replace("uploads: {}", "uploads: {renamedFrom: web/uploads}");
+        assert_eq!(hosts.up(&renamed).unwrap(), sharers("shop-web-0/uploads"));
+        assert_eq!(hosts.volumes(), ["shop-shared-0/uploads"]);
+    }
+}
+
+#[test]
+fn shared_volumes_of_a_removed_node_start_empty_only_on_request() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("web", "nodes: [{name: n2}],", "uploads")).unwrap();
+    let renamed = SHARED.replace("uploads: {}", "uploads: {renamedFrom: web/uploads}");
+    hosts.up(&renamed).unwrap();
+    let [a, _] = &mut hosts.0;
+    a.node.request(Request::RemoveNode { node: "n2".parse().unwrap(), how: Departing::forced(true) }).unwrap();
+    assert_eq!(a.obey(), [""; 0]);
+    assert!(a.node.problems().iter().any(|it| it.code.words().0 == "volume-unreachable"));
+    assert_eq!(up(&mut a.node, request("v1", &renamed)).unwrap_err().code, RefusalCode::Conflict);
+    up(&mut a.node, Up { allows_empty_volumes: true, ..request("v1", &renamed) }).unwrap();
+    assert_eq!(a.obey().len(), 3);
+}
+
+#[test]
+fn a_renamed_part_cannot_name_a_node_without_its_data() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "nodes: [{name: n2}],", "data")).unwrap();
+    let on = |node| database("pg", &format!("renamedFrom: db, nodes: [{{name: {node}}}],"), "data");
+    assert!(hint(hosts.up(&on("n1"))).contains("volume move shop-db-0"));
+    assert_eq!(hosts.up(&on("n2")).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+#[test]
+fn a_rename_is_noticed_while_the_app_is_down() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    hosts.0[0].node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: Some(true) }).unwrap();
+    hosts.run();
+    assert!(hint(hosts.up(&database("pg", "", "data"))).contains("`renamedFrom: db`"));
+    assert_eq!(hosts.up(&database("pg", "renamedFrom: db,", "data")).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+#[test]
+fn the_volumes_of_several_replicas_do_not_become_one() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("web", "nodes: [{name: n1, replicas: 2}],", "uploads")).unwrap();
+    let renamed = SHARED.replace("uploads: {}", "uploads: {renamedFrom: web/uploads}");
+    assert!(hint(hosts.up(&renamed)).contains("volume delete shop-web-1/uploads"));
+}
+
+#[test]
+fn deleted_shared_volumes_start_empty_only_on_request() {
+    let mut hosts = Hosts::new();
+    hosts.up(SHARED).unwrap();
+    hosts.0[0].node.request(Request::Delete { service: name("shop-shared"), keep_data: false }).unwrap();
+    assert!(hosts.0[0].node.problems().iter().any(|it| it.code.words().0 == "volume-unreachable"));
+    assert!(hint(hosts.up(SHARED)).contains("--empty-volumes"));
+    up(&mut hosts.0[0].node, Up { allows_empty_volumes: true, ..request("v1", SHARED) }).unwrap();
+    assert_eq!(hosts.run().len(), 3);
+}
+
+#[test]
+fn a_shared_volume_that_left_the_file_can_be_deleted_while_the_others_are_in_use() {
+    let mut hosts = Hosts::new();
+    let two = SHARED.replace("uploads: {}", "uploads: {}, tmp: {}");
+    hosts.up(&two.replace("readOnly: true}", "readOnly: true}, {name: tmp, path: tmp}")).unwrap();
+    hosts.up(SHARED).unwrap();
+    let which = WhichVolumes { service: name("shop-shared"), index: None, name: None, node: None, unused: true };
+    hosts.0[0].node.request(Request::DeleteVolumes { which, now: true }).unwrap();
+    assert_eq!((hosts.run(), hosts.volumes()), (vec![], vec!["shop-shared-0/uploads".to_owned()]));
+}

@@ -1,0 +1,190 @@
+//! What a deploy does to the volumes of the services that it changes. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{AppName, NodeName, ServiceName};
+use narun_core::refusal::Refusal;
+use narun_crdt::revision::{Rename, VolumeKey};
+use narun_spec::ServiceSpec;
+use narun_spec::app::owner_name;
+
+use super::renames::{Renames, keys};
+use crate::ClusterState;
+
+/// The maximum number of renames that connect the volumes of one service. Each of its revisions records them, within
+/// the space that is left beside the specification.
+const RENAMES_MAX: usize = 24;
+
+/// Volumes, each with the paths at which programs find it.
+type Declared = BTreeMap<VolumeKey, Vec<String>>;
+
+pub(crate) struct Comparison<'a> {
+    app: Option<&'a AppName>,
+    before: Declared,
+    after: Declared,
+    /// The volumes in `after` that have `renamedFrom`.
+    asking: BTreeSet<VolumeKey>,
+    /// The `nodes` of the new specifications.
+    places: BTreeMap<ServiceName, BTreeSet<NodeName>>,
+    /// The renames that the deploy adds.
+    new: Vec<Rename>,
+    /// Those, and all earlier ones.
+    renames: Renames,
+}
+
+/// The volumes of some specifications, each given with its origin.
+fn declared(specs: &[(&ServiceSpec, u32)]) -> Declared {
+    let mounts = || specs.iter().flat_map(|(spec, _)| &spec.shared_volumes);
+    let volumes = specs.iter().flat_map(|(spec, origin)| keys(spec, *origin));
+    let with_paths = |(key, volume): (VolumeKey, &narun_spec::Volume)| {
+        let shared = mounts().filter(|mount| mount.name == key.name).map(|mount| &mount.path);
+        (key.clone(), shared.chain([&volume.path]).cloned().collect())
+    };
+    volumes.map(with_paths).collect()
+}
+
+impl ClusterState {
+    /// Compares new specifications, each given with its origin, with the current ones and those of `removed`.
+    pub(crate) fn compare_volumes<'a>(
+        &self,
+        specs: &[(&ServiceSpec, u32)],
+        removed: &[ServiceName],
+        app: Option<&'a AppName>,
+    ) -> Comparison<'a> {
+        let live = specs.iter().map(|(spec, _)| &spec.name).filter(|name| self.services.get(name).is_some());
+        let current: Vec<_> = live.chain(removed).filter_map(|name| self.last_volumes(name)).collect();
+        let current: Vec<_> = current.iter().map(|(origin, spec)| (&**spec, *origin)).collect();
+        let new: Vec<Rename> = specs.iter().flat_map(|(spec, origin)| self.new_renames(spec, *origin, app)).collect();
+        let mut renames = self.renames.clone();
+        new.iter().for_each(|rename| renames.connect(rename));
+        let volumes = specs.iter().flat_map(|(spec, origin)| keys(spec, *origin));
+        let asking = volumes.filter(|(_, volume)| volume.renamed_from.is_some()).map(|(key, _)| key).collect();
+        let places = specs.iter().map(|(it, _)| (it.name.clone(), it.named_nodes().cloned().collect())).collect();
+        Comparison { app, before: declared(&current), after: declared(specs), asking, places, new, renames }
+    }
+}
+
+impl Comparison<'_> {
+    /// The other name that a volume has among `volumes`.
+    fn other_name<'a>(&'a self, key: &VolumeKey, volumes: &Declared) -> Option<&'a VolumeKey> {
+        self.renames.others(key).into_iter().find(|other| volumes.contains_key(other))
+    }
+
+    /// The volumes of `one` that `other` has under no name.
+    fn only_in<'a>(&'a self, one: &'a Declared, other: &'a Declared) -> impl Iterator<Item = &'a VolumeKey> {
+        one.keys().filter(|key| !other.contains_key(key) && self.other_name(key, other).is_none())
+    }
+
+    /// The volumes that a service gets, and that continue no other.
+    pub(crate) fn added<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a VolumeKey> {
+        let is_new = |key: &&VolumeKey| key.service == *name && self.renames.others(key).is_empty();
+        self.only_in(&self.after, &self.before).filter(is_new)
+    }
+
+    /// The volume that a new one seems to replace.
+    fn replaced_by(&self, new: &VolumeKey) -> Option<&VolumeKey> {
+        let has_path = |old: &VolumeKey| self.before[old].iter().any(|path| self.after[new].contains(path));
+        let likeness = |old: &&VolumeKey| (has_path(old), old.name == new.name, old.service == new.service);
+        self.only_in(&self.before, &self.after)
+            .max_by_key(likeness)
+            .filter(|old| likeness(old) != (false, false, false))
+    }
+
+    /// Whether a volume that is new under its name gets the data of another.
+    fn is_renamed(&self, key: &VolumeKey) -> bool {
+        !self.before.contains_key(key) && self.other_name(key, &self.before).is_some()
+    }
+
+    /// Whether a service has volumes, and all of them continue in other services.
+    pub(crate) fn is_succeeded(&self, name: &ServiceName) -> bool {
+        let mut own = self.before.keys().filter(|key| key.service == *name).peekable();
+        own.peek().is_some() && own.all(|key| self.other_name(key, &self.after).is_some())
+    }
+
+    /// Refuses renames that cannot work, and unless `allows_empty`, what looks like a rename without `renamedFrom`.
+    pub(crate) fn check(&self, cluster: &ClusterState, allows_empty: bool) -> Result<(), Refusal> {
+        for key in self.after.keys() {
+            if let Some(other) = self.other_name(key, &self.after) {
+                return Err(Refusal::conflict(format!("`{key}` and `{other}` are two names of the same volume"))
+                    .hint("a former name cannot be used for another volume, whose snapshots it would share"));
+            }
+        }
+        for Rename { from, to } in &self.new {
+            if cluster.reports.volumes_of(&to.service).any(|(_, held)| VolumeKey::of(&held.id) == *to) {
+                return Err(Refusal::conflict(format!("cannot rename `{from}`: `{to}` has data of its own"))
+                    .hint(format!("choose another name, or run `narun volume delete {}`", to.at(0))));
+            }
+            let is_shared = self.app.and_then(owner_name).is_some_and(|owner| owner == to.service);
+            if let Some((_, other)) = cluster.copies_of(from).find(|(_, id)| is_shared && id.instance.index > 0) {
+                let text = format!("cannot share `{from}`: each of several instances has its own data");
+                return Err(Refusal::conflict(text).hint(format!(
+                    "stop the service, copy the files into `{}`, and run `narun volume delete {other}`",
+                    from.at(0)
+                )));
+            }
+            let own = self.after.keys().filter(|key| key.service == to.service).cloned().collect();
+            if self.renames.reached_from(own).len() > RENAMES_MAX {
+                let text = format!("the volumes of `{}` have been renamed {RENAMES_MAX} times", to.service);
+                return Err(Refusal::limit(text).hint("`narun volume restore --snapshot` fills a new volume"));
+            }
+        }
+        self.check_places(cluster)?;
+        let mut added = self.only_in(&self.after, &self.before).filter(|_| !allows_empty);
+        let Some((new, old)) = added.find_map(|new| Some((new, self.replaced_by(new)?))) else { return Ok(()) };
+        Err(Refusal::conflict(format!("this deploy replaces the volume `{old}` with `{new}`, which lacks its data"))
+            .hint(format!("to keep the data, {}; to start without it, use `--empty-volumes`", self.remedy(old, new))))
+    }
+
+    /// Refuses `nodes` that would separate a renamed volume from its data.
+    pub(crate) fn check_places(&self, cluster: &ClusterState) -> Result<(), Refusal> {
+        for key in self.after.keys().filter(|key| !self.before.contains_key(key)) {
+            let copies = self.renames.others(key).into_iter().flat_map(|other| cluster.copies_of(other));
+            let holders: BTreeMap<_, _> = copies.filter_map(|(node, id)| Some((cluster.name_of(node)?, id))).collect();
+            let named = &self.places[&key.service];
+            let left = holders.iter().find(|(node, _)| !named.contains(**node));
+            if let Some(((left, id), to)) = left.zip(named.iter().find(|node| !holders.contains_key(node))) {
+                let text = format!("the data of `{key}` is on `{left}`, so it would start empty on `{to}`");
+                let hint = format!("first run `narun volume move {} --from {left} --node {to}`", id.instance);
+                return Err(Refusal::conflict(text).hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    fn remedy(&self, old: &VolumeKey, new: &VolumeKey) -> String {
+        let Some(app) = self.app.filter(|_| old.service != new.service) else {
+            return format!("add `renamedFrom: {}` to the volume `{}`", old.name, new.name);
+        };
+        let [from, to] = [old, new].map(|key| key.service.as_str().get(app.as_str().len() + 1..).unwrap_or_default());
+        let is_owner = [old, new].iter().any(|key| Some(&key.service) == owner_name(app).as_ref());
+        match old.name == new.name && !is_owner && self.after.keys().all(|key| key.service != old.service) {
+            true if self.before.keys().all(|key| key.service != new.service) => {
+                format!(
+                    "add `renamedFrom: {from}` to the service `{to}`, or `renamedFrom: {from}/{}` to its volume",
+                    old.name
+                )
+            }
+            _ => format!("add `renamedFrom: {from}/{}` to the volume `{}`", old.name, new.name),
+        }
+    }
+
+    /// What happens to the volumes of a service that stays or is new.
+    pub(crate) fn notes(&self, name: &ServiceName) -> Vec<String> {
+        let is_own = |key: &&VolumeKey| key.service == *name;
+        let dropped = self
+            .only_in(&self.before, &self.after)
+            .filter(is_own)
+            .map(|key| format!("`{name}` no longer has the volume `{}`; `narun volume list` shows its data", key.name));
+        let added = self.only_in(&self.after, &self.before).filter(is_own).filter_map(|key| {
+            let old = self.replaced_by(key).filter(|old| old.service != *name)?;
+            Some(format!("`{key}` lacks the data of the volume `{}` of `{}`", old.name, old.service))
+        });
+        let renamed = self.after.keys().filter(is_own).filter(|key| self.is_renamed(key));
+        let renamed = renamed.filter_map(|key| {
+            Some(format!("`{}` becomes `{key}`, with its data", self.other_name(key, &self.before)?))
+        });
+        let in_vain = self.added(name).filter(|key| self.asking.contains(key) && !self.before.is_empty());
+        let in_vain = in_vain.map(|key| format!("`{key}` starts empty: its `renamedFrom` names no volume"));
+        dropped.chain(added).chain(renamed).chain(in_vain).collect()
+    }
+}
