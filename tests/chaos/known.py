@@ -25,7 +25,21 @@ DATA = (
         Match(
             "backups", "scheduled snapshots have stopped, and a bucket has a pruning lock", ANY, ANY, is_transient=True
         ),
+        Match(
+            "problems",
+            r"(backup-failed [^;]*earlier snapshot is still in progress[^;]*;[^;]*(; )?)+"
+            ", and a bucket has a pruning lock",
+            ANY,
+            ANY,
+            is_transient=True,
+        ),
         repeat=None,
+    ),
+    KnownFailure(
+        "late-failover-notice",
+        "While the volume's former node is cut off, a failover is not notified within 10 seconds.",
+        Match("rows", r"a failover has dropped \d+ rows, and no notification .*", ANY, "partition", is_transient=True),
+        repeat="--seed 680789 --steps 3",
     ),
 )
 
@@ -106,14 +120,15 @@ DEPLOYS = (
     KnownFailure(
         "renamed-part-stops-at-once",
         "A renamed part with a route is deleted before its successor is ready.",
-        Match("requests", failed_requests("status 503"), "rename-web", is_transient=True),
+        # The status is 404 on a node that has only the deletion so far.
+        Match("requests", failed_requests("status (404|503)"), "rename-web", is_transient=True),
         repeat="--seed 1535 --steps 1",
     ),
     KnownFailure(
         "removed-part-loses-connect",
         "The instances of a removed part cannot use `connect` while they finish their open requests.",
         # The errors of the previous entry can occur in the same step.
-        Match("requests", failed_requests(f"status 503|{NO_DATABASE}"), "rename-web", is_transient=True),
+        Match("requests", failed_requests(f"status (404|503)|{NO_DATABASE}"), "rename-web", is_transient=True),
         repeat="--seed 17768 --steps 6",
     ),
     KnownFailure(

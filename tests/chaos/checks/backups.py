@@ -99,7 +99,13 @@ def check_schedule(world: World) -> None:
     if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS):
         world.check("backups", None)
         return
+    report_stall(world, "backups", "scheduled snapshots have stopped")
+
+
+def report_stall(world: World, check: str, symptom: str) -> bool:
+    """Fails a check. If pruning locks may be the cause, says so, removes them and returns True."""
     locks = [lock for bucket in world.buckets for lock in world.bucket_folder(bucket).glob("locks/*/*.prune")]
-    world.check("backups", "scheduled snapshots have stopped" + (", and a bucket has a pruning lock" if locks else ""))
+    world.check(check, symptom + (", and a bucket has a pruning lock" if locks else ""))
     for lock in locks:
         shutil.rmtree(lock, ignore_errors=True)
+    return bool(locks)
