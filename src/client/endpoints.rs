@@ -284,6 +284,7 @@ endpoints! {
     DELETE_STATE "delete-state" DELETE "/v1/states/{name}" query<StateWrite> gives<StateWritten>;
     PULL_STATE "pull-state" GET "/v1/states/{name}/content" query<StateWanted> gives<Value>;
     PUSH_STATE "push-state" POST "/v1/states/{name}/content" query<StateWrite> takes<Value> gives<StateWritten>;
+    RESTORE_STATE "restore-state" POST "/v1/states/{name}/restore" query<StateRestore> takes<Value> gives<StateWritten>;
     LOCK_STATE "lock-state" POST "/v1/states/{name}/lock" takes<StateLocking> gives<StateLocked>;
     UNLOCK_STATE "unlock-state" DELETE "/v1/states/{name}/lock" takes<StateLocking> gives<StateLocked>;
     LIST_TICKETS "list-tickets" GET "/v1/tickets" gives<Vec<Ticket>>;

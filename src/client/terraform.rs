@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::endpoints::*;
-use crate::wire::terraform::{StateLocked, StateLocking, StateWanted, StateWrite, StateWritten, TerraformState};
+use crate::wire::terraform::{
+    StateLocked, StateLocking, StateRestore, StateWanted, StateWrite, StateWritten, TerraformState,
+};
 use crate::{Client, ClientError, LEDGER, OTHER_NODES};
 
 /// Minimum timeout of a transfer. The node waits up to a minute for other nodes to copy a state.
@@ -19,6 +21,9 @@ methods! {
     /// Stores a file as the current version.
     push_state(name: &str, file: Vec<u8>, how: &StateWrite) -> StateWritten =
         PUSH_STATE.at([name]).query(how).bytes(file).at_least(TRANSFERRED_WITHIN).awaiting(OTHER_NODES);
+    /// Stores a file from a backup as the current version, and marks the state as possibly incomplete.
+    restore_state(name: &str, file: Vec<u8>, how: &StateRestore) -> StateWritten =
+        RESTORE_STATE.at([name]).query(how).bytes(file).at_least(TRANSFERRED_WITHIN).awaiting(OTHER_NODES);
     /// Deletes a state with all its versions.
     delete_state(name: &str, how: &StateWrite) -> StateWritten =
         DELETE_STATE.at([name]).query(how).at_least(TRANSFERRED_WITHIN).awaiting(OTHER_NODES);

@@ -186,7 +186,7 @@ impl Layout {
 
     /// The file that identifies the data of a volume.
     pub fn volume_mark(&self, id: &VolumeId) -> PathBuf {
-        self.volume(id).with_file_name(format!(".{}.mark", id.name))
+        volume_mark(&self.volume(id))
     }
 
     /// The events and the audit log.
@@ -235,6 +235,11 @@ fn folder_of(instance: &InstanceId, origin: u32) -> String {
         0 => instance.to_string(),
         _ => format!("{instance}.{origin}"),
     }
+}
+
+/// The mark of the volume in a directory.
+pub fn volume_mark(volume: &Path) -> PathBuf {
+    volume.with_file_name(format!(".{}.mark", volume.file_name().unwrap_or_default().display()))
 }
 
 /// The instance and the origin that a folder is named after.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{BlobHash, NodeName, ServiceName, TargetName};
+use narun_core::ids::{BlobHash, NodeName, SecretName, ServiceName, TargetName};
 use narun_core::secret_value::SecretValue;
 
 use crate::certificate::Issued;
@@ -13,6 +13,9 @@ use crate::{notification, target};
 
 /// The kind of [`Item::Finished`]. A restore does not start those services.
 pub const FINISHED: &str = "finished service";
+
+/// The kind of [`Item::LimitedSecret`]. Its restore needs the passphrase.
+pub const LIMITED_SECRET: &str = "limited secret";
 
 /// The content of a backup's configuration file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
@@ -65,6 +68,29 @@ pub enum Item {
     /// A host with its certificate from the CA.
     #[n(9)]
     Certificate(#[n(0)] String, #[n(1)] Issued),
+    #[n(10)]
+    LimitedSecret(#[n(0)] LimitedSecret),
+}
+
+/// A secret that the node which made the backup was not allowed to read.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+#[cbor(map)]
+pub struct LimitedSecret {
+    #[n(0)]
+    pub name: SecretName,
+    #[n(1)]
+    pub version: u32,
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub sealed: Vec<u8>,
+    /// The key that decrypts `sealed`.
+    #[n(3)]
+    pub key: target::RecoveryKey,
+    #[n(4)]
+    pub description: String,
+    #[n(5)]
+    pub services: Vec<ServiceName>,
+    #[n(6)]
+    pub nodes: Vec<NodeName>,
 }
 
 impl Item {
@@ -81,6 +107,7 @@ impl Item {
             Self::PreDeployed(service, _) => ("result of preDeploy", service.to_string()),
             Self::Finished(service) => (FINISHED, service.to_string()),
             Self::Certificate(host, _) => ("certificate", host.clone()),
+            Self::LimitedSecret(secret) => (LIMITED_SECRET, secret.name.to_string()),
             Self::Omitted(kind, name, _) => (kind, name.clone()),
         }
     }

@@ -90,6 +90,9 @@ pub struct Secret {
     #[n(15)]
     #[cbor(default)]
     pub resolves_conflicts: bool,
+    /// The [recovery keys](crate::target::RecoveryKey) that can decrypt it.
+    #[cbor(n(16), default, skip_if = "Vec::is_empty")]
+    pub recovery_keys: Vec<String>,
 }
 
 impl Secret {
@@ -161,6 +164,8 @@ pub struct Sealing {
     pub sealed: Vec<u8>,
     /// The readers with their public keys.
     pub readers: Vec<(Reader, String)>,
+    /// Further public keys.
+    pub recovery_keys: Vec<String>,
 }
 
 #[cfg(test)]
@@ -187,6 +192,7 @@ mod tests {
             settings_at: Wall(1),
             asked_by: BTreeSet::new(),
             resolves_conflicts: true,
+            recovery_keys: Vec::new(),
         }
     }
 

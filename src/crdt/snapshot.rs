@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{BlobHash, InstanceId, NodeKey, TargetName, VolumeId, VolumeName};
+use narun_core::ids::{BlobHash, ClusterId, InstanceId, NodeKey, TargetName, VolumeId, VolumeName};
 use narun_core::release::Blob;
 use narun_core::time::Wall;
 
@@ -77,6 +77,18 @@ pub struct Snapshot {
     #[n(10)]
     #[cbor(default)]
     pub is_unpaused: bool,
+    /// The cluster whose series has it in buckets. All clusters that 0.13.0 has run share the series without one.
+    #[n(11)]
+    pub cluster: Option<ClusterId>,
+    /// The last snapshots from before each deletion of the volume, which retention spares.
+    #[cbor(n(12), default, skip_if = "Vec::is_empty")]
+    pub spared: Vec<SnapshotId>,
+}
+
+impl Snapshot {
+    pub fn series(&self) -> String {
+        series(&self.volume, self.cluster)
+    }
 }
 
 /// Why a snapshot was taken.
@@ -145,10 +157,18 @@ pub struct Omitted {
     pub lacks_files: bool,
 }
 
-/// The name under which a bucket stores the snapshots of a volume.
-pub fn series(volume: &VolumeId) -> String {
-    format!("{}/{}", volume.instance, volume.name)
+/// The name under which a bucket stores a cluster's snapshots of a volume.
+pub fn series(volume: &VolumeId, cluster: Option<ClusterId>) -> String {
+    let name = format!("{}/{}", volume.instance, volume.name);
+    cluster.map_or(name.clone(), |cluster| format!("{name}{OF_CLUSTER}{cluster}"))
 }
+
+/// The name of a series without its cluster.
+pub fn volume_of(series: &str) -> &str {
+    series.split_once(OF_CLUSTER).map_or(series, |(volume, _)| volume)
+}
+
+const OF_CLUSTER: &str = " of ";
 
 /// A request that a node take a snapshot. Each revision of the node's document of orders is a list of them.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -193,6 +213,20 @@ pub struct Report {
     #[n(4)]
     #[cbor(default)]
     pub findings: BTreeMap<TargetName, Findings>,
+    #[n(5)]
+    pub scrub: Option<Scrub>,
+}
+
+/// How far a node has checked the snapshots that it holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+#[cbor(map)]
+pub struct Scrub {
+    /// How many shares of the data have been read. It selects the next share.
+    #[n(0)]
+    pub shares_read: u64,
+    /// The start of the last check, or else when the node first held a snapshot.
+    #[n(1)]
+    pub read_at: Wall,
 }
 
 /// What checks have found in a backup target. Of the members' records, the one with the highest number counts.
@@ -213,6 +247,9 @@ pub struct Findings {
     /// The start of the last check that has looked for the packs of all snapshots.
     #[n(4)]
     pub verified_at: Option<Wall>,
+    /// Why the last checks could not read the target, once that has lasted.
+    #[n(5)]
+    pub error: Option<String>,
 }
 
 /// An attempt to take a snapshot of some of an instance's volumes.

@@ -130,6 +130,21 @@ pub struct Target {
     /// How many backups of the cluster are kept.
     #[n(3)]
     pub keep: u32,
+    /// A target that 0.13.0 has added or changed has none.
+    #[n(4)]
+    pub recovery: Option<RecoveryKey>,
+}
+
+/// The key to which the secrets that are limited to some nodes are encrypted too, so that any node can back them up.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+#[cbor(map)]
+pub struct RecoveryKey {
+    /// The public key.
+    #[n(0)]
+    pub recipient: String,
+    /// The private key, encrypted with the target's passphrase.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub locked: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -190,7 +205,7 @@ pub struct Backup {
     /// The services with a volume whose snapshot failed.
     #[n(3)]
     pub incomplete: Vec<ServiceName>,
-    /// The secrets that the node was not allowed to read.
+    /// The secrets that the node could neither read nor copy.
     #[n(4)]
     pub omitted: Vec<String>,
 }

@@ -13,7 +13,7 @@ use tracing::Instrument;
 use narun_client::Client;
 use narun_client::wire::export::SecretsExport;
 use narun_core::refusal::Refusal;
-use narun_crdt::configuration::{Configuration, Entry};
+use narun_crdt::configuration::{Configuration, Entry, Item};
 use narun_crdt::target::{Backup, series_of};
 use narun_describe::backups::{CONFIGURATION, EXPORT, IDENTITY, backups_in};
 use narun_engine::backups::task::{Outcome, Task, Work};
@@ -62,6 +62,9 @@ impl BackupTasks {
                 blocking(move || bucket.check_key()).await?;
             }
             Work::Store { backup, items, sealed } => {
+                let limited =
+                    items.iter().filter(|item| matches!(item, Item::LimitedSecret(_))).map(|item| item.title().1);
+                let without: Vec<String> = limited.chain(backup.omitted.clone()).collect();
                 let mut configuration = Configuration::default();
                 configuration.items.extend(items.into_iter().map(|item| Entry(Some(item))));
                 for secret in sealed {
@@ -71,7 +74,7 @@ impl BackupTasks {
                 let (keys, client, runtime) =
                     (keys(&self.node, &self.vault).await?, self.client.clone(), Handle::current());
                 let stored = blocking(move || {
-                    let export = |recipient, pipe| runtime.block_on(export(&client, &backup, recipient, pipe));
+                    let export = |recipient, pipe| runtime.block_on(export(&client, without, recipient, pipe));
                     store(&series, keys.current(), &backup, &configuration, export)?;
                     series.snapshots()
                 });
@@ -80,7 +83,11 @@ impl BackupTasks {
             Work::Prune { expired, kept } => {
                 blocking(move || {
                     expired.iter().try_for_each(|id| series.forget(&id.to_string()))?;
-                    series.prune(|| kept.iter().map(ToString::to_string).collect())
+                    match series.prune(|| kept.iter().map(ToString::to_string).collect()) {
+                        // The checks report the damaged backup. The new one is intact.
+                        Err(Error::NotPruned { .. }) => Ok(()),
+                        pruned => pruned.map(drop),
+                    }
                 })
                 .await?;
             }
@@ -100,8 +107,8 @@ impl Sink for Pipe {
 }
 
 /// Writes an export to a pipe. Blocks while the pipe is full.
-async fn export(client: &Client, backup: &Backup, recipient: String, pipe: PipeWriter) -> io::Result<()> {
-    let lock = SecretsExport { recipients: vec![recipient], passphrase: None, without: backup.omitted.clone() };
+async fn export(client: &Client, without: Vec<String>, recipient: String, pipe: PipeWriter) -> io::Result<()> {
+    let lock = SecretsExport { recipients: vec![recipient], passphrase: None, without };
     let mut catalog = contents::catalog(client, &lock.without, true).await.map_err(io::Error::other)?;
     contents::use_running_revisions(client, &mut catalog).await.map_err(io::Error::other)?;
     let sealed = contents::sealed(client, &catalog, &lock).await.map_err(io::Error::other)?;

@@ -3,7 +3,7 @@
 use narun_client::wire::Hidden;
 use narun_client::wire::targets::{ClusterBackup, StoredSnapshot};
 use narun_core::refusal::Refusal;
-use narun_crdt::snapshot::Snapshot;
+use narun_crdt::snapshot::{Snapshot, volume_of};
 use narun_crdt::target::{Backup, SERIES};
 use narun_snapshots::bucket::{Credentials, Label};
 
@@ -42,10 +42,11 @@ pub fn stored(label: &Label) -> StoredSnapshot {
     StoredSnapshot {
         id: label.id.clone(),
         taken_at: label.taken_at.to_string(),
-        volume: cluster.is_none().then(|| label.series.clone()),
+        volume: cluster.is_none().then(|| volume_of(&label.series).to_owned()),
         node: record_of(label).map(|record| record.node_name),
         size: label.bytes,
         key: label.key_name(),
+        origin: record_of(label).and_then(|record| Some(record.cluster?.to_string())),
         backup: backup_of(label).as_ref().map(cluster_backup),
         cluster,
     }

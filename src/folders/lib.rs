@@ -12,6 +12,7 @@ pub mod durable;
 pub mod exchange;
 pub mod layers;
 pub mod managed_dir;
+pub mod mark;
 pub mod quota;
 pub mod release;
 pub mod remove;

@@ -146,9 +146,9 @@ impl Files for HostFiles {
 }
 
 fn reseal(vault: &Vault, sealing: Sealing) -> SecretEvent {
-    let Sealing { name, id, version, new_version, sealed, readers } = sealing;
+    let Sealing { name, id, version, new_version, sealed, readers, recovery_keys } = sealing;
     let value = vault.open(name.as_str(), version, &sealed).map_err(|error| error.to_string());
-    let keys = readers.iter().map(|(_, key)| key.as_str());
+    let keys = readers.iter().map(|(_, key)| key).chain(&recovery_keys).map(String::as_str);
     match value
         .and_then(|value| vault::seal(name.as_str(), new_version, &value, keys).map_err(|error| error.to_string()))
     {

@@ -28,7 +28,7 @@ use narun_crdt::roster::AuditEntry;
 use narun_crdt::secret::Reader;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::state::Version;
-use narun_crdt::target::{Backup, Location};
+use narun_crdt::target::Backup;
 use narun_crdt::ticket::Ticket;
 use narun_crdt::traffic::ApiRoute;
 use narun_crdt::upgrade::{Action, Order, PowerOff};
@@ -336,7 +336,7 @@ requests! {
             Request::Snapshots(snapshots::Request::ReportDamage(target, started, damaged));
     }
     (): Response::BackupTargets(backups::Response::Done) => (); {
-        put_backup_target(name: TargetName, may_replace: bool, sealed: Option<Box<(Location, String, SealedSecret)>>) =
+        put_backup_target(name: TargetName, may_replace: bool, sealed: Option<Box<backups::NewTarget>>) =
             target(backups::Request::Put { name, may_replace, sealed });
         schedule_backups(name: TargetName, expression: Option<String>, timezone: Option<String>, keep: Option<u32>) =
             target(backups::Request::Schedule { name, expression, timezone, keep });
@@ -380,6 +380,7 @@ requests! {
         put_state_key(name: StateName, key: SealedSecret) = state(StateRequest::PutKey(name, key));
         lock_state(name: StateName, id: String, operation: String, by: String) =
             state(StateRequest::Lock { name, id, operation, by });
+        mark_restored_state(name: StateName, written_at: Wall, by: String) = state(StateRequest::MarkRestored { name, written_at, by });
         unlock_state(name: StateName, id: Option<String>) = state(StateRequest::Unlock(name, id));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
@@ -37,16 +37,8 @@ pub(crate) fn list(layout: &Layout) -> FilesEvent {
     FilesEvent::Volumes { present, marks, deleted: deleted.collect() }
 }
 
-/// Reads the mark of a volume, or writes one if the volume has any data.
 fn mark(layout: &Layout, id: &VolumeId) -> Option<Wall> {
-    let path = layout.volume_mark(id);
-    if let Some(at) = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()) {
-        return Some(Wall(at));
-    }
-    names(&layout.volume(id)).next()?;
-    let now = narun_sys::clock::now();
-    let write = |mut file: File| writeln!(file, "{}", now.0).and_then(|()| file.sync_all());
-    File::create(&path).and_then(write).ok().map(|()| now)
+    narun_folders::mark::refresh(&layout.volume(id), narun_sys::clock::now())
 }
 
 /// Carries out the changes, and lists the volumes afterwards.
@@ -159,6 +151,16 @@ mod tests {
         assert_eq!(mark(&layout, &data), Some(first));
         fs::remove_dir(layout.volume(&data)).unwrap();
         assert_eq!(change(&layout, &[(data.clone(), VolumeChange::SetAside(Wall(7)))]), found(&[], &[]));
+        assert_eq!(mark(&layout, &data), None);
+    }
+
+    #[test]
+    fn a_volume_that_was_a_mount_point_has_no_mark_without_its_disk() {
+        let (root, data) = (tempfile::tempdir().unwrap(), id(0, "data"));
+        let layout = Layout::new(root.path());
+        fs::create_dir_all(layout.volume(&data)).unwrap();
+        fs::write(layout.volume(&data).join("stale"), "below the mount point").unwrap();
+        fs::write(layout.volume_mark(&data), "5 mounted\n").unwrap();
         assert_eq!(mark(&layout, &data), None);
     }
 

@@ -38,6 +38,11 @@ pub enum Error {
     Bucket { what: &'static str, bucket: String, cause: String, is_explained: bool },
     #[error("`{0}` contains no narun backups")]
     NoBackups(String),
+    #[error(
+        "`{0}` contains backups, but its key file is missing; in a cluster that still has the target, \
+         `narun backup-target add --replace` writes it again"
+    )]
+    KeyLost(String),
     #[error("cannot decrypt the backups in `{bucket}`: {cause}")]
     Passphrase { bucket: String, cause: String },
     #[error(
@@ -49,7 +54,7 @@ pub enum Error {
     NoSnapshot { bucket: String, id: String },
     #[error("the description of snapshot `{id}` in `{bucket}` is damaged")]
     Label { bucket: String, id: String },
-    #[error("cannot prune `{bucket}`: snapshot `{id}` was not found there; if it is lost, delete it")]
+    #[error("cannot prune `{bucket}`: snapshot `{id}` is missing or damaged there; if it is lost, delete it")]
     NotPruned { bucket: String, id: String },
     #[error("`{0}` is being pruned; try again in a few minutes")]
     Locked(String),
@@ -87,7 +92,9 @@ impl From<Error> for io::Error {
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         let code = match error {
-            Error::NoSuchPath(_) | Error::NoSnapshot { .. } | Error::NoBackups(_) => RefusalCode::NotFound,
+            Error::NoSuchPath(_) | Error::NoSnapshot { .. } | Error::NoBackups(_) | Error::KeyLost(_) => {
+                RefusalCode::NotFound
+            }
             Error::NotAFile(_) | Error::Passphrase { .. } => RefusalCode::Invalid,
             _ => RefusalCode::Unavailable,
         };

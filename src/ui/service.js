@@ -93,6 +93,8 @@ function scale(service) {
         "Instances",
         line(wish, "replicas", { type: "number", min: 0, max: 10_000, required: true, autofocus: true }),
       ),
+      /^volumes:/m.test(service.revision.spec) &&
+        h("p", null, mark("warn", "Warning"), "Each new instance gets its own, empty volumes. Instances share no data."),
       isNamed &&
         field(
           "On node",

@@ -18,31 +18,6 @@ DISCONNECTED = "incomplete response from the node|cannot connect to a node"
 UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
 HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
-DATA = (
-    KnownFailure(
-        "abandoned-lock-stalls-backups",
-        "A pruning lock that a fault has left in the bucket delays all snapshots of its volume for 10 minutes.",
-        Match(
-            "backups", "scheduled snapshots have stopped, and a bucket has a pruning lock", ANY, ANY, is_transient=True
-        ),
-        Match(
-            "problems",
-            r"(backup-failed [^;]*earlier snapshot is still in progress[^;]*;[^;]*(; )?)+"
-            ", and a bucket has a pruning lock",
-            ANY,
-            ANY,
-            is_transient=True,
-        ),
-        repeat=None,
-    ),
-    KnownFailure(
-        "late-failover-notice",
-        "While the volume's former node is cut off, a failover is not notified within 10 seconds.",
-        Match("rows", r"a failover has dropped \d+ rows, and no notification .*", ANY, "partition", is_transient=True),
-        repeat="--seed 680789 --steps 3",
-    ),
-)
-
 DEPLOYS = (
     KnownFailure(
         "failed-deploy-keeps-new-secret",
@@ -231,7 +206,7 @@ TRAFFIC = (
     ),
 )
 
-KNOWN = (*DATA, *DEPLOYS, *TRAFFIC)
+KNOWN = (*DEPLOYS, *TRAFFIC)
 
 
 def identify(finding: Finding) -> tuple[KnownFailure, Match] | None:

@@ -100,10 +100,10 @@ impl Holder {
                 let (listed, other) =
                     (locks.clone(), if self.side == Side::Upload { Side::Prune } else { Side::Upload });
                 let listed: Vec<_> = listed.iter().map(|(name, written)| (name.as_str(), *written)).collect();
-                let found = inspect(&self.name, &listed, other);
+                let found = inspect(&self.name, &listed);
                 found.iter().flat_map(|found| &found.abandoned).for_each(|name| _ = locks.remove(*name));
                 self.due += stream.random_range(0..200);
-                found.filter(|found| !found.has_other_side).map(|_| Stage::Working(now))
+                found.filter(|found| !found.sides.contains(&other)).map(|_| Stage::Working(now))
             }
             Stage::Working(since) => {
                 (self.tenure.is_valid(wall(now)) || !checks_tenure).then_some(Stage::Finishing(since))
@@ -123,7 +123,7 @@ fn overlaps(work: &[(Side, u64, u64)]) -> bool {
 }
 
 #[test]
-fn an_upload_and_a_pruning_never_overlap() {
+fn an_upload_that_waits_and_a_pruning_never_overlap() {
     for seed in seeds(5) {
         let work = completed_work(seed, true);
         assert!([Side::Upload, Side::Prune].iter().all(|side| work.iter().any(|one| one.0 == *side)), "seed {seed}");

@@ -131,12 +131,13 @@ impl Snapshots for SimSnapshots {
                 return;
             }
             Task::Check(check) => self.check(*check),
+            Task::Scrub { .. } => (Duration::ZERO, Event::Scrubbed),
             Task::Close(id) => return drop(self.open.remove(&id)),
             Task::Freeze { name, .. } | Task::Thaw { name, .. } => {
                 let checked = Input::Process(ProcessEvent::Checked { run: name, error: None });
                 return self.outbox.put_after(random::millis(&mut self.stream, 1, 10), checked);
             }
-            Task::Forget { bucket, volume, ids } => {
+            Task::Forget { bucket, volume, ids, .. } => {
                 let (after, result) =
                     split(ids.into_iter().try_for_each(|id| self.buckets.forget(&bucket, id, &volume)));
                 (after, Event::Forgotten(bucket, result.map_err(ShellError::Temporary)))

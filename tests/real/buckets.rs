@@ -33,18 +33,28 @@ pub(crate) struct Server {
 impl Server {
     /// Runs a test beside a server, in a network that has only loopback.
     pub(crate) fn with(name: &str, test: impl FnOnce(&Self) + Send) {
+        Self::with_bucket(name, true, test);
+    }
+
+    /// Without `has_bucket`, MinIO starts empty. It may recreate a bucket that is deleted during its start.
+    fn with_bucket(name: &str, has_bucket: bool, test: impl FnOnce(&Self) + Send) {
         if !is_root() || ["ip", "unshare", name].iter().any(|name| program(name).is_none()) {
             return skip(std::thread::current().name().unwrap_or_default(), &format!("needs root and {name}"));
         }
         let network = Namespace::new().unwrap();
         network.ip("link set lo up\n");
-        network.inside(|| test(&Self::start(name)));
+        network.inside(|| test(&Self::launch(name, has_bucket)));
     }
 
     pub(crate) fn start(name: &str) -> Self {
+        Self::launch(name, true)
+    }
+
+    fn launch(name: &str, has_bucket: bool) -> Self {
+        let folder = if has_bucket { "disk/backups" } else { "disk" };
         let dir = tempfile::tempdir().unwrap();
         let script = match name {
-            "minio" => format!("mkdir -p disk/backups && exec minio server disk --quiet --address {ADDRESS}"),
+            "minio" => format!("mkdir -p {folder} && exec minio server disk --quiet --address {ADDRESS}"),
             _ => format!(
                 "mkdir disk && mount -t tmpfs -o size={DISK_LEN} none disk && mkdir disk/backups && \
                  exec rclone serve s3 disk \
@@ -301,6 +311,18 @@ fn three_hosts_with_ten_volumes_are_rebuilt_without_repeating_what_has_run() {
         deploy("web", &format!("tag: v1, {}", migrates(0)), &sleeper).done();
         assert_eq!(deploy("web", &format!("tag: v2, {}", migrates(3)), &sleeper).code, 1);
         deploy("seed", "tag: v1, restart: never", &old.script("seed", &format!("echo seed >>{runs}"))).done();
+        // No node may read both secrets.
+        for node in ["n1", "n2"] {
+            old[0].ok(&["secret", "set", &format!("key-{node}"), &format!("value-{node}"), "--nodes", node]);
+        }
+        let reads_key = "tag: v1, nodes: [{name: n2}], env: [{name: KEY, valueFromSecret: key-n2}]";
+        let key = server.file("key");
+        deploy("keyed", reads_key, &old.script("keyed", &format!("echo $KEY >{key}; exec sleep 600"))).done();
+        let state = old.file("state.json", r#"{"version": 4, "serial": 1, "lineage": "one", "resources": []}"#);
+        old[0].ok(&["state", "push", "infra", &state]);
+        let written_at = |node: &Node| node.json(&["state", "show", "infra"])["versions"][0]["written_at"].clone();
+        let state_time = written_at(&old[0]);
+        old[0].ok(&["workflow", "deploy", &old.file("flow.yaml", "{name: flow, steps: [{run: 'true', nodes: gone}]}")]);
         let folders = |cluster: &Cluster| -> Vec<PathBuf> {
             let of = |index| {
                 cluster
@@ -327,9 +349,18 @@ fn three_hosts_with_ten_volumes_are_rebuilt_without_repeating_what_has_run() {
 
         let new = Cluster::start(3);
         server.add_to(&new[1]);
-        for _ in 0..2 {
-            new[1].ok(&["restore", "--target", "offsite", "--yes"]);
-        }
+        fs::remove_file(&key).unwrap();
+        let restore = |passphrase: &str| {
+            let file = server.file(passphrase);
+            new[1].run(&["restore", "--target", "offsite", "--yes", "--node", "gone=n3", "--passphrase-file", &file])
+        };
+        assert_eq!(["wrong", "passphrase", "passphrase"].map(|file| restore(file).code), [1, 0, 0]);
+        eventually("the secret", || fs::read_to_string(&key).ok().filter(|value| value == "value-n2\n"));
+        assert_eq!(written_at(&new[1]), state_time);
+        assert_eq!(new[1].json(&["state", "show", "infra"])["interrupted"]["id"], "restored");
+        new[1].ok(&["state", "unlock", "infra", "--yes"]);
+        assert!(new[1].json(&["state", "show", "infra"])["interrupted"].is_null());
+        new[1].ok(&["workflow", "run", "flow", "--wait"]);
         new[1].running("db", 10);
         new[1].running("web", 1);
         for (seed, folder) in (0..).zip(folders(&new)) {
@@ -338,6 +369,12 @@ fn three_hosts_with_ten_volumes_are_rebuilt_without_repeating_what_has_run() {
         assert_eq!(new[1].json(&["service", "info", "web"])["revision"]["tag"], "v1");
         assert_eq!(new[1].json(&["service", "info", "seed"])["revision"]["stopped"], true);
         assert_eq!(fs::read_to_string(&runs).unwrap(), before);
+
+        let copy = server.file("copy");
+        let id = new[1].json(&["volume", "snapshot", "db-0", "--to", "offsite"])[0]["id"].as_str().unwrap().to_owned();
+        assert_eq!(server.extract(&["--volume", "db-0/data", "--to", &copy]).code, 1, "two clusters have stored it");
+        server.extract(&["--snapshot", &id, "--to", &copy]).done();
+        assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(0, 100_000));
     });
 }
 
@@ -362,7 +399,10 @@ fn a_bucket_gets_its_key_file_back_and_is_repaired_from_the_copy_on_a_node() {
         let (_, key) =
             server.objects().into_iter().find(|(_, path)| path.extension().is_some_and(|it| it == "age")).unwrap();
         assert!(request("DELETE", &format!("backups/some/prefix/keys/{}", key.file_name().unwrap().display()), &[]));
-        cluster[0].ok(&server.opening(&["backup-target", "add", "offsite", URL, "--replace"], "secret", "passphrase"));
+        let add =
+            |name, passphrase| server.opening(&["backup-target", "add", name, URL, "--replace"], "secret", passphrase);
+        assert_eq!([add("other", "passphrase"), add("offsite", "wrong")].map(|add| cluster[0].run(&add).code), [1, 1]);
+        cluster[0].ok(&add("offsite", "passphrase"));
         let copy = server.file("copy");
         server.extract(&["--to", &copy]).done();
         assert!(fs::read(Path::new(&copy).join("table")).unwrap() == noise(1, 2 << 20));
@@ -373,9 +413,10 @@ fn a_bucket_gets_its_key_file_back_and_is_repaired_from_the_copy_on_a_node() {
 fn a_bucket_with_object_lock_stores_deletes_and_restores_snapshots() {
     const RETENTION: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>\
         <DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
-    Server::with("minio", |server| {
-        eventually("the plain bucket to be deleted", || request("DELETE", "backups", &[]).then_some(()));
-        assert!(request("PUT", "backups", &["-H", "x-amz-bucket-object-lock-enabled: true"]));
+    Server::with_bucket("minio", false, |server| {
+        eventually("the bucket", || {
+            request("PUT", "backups", &["-H", "x-amz-bucket-object-lock-enabled: true"]).then_some(())
+        });
         assert!(request("PUT", "backups?object-lock=", &["--data-binary", RETENTION]));
         let cluster = Cluster::start(1);
         server.add_to(&cluster[0]);

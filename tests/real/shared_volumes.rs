@@ -108,7 +108,8 @@ fn parts_that_share_a_volume_are_updated_moved_and_restored_with_it() {
         first.ok(&["volume", "snapshot", "shop-shared", "--consistency", "freeze"]);
     }
     fs::write(folder(first, VOLUME).join("a-later"), "").unwrap();
-    first.ok(&["volume", "move", "shop-shared-0", "--node", &second.name]);
+    let drained = first.json(&["node", "drain", &first.name, "--move-volumes"]);
+    assert_eq!(drained["changed"], true, "no instance stops, so there is no question");
     runs_on(second);
     has_files(second, VOLUME, &[&["a-later"], &all[..]].concat());
     assert_eq!(second.json(&["up", &file("b"), "--diff"])["changed"], false);

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Node, eventually, text};
+use crate::host::is_root;
+use crate::skip::skip;
 
 /// Appends consecutive numbers to `data/log`, and records in `data/starts` how many it has found at each start.
 const COUNTER: &str = r#"#!/bin/sh
@@ -244,6 +246,39 @@ fn an_instance_waits_for_its_disk_and_starts_empty_only_on_request() {
     has_starts("[]\n[rows]\n[rows]\n");
     reboot(&mut cluster, &|node| drop(node.ok(&["volume", "reset", "db-0/data", "--yes"])));
     has_starts("[]\n[rows]\n[rows]\n[]\n");
+}
+
+#[test]
+fn an_instance_waits_for_a_disk_that_is_mounted_at_its_volume() {
+    if !is_root() {
+        return skip(std::thread::current().name().unwrap_or_default(), "needs root");
+    }
+    // The nodes inherit the mounts of this thread, which end with the test.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    let system =
+        |words: &[&str]| assert!(std::process::Command::new(words[0]).args(&words[1..]).status().unwrap().success());
+    system(&["mount", "--make-rprivate", "/"]);
+    let cluster = Cluster::start(1);
+    let (volume, disk) = (cluster[0].layout.volumes().join("db-0/data"), cluster.dir().join("disk"));
+    [&volume, &disk].into_iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+    fs::write(disk.join("rows"), "rows").unwrap();
+    let (volume, disk, starts) = (volume.to_str().unwrap(), disk.to_str().unwrap(), cluster.file("starts", ""));
+    system(&["mount", "--bind", disk, volume]);
+    let script = cluster.script("db", &format!("echo \"[$(cat data/rows)]\" >>{starts}; exec sleep 600"));
+    let spec = cluster.file("db.yaml", "{name: db, tag: v1, volumes: [{name: data, path: data}]}");
+    cluster[0].ok(&["deploy", "--config", &spec, &script, "--wait"]);
+    let has_state = |state: &str| eventually(state, || (states(&cluster[0], "db") == [state]).then_some(()));
+    has_state("used");
+    cluster[0].ok(&["service", "stop", "db"]);
+    has_state("idle");
+
+    system(&["umount", volume]);
+    assert_eq!(cluster[0].run(&["volume", "snapshot", "db-0", "--consistency", "none"]).code, 1);
+    cluster[0].ok(&["service", "start", "db"]);
+    has_state("missing");
+    system(&["mount", "--bind", disk, volume]);
+    eventually("the second start", || (fs::read_to_string(&starts).unwrap() == "[rows]\n[rows]\n").then_some(()));
+    system(&["umount", "--lazy", volume]);
 }
 
 #[test]

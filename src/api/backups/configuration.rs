@@ -4,14 +4,19 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::Path;
+use data_encoding::BASE64;
 
 use narun_client::wire::export::ExportOmission;
 use narun_client::wire::targets::{ConfigurationItem, ConfigurationRestore, RestoreStage};
+use narun_client::wire::{Hidden, NewSecret};
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_crdt::configuration::{Configuration, Entry, Item};
+use narun_core::secret_value::SecretValue;
+use narun_crdt::configuration::{Configuration, Entry, Item, LimitedSecret};
 use narun_describe::backups::{CONFIGURATION, NO_CONFIGURATION};
 use narun_engine::backups::restore::{Action, Stage, Step, plan};
+use narun_secrets::export::{Key, unlock};
+use narun_secrets::vault::Vault;
 use narun_snapshots::{Error, Snapshot};
 use narun_sys::blocking;
 
@@ -43,18 +48,24 @@ pub(crate) async fn restore(
     let renamed: BTreeMap<_, _> = renamed.collect::<Result<_, Refusal>>()?;
     let backup = open_backup(&state, &name, &id).await?;
     let configuration = blocking(move || read(&backup)).await?;
-    let mut items = Vec::new();
+    let (mut items, mut recovery) = (Vec::new(), Recovery { passphrase: asked.passphrase, key: None });
     for Step { stage, kind, name, action } in plan(&configuration, &state.node.view(), &renamed) {
         let stage = match stage {
             Stage::BeforeImport => RestoreStage::BeforeImport,
             Stage::BeforeStart => RestoreStage::BeforeStart,
             Stage::AfterStart => RestoreStage::AfterStart,
         };
+        let action = match action {
+            Action::Unlock(_) if asked.stage.is_some() && recovery.passphrase.is_none() => {
+                Action::Omit("it needs the passphrase of the target; use --passphrase-file".to_owned())
+            }
+            action => action,
+        };
         let omitted = if let Action::Omit(why) = &action { Some(why.clone()) } else { None };
         let unchanged = matches!(action, Action::Keep);
         let error = match asked.stage {
             Some(wanted) if wanted != stage => continue,
-            Some(_) => apply(&state, action).await.err().map(|refusal| refusal.message),
+            Some(_) => apply(&state, action, &mut recovery).await.err().map(|refusal| refusal.message),
             None => None,
         };
         items.push(ConfigurationItem { stage, kind, name, unchanged, omitted, error });
@@ -79,11 +90,44 @@ fn read(backup: &Snapshot) -> Result<Configuration, Refusal> {
         .map_err(|error| Refusal::invalid(format!("cannot read the backup's configuration: {error}")))
 }
 
-async fn apply(state: &ApiState, action: Action) -> Result<(), Refusal> {
+async fn apply(state: &ApiState, action: Action, recovery: &mut Recovery) -> Result<(), Refusal> {
     let request = match action {
         Action::Send(request) => request,
         Action::Seal(secret, value, item) => item.request(state.node.seal_internal(secret, value).await?),
+        Action::Unlock(secret) => return crate::secrets::store(state, &recovery.open(*secret).await?).await.map(drop),
         Action::Keep | Action::Omit(_) => return Ok(()),
     };
     state.node.request(request).await.map(drop)
+}
+
+/// Decrypts the limited secrets of one backup, which share their key.
+struct Recovery {
+    passphrase: Option<Hidden>,
+    /// The result of the first attempt, which takes a second.
+    key: Option<Result<Vault, Refusal>>,
+}
+
+impl Recovery {
+    async fn open(&mut self, secret: LimitedSecret) -> Result<NewSecret, Refusal> {
+        let LimitedSecret { name, version, sealed, key, description, services, nodes } = secret;
+        let passphrase = Key::Passphrase(self.passphrase.as_ref().map_or("", Hidden::expose).to_owned().into());
+        let unlock = move || {
+            let plain = unlock(&key.locked, &passphrase).map_err(Refusal::invalid)?;
+            Vault::of_key(&SecretValue::new(plain.to_vec())).ok_or_else(|| Refusal::invalid("its key is corrupt"))
+        };
+        let key = match self.key.take() {
+            Some(key) => key,
+            None => blocking(unlock).await,
+        };
+        let key = self.key.insert(key).as_ref().map_err(Refusal::clone)?;
+        let value = key.open(name.as_str(), version, &sealed).map_err(Refusal::invalid)?;
+        Ok(NewSecret {
+            name: name.to_string(),
+            value: None,
+            value_base64: Some(Hidden::new(BASE64.encode(value.expose()))),
+            description: Some(description),
+            services: Some(services.iter().map(ToString::to_string).collect()),
+            nodes: Some(nodes.iter().map(ToString::to_string).collect()),
+        })
+    }
 }

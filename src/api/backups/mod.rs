@@ -18,13 +18,16 @@ use narun_client::wire::targets::*;
 use narun_core::ids::TargetName;
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
-use narun_crdt::snapshot::{Cause, Snapshot};
-use narun_crdt::target::{Backup, Location, RunState, TargetKeys, merged, secret_of, series_of};
+use narun_core::shell_error::ShellError;
+use narun_crdt::snapshot::{Cause, Snapshot, volume_of};
+use narun_crdt::target::{Backup, Location, RecoveryKey, RunState, TargetKeys, merged, secret_of, series_of};
 use narun_describe::backups::{KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, stored};
-use narun_engine::backups::TargetView;
+use narun_engine::backups::{NewTarget, TargetView};
 use narun_engine::view::View;
 use narun_node::snapshots::ABSENT;
 use narun_node::targets::bucket;
+use narun_secrets::export::{Key, Lock, lock, unlock};
+use narun_secrets::vault::Vault;
 use narun_snapshots::bucket::{Checked, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
 use narun_sys::blocking;
@@ -60,14 +63,21 @@ pub(crate) async fn add(
     }
     state.node.put_backup_target(name.clone(), may_replace, None).await?;
     let known = state.node.view().backup_targets.get(&name).map(|known| known.target.location == location);
+    let recovery = state.node.view().backup_targets.get(&name).and_then(|known| known.target.recovery.clone());
     // Without the known key, a bucket can still be opened with its key file.
     let key = bucket(&state.node, &state.vault, name.as_str()).await.ok().map(|bucket| bucket.key().clone());
-    let (at, with) = (location.clone(), credentials.clone());
+    let (at, with, passphrase) = (location.clone(), credentials.clone(), asked.passphrase.clone());
     let (bucket, initialized) = blocking(move || {
         let passphrase = asked.passphrase.expose();
         let Some(is_same_location) = known else { return Bucket::unlock_or_create(&at, &with, passphrase) };
         match (Bucket::unlock(&at, &with, passphrase), key) {
-            (Err(Error::NoBackups(_)), Some(key)) => {
+            (Err(Error::NoBackups(_) | Error::KeyLost(_)), Some(key)) => {
+                // Another passphrase would replace the one that users have stored.
+                if let Some(recovery) = recovery {
+                    let wrong =
+                        |cause: ShellError| Error::Passphrase { bucket: at.to_string(), cause: cause.to_string() };
+                    unlock(&recovery.locked, &Key::Passphrase(passphrase.to_owned().into())).map_err(wrong)?;
+                }
                 let bucket = Bucket::new(&at, &with, key)?;
                 bucket.restore_key(passphrase, is_same_location).map(|()| (bucket, true))
             }
@@ -85,9 +95,17 @@ pub(crate) async fn add(
         .node
         .seal_internal(secret_of(&name), SecretValue::new(minicbor::to_vec(keys).map_err(Refusal::invalid)?))
         .await?;
-    let sealed = Some(Box::new((location, bucket.key().name(), secret)));
+    let recovery = Some(blocking(move || recovery_key(passphrase.expose())).await?);
+    let sealed = Some(Box::new(NewTarget { location, key_name: bucket.key().name(), recovery, sealed: secret }));
     state.node.put_backup_target(name.clone(), may_replace, sealed).await?;
     Ok((Extension(Subject(Some(name.to_string()))), Json(BackupTargetAdded { name: name.to_string(), initialized })))
+}
+
+/// Generates a key, of which only the passphrase can recover the private part. Blocks.
+fn recovery_key(passphrase: &str) -> Result<RecoveryKey, Refusal> {
+    let key = Vault::generate();
+    let locked = lock(key.to_key().expose(), &Lock::Passphrase(passphrase.to_owned().into()));
+    Ok(RecoveryKey { recipient: key.recipient().to_owned(), locked: locked.map_err(Refusal::unavailable)? })
 }
 
 /// `POST /v1/backup-targets/{name}/schedule`
@@ -171,7 +189,10 @@ pub(crate) async fn forget(
     })
     .await?;
     state.node.report_backups(target.clone(), merged(&found, others)).await?;
-    pruned(&state, target, bucket).await
+    pruned(&state, target, bucket).await.map_err(|refusal| {
+        Refusal { message: format!("it was deleted, but its space is not freed yet: {}", refusal.message), ..refusal }
+            .into()
+    })
 }
 
 /// `POST /v1/backup-targets/{name}/prune`
@@ -179,10 +200,10 @@ pub(crate) async fn prune(
     State(state): State<ApiState>,
     Path(name): Path<String>,
 ) -> Result<Json<TargetPruned>, ApiError> {
-    pruned(&state, parse_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await
+    Ok(pruned(&state, parse_name(&name)?, bucket(&state.node, &state.vault, &name).await?).await?)
 }
 
-async fn pruned(state: &ApiState, target: TargetName, bucket: Bucket) -> Result<Json<TargetPruned>, ApiError> {
+async fn pruned(state: &ApiState, target: TargetName, bucket: Bucket) -> Result<Json<TargetPruned>, Refusal> {
     let node = state.node.clone();
     let kept = move || {
         let view = node.view();
@@ -284,7 +305,7 @@ fn checked(
         let backup = labels.iter().filter(|label| label.id == *id).find_map(backup_of);
         let lost = backup.into_iter().flat_map(|backup| backup.snapshots).find(|id| !is_sound(&id.to_string()));
         let damage = damage.clone().or(lost.map(|id| format!("its snapshot {id} is missing or damaged")));
-        CheckedSnapshot { id: id.clone(), of: series.clone(), damage }
+        CheckedSnapshot { id: id.clone(), of: series.as_deref().map(|it| volume_of(it).to_owned()), damage }
     };
     Ok(results.iter().map(row).collect())
 }

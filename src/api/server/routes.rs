@@ -267,6 +267,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(DELETE_STATE, &[StateWrite], states::delete).on("state"),
         route(PULL_STATE, &[StateRead], states::pull).on("state").noted(),
         route(PUSH_STATE, &[StateWrite], states::push).on("state"),
+        route(RESTORE_STATE, &[StateWrite], states::restore).on("state"),
         route(LOCK_STATE, &[StateWrite], states::lock).on("state"),
         route(UNLOCK_STATE, &[StateWrite], states::unlock).on("state"),
         route(LIST_TICKETS, &[TicketManage], tickets::list),

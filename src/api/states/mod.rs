@@ -15,15 +15,17 @@ use futures::{StreamExt, TryStreamExt};
 use serde_json::json;
 
 use narun_client::wire::terraform::{
-    StateLocked, StateLocking, StateWanted, StateWrite, StateWritten, TerraformLock, TerraformState, TerraformVersion,
+    StateLocked, StateLocking, StateRestore, StateWanted, StateWrite, StateWritten, TerraformLock, TerraformState,
+    TerraformVersion,
 };
 use narun_core::ids::{BlobHash, SecretName, StateName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::{STATE_LEN_MAX, StateContent, Version};
 use narun_engine::input::NewSecret;
 use narun_engine::states::{StateView, Which, Write};
-use narun_ledger::states::StateLock;
+use narun_ledger::states::{RESTORED, StateLock};
 use narun_node::requests::StateKey;
 use narun_secrets::vault::Vault;
 use narun_sys::blocking;
@@ -81,18 +83,44 @@ pub(crate) async fn push(
     body: axum::body::Body,
 ) -> Result<Response, ApiError> {
     let name = name_of(&name)?;
+    let content = import(&state, &name, &headers, body).await?;
+    write(&state, name, Some(content), how, Writer::Client { is_tool: protocol::is_from_tool(&headers) }).await
+}
+
+/// `POST /v1/states/{name}/restore`: stores a state file from a backup, and marks the state as possibly incomplete
+pub(crate) async fn restore(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(StateRestore { written_at }): Params<StateRestore>,
+    headers: HeaderMap,
+    body: axum::body::Body,
+) -> Result<Response, ApiError> {
+    let (name, written_at): (_, Wall) = (name_of(&name)?, written_at.parse().map_err(Refusal::invalid)?);
+    let content = import(&state, &name, &headers, body).await?;
+    if let Some(lock) = state.node.mark_restored_state(name.clone(), written_at, state.access.person()).await? {
+        return Ok(locked(&name, &lock));
+    }
+    write(&state, name, Some(content), StateWrite::default(), Writer::Restore(written_at)).await
+}
+
+/// Encrypts a state file, and stores it as a blob.
+async fn import(
+    state: &ApiState,
+    name: &StateName,
+    headers: &HeaderMap,
+    body: axum::body::Body,
+) -> Result<StateContent, ApiError> {
     let file = axum::body::to_bytes(body, STATE_LEN_MAX).await;
     let file = file
         .map_err(|error| Refusal::invalid(format!("cannot read a state of at most {STATE_LEN_MAX} bytes: {error}")))?;
-    protocol::verify_checksum(&headers, &file)?;
-    let (key_name, key) = key_for_writing(&state, &name).await?;
+    protocol::verify_checksum(headers, &file)?;
+    let (key_name, key) = key_for_writing(state, name).await?;
     let (size, digest) = (file.len() as u64, BlobHash::of(&file));
     let converted = blocking(move || Ok::<_, Refusal>((Outline::of(&file)?, file::to_blob(&file, &key)?))).await;
     let (outline, blob) = converted.map_err(|error| Refusal::invalid(format!("invalid state: {error}")))?;
     let (blob, blob_size) = state.blobs.import(futures::stream::iter([Ok(Bytes::from(blob))]).boxed()).await?;
     let (resources, Outline { serial, lineage, .. }) = (outline.resources(), outline);
-    let content = StateContent { blob, blob_size, key: key_name, digest, size, serial, lineage, resources };
-    write(&state, name, Some(content), how, protocol::is_from_tool(&headers)).await
+    Ok(StateContent { blob, blob_size, key: key_name, digest, size, serial, lineage, resources })
 }
 
 /// `DELETE /v1/states/{name}`: deletes a state with all its versions
@@ -101,7 +129,15 @@ pub(crate) async fn delete(
     Path(name): Path<String>,
     Params(how): Params<StateWrite>,
 ) -> Result<Response, ApiError> {
-    write(&state, name_of(&name)?, None, how, false).await
+    write(&state, name_of(&name)?, None, how, Writer::Client { is_tool: false }).await
+}
+
+enum Writer {
+    Client {
+        is_tool: bool,
+    },
+    /// With the time of the version.
+    Restore(Wall),
 }
 
 async fn write(
@@ -109,11 +145,15 @@ async fn write(
     name: StateName,
     content: Option<StateContent>,
     StateWrite { lock, force }: StateWrite,
-    is_from_tool: bool,
+    writer: Writer,
 ) -> Result<Response, ApiError> {
+    let (is_from_tool, written_at) = match writer {
+        Writer::Client { is_tool } => (is_tool, None),
+        Writer::Restore(at) => (false, Some(at)),
+    };
     let lock = lock.filter(|id| !id.is_empty());
     check_word("`ID`", lock.as_deref().unwrap_or_default())?;
-    let write = Write { content, lock, force, is_from_tool, by: state.access.person() };
+    let write = Write { content, lock, force, is_from_tool, written_at, by: state.access.person() };
     match state.node.write_state(name.clone(), write).await? {
         Ok((number, changed)) => {
             let detail = Detail(format!("version {number}{}", if force { ", forced" } else { "" }));
@@ -218,11 +258,11 @@ fn told(
         job_id: job.map(|job| job.to_string()),
     };
     let described_lock = |StateLock { id, operation, by, at, step }| TerraformLock {
+        job_id: step.filter(|_| id != RESTORED).map(|step| step.job.to_string()),
         id,
         operation,
         locked_by: by,
         locked_at: at.to_string(),
-        job_id: step.map(|step| step.job.to_string()),
     };
     let status = match &lock {
         Some(_) => "locked",

@@ -92,7 +92,8 @@ fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume
     let node = view.nodes.iter().find(|node| node.key == volume.node_key);
     let (layout, is_deleted) = (Layout::new(""), volume.state == VolumeState::Deleted);
     let folder = if is_deleted { layout.deleted_volume(&volume.id, volume.since) } else { layout.volume(&volume.id) };
-    let usage = usage.filter(|_| !is_deleted);
+    let is_missing = volume.is_missing && matches!(volume.state, VolumeState::Used | VolumeState::Idle);
+    let usage = usage.filter(|_| !is_deleted && !is_missing);
     Volume {
         volume: volume.id.name.to_string(),
         instance: volume.id.instance.to_string(),
@@ -102,7 +103,7 @@ fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume
         size: usage.and_then(|usage| usage.used),
         limit: usage.and_then(|usage| usage.limit),
         since: volume.since.to_string(),
-        state: volume.state.word().into(),
+        state: if is_missing { "missing" } else { volume.state.word() }.into(),
         origin: volume.id.origin,
         folder: folder.display().to_string(),
     }

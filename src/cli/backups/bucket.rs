@@ -1,5 +1,6 @@
 //! The options that open a bucket, and `narun backup-target extract`, which needs no node. Wiring.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -11,14 +12,16 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use narun_client::wire::Hidden;
+use narun_crdt::snapshot::volume_of;
 use narun_crdt::target::Location;
 use narun_describe::backups::{credentials, stored};
 use narun_folders::beneath::Folder;
+use narun_snapshots::bucket::Label;
 use narun_snapshots::{Bucket, Restore, Totals};
 use narun_sys::blocking;
 
 use super::export::{key_file, passphrase_for};
-use super::target::print_stored;
+use super::target::{origin_of, print_stored};
 use crate::connection::from_env;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
@@ -120,22 +123,33 @@ impl Extract {
         let Some(to) = self.to else { return print_stored(&labels.iter().map(stored).collect::<Vec<_>>(), output) };
 
         labels.retain(|label| match &self.volume {
-            Some(volume) => label.series == *volume,
+            Some(volume) => volume_of(&label.series) == volume,
             None => self.snapshot.is_some() || stored(label).volume.is_some(),
         });
         let hint = "without --to, this command lists the snapshots";
         let label =
             labels.pop().ok_or_else(|| Failure::failed("the bucket has no snapshot of such a volume").hint(hint))?;
-        if let Some(other) = labels.iter().find(|other| other.series != label.series) {
-            let text = format!("there are several volumes, such as `{}` and `{}`", other.series, label.series);
+        let volume = volume_of(&label.series);
+        if let Some(other) = labels.iter().map(|other| volume_of(&other.series)).find(|other| *other != volume) {
+            let text = format!("there are several volumes, such as `{other}` and `{volume}`");
             return Err(Failure::failed(text).hint("select one with --volume"));
         }
+        let newest: BTreeMap<_, _> = labels.iter().chain([&label]).map(|label| (&label.series, label)).collect();
+        if newest.len() > 1 {
+            let line = |label: &&Label| {
+                let one = stored(label);
+                let cluster =
+                    Some(origin_of(&one)).filter(|id| !id.is_empty()).unwrap_or_else(|| "of 0.13.0".to_owned());
+                format!("\n  cluster {cluster}: snapshot {} of {}", one.id, words::seconds(&one.taken_at))
+            };
+            let lines = newest.values().map(line).collect::<Vec<_>>().concat();
+            return Err(Failure::failed(format!(
+                "several clusters have stored `{volume}`; the newest of each is:{lines}"
+            ))
+            .hint("select one with `--snapshot ID`"));
+        }
         let (id, paths, counter) = (label.id.clone(), self.paths, Arc::<narun_snapshots::Progress>::default());
-        let bar = if paths.is_empty() {
-            Progress::new(&label.series, label.bytes)
-        } else {
-            Progress::open_ended(&label.series)
-        };
+        let bar = if paths.is_empty() { Progress::new(volume, label.bytes) } else { Progress::open_ended(volume) };
         let (folder, progress) = (empty_folder(&to)?, counter.clone());
         let mut restored = std::pin::pin!(blocking(move || {
             let options = Restore { paths: &paths, ..Restore::default() };

@@ -116,6 +116,9 @@ pub(crate) struct Rebuild {
     /// Move everything bound to node OLD to node NEW, or to `any`; can be repeated
     #[arg(long = "node", value_name = "OLD=NEW", requires = "target")]
     nodes: Vec<String>,
+    /// File with the target's passphrase, which secrets that are limited to some nodes need [default: a prompt]
+    #[arg(long, value_name = "PATH", requires = "target")]
+    passphrase_file: Option<PathBuf>,
     /// Start nothing, and leave workflows paused
     #[arg(long, requires = "target")]
     stopped: bool,
@@ -197,6 +200,7 @@ impl Rebuild {
                 note("nothing was changed");
                 return Ok(());
             }
+            configuration.read_passphrase(self.passphrase_file.as_deref())?;
             configuration.restore(RestoreStage::BeforeImport).await?;
             import.apply(connection, &client, &mut package, &mut changes[..imported]).await?;
             for (one, change) in volumes.iter().zip(&mut changes[imported..]) {

@@ -1,12 +1,18 @@
 //! The settings and targets of a backup, in `narun backup --target` and `narun restore --target`. Wiring.
 
+use std::io::IsTerminal;
+use std::path::Path;
+
 use narun_client::Client;
+use narun_client::wire::Hidden;
 use narun_client::wire::targets::{ConfigurationItem, ConfigurationRestore, RestoreStage};
-use narun_crdt::configuration::FINISHED;
+use narun_crdt::configuration::{FINISHED, LIMITED_SECRET};
 use narun_describe::backups::NO_CONFIGURATION;
 
+use super::export::passphrase_for;
 use super::import::Change;
 use crate::console::failure::Failure;
+use crate::console::output::note;
 
 /// The configuration of one backup.
 pub(super) struct Configuration<'a> {
@@ -27,7 +33,7 @@ impl<'a> Configuration<'a> {
     ) -> Result<Self, Failure> {
         let renamed = nodes.iter().filter_map(|pair| pair.split_once('=')).filter(|(_, new)| *new != "any");
         let nodes = renamed.map(|(old, new)| (old.to_owned(), new.to_owned())).collect();
-        let request = ConfigurationRestore { stage: None, nodes };
+        let request = ConfigurationRestore { stage: None, nodes, passphrase: None };
         let items = match client.restore_configuration(target, id, &request).await {
             Err(error) if error.is_not_found() => {
                 let [kind, name, advice] = NO_CONFIGURATION.map(str::to_owned);
@@ -47,6 +53,20 @@ impl<'a> Configuration<'a> {
         self.items.iter().filter_map(warning)
     }
 
+    /// Reads the passphrase from a file or the terminal, if a secret needs it.
+    pub(super) fn read_passphrase(&mut self, file: Option<&Path>) -> Result<(), Failure> {
+        let needs_it =
+            |item: &&ConfigurationItem| item.kind == LIMITED_SECRET && item.omitted.is_none() && !item.unchanged;
+        let Some(secret) = self.items.iter().find(needs_it) else { return Ok(()) };
+        if file.is_some() || std::io::stdin().is_terminal() {
+            let passphrase = passphrase_for("the backups", file, false)?;
+            self.request.passphrase = Some(Hidden::new(passphrase.as_str().to_owned()));
+        } else {
+            note(format!("warning: without --passphrase-file, secrets such as `{}` are not restored", secret.name));
+        }
+        Ok(())
+    }
+
     /// Leaves the items of a stage out.
     pub(super) fn omit(&mut self, stage: RestoreStage, why: &str) {
         for item in self.items.iter_mut().filter(|item| item.stage == stage && !item.unchanged) {
@@ -60,6 +80,7 @@ impl<'a> Configuration<'a> {
             self.request.stage = Some(stage);
             let restored = self.client.restore_configuration(self.target, self.id, &self.request).await?;
             self.items.retain(|item| item.stage != stage);
+            self.request.passphrase = None;
             self.items.extend(restored);
         }
         Ok(())
@@ -82,8 +103,11 @@ impl<'a> Configuration<'a> {
                 (None, true) => "unchanged",
                 (None, false) => "new",
             };
-            let note = omitted
-                .or_else(|| (kind == FINISHED).then(|| "it stays stopped, so that it does not run again".to_owned()));
+            let note = omitted.or_else(|| match kind.as_str() {
+                FINISHED => Some("it stays stopped, so that it does not run again".to_owned()),
+                LIMITED_SECRET if !unchanged => Some("only the passphrase decrypts it".to_owned()),
+                _ => None,
+            });
             Change { kind, name, change, note, error }
         })
     }

@@ -79,6 +79,9 @@ pub(crate) struct Import {
     /// Whether the caller starts what this imports stopped.
     #[arg(skip)]
     starts_later: bool,
+    /// Whether the export is that of a backup, so that its states may be outdated.
+    #[arg(skip)]
+    is_of_backup: bool,
 }
 
 /// An opened and indexed export.
@@ -151,6 +154,7 @@ impl Import {
             passphrase_file: None,
             no_secrets: false,
             starts_later,
+            is_of_backup: true,
         }
     }
 
@@ -234,7 +238,11 @@ impl Import {
                 false => format!("gets the limits of this token, not those of `{}`", deployer.token_id),
             });
             let paused = is_paused.then(|| "enable its triggers with `narun workflow resume`".to_owned());
-            let notes: Vec<String> = limits.into_iter().chain(paused).collect();
+            let unknown = Workflow::parse(&one.spec).ok().and_then(|workflow| {
+                let node = workflow.named_nodes().into_iter().find(|name| !members.contains(&name.to_string()))?;
+                Some(format!("its steps need a node `{node}`; `--node {node}=NEW` chooses another"))
+            });
+            let notes: Vec<String> = limits.into_iter().chain(paused).chain(unknown).collect();
             Change { note: (!notes.is_empty()).then(|| notes.join("; ")), ..change }
         };
         let files = catalog.files.iter().map(file);
@@ -322,7 +330,12 @@ impl Import {
                     }
                     stored.map(drop)
                 }
-                "state" => states::import(client, &change.name, state_files).await,
+                "state" => {
+                    let state = catalog.states.iter().find(|one| one.name == change.name).expect("it was listed");
+                    // 0.13.0 did not record the time of the version.
+                    let written_at = state.written_at.clone().unwrap_or_else(|| catalog.at.clone());
+                    states::import(client, &change.name, state_files, self.is_of_backup.then_some(written_at)).await
+                }
                 "settings" => {
                     let settings = catalog.acme.clone().expect("they were listed").replacing();
                     client.change_acme_settings(&settings).await.map(drop).map_err(Failure::from)
@@ -497,11 +510,20 @@ impl Nodes {
                 service.spec = spec.to_yaml();
             }
         }
+        for workflow in &mut catalog.workflows {
+            for (old, new) in self.0.iter().filter_map(|(old, new)| Some((old, new.as_ref()?))) {
+                workflow.spec = Workflow::move_node(&workflow.spec, old, new);
+            }
+        }
         for name in catalog.secrets.iter_mut().flat_map(|secret| &mut secret.nodes) {
             let new = self.0.iter().find(|(old, _)| old.as_str() == name);
             if let Some((_, Some(new))) = new {
                 *name = new.to_string();
             }
+        }
+        for secret in &mut catalog.secrets {
+            let mut seen = BTreeSet::new();
+            secret.nodes.retain(|name| seen.insert(name.clone()));
         }
         Ok(())
     }

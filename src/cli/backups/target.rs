@@ -27,8 +27,8 @@ pub(crate) enum BackupTarget {
     List,
     /// List the snapshots and backups in a target
     ///
-    /// Reads the bucket, so it also shows what other clusters have stored. Columns: ID TAKEN OF NODE SIZE. JSON keys:
-    /// id, taken_at, volume, node, size, key, cluster, backup.
+    /// Reads the bucket, so it also shows what other clusters have stored. Columns: ID TAKEN OF NODE SIZE CLUSTER.
+    /// JSON keys: id, taken_at, volume, node, size, key, cluster, backup, origin.
     #[command(after_long_help = "Example:\n  narun backup-target snapshots offsite")]
     Snapshots {
         /// Name of the target
@@ -122,6 +122,7 @@ impl BackupTarget {
             Self::Check { name } => check(&client()?, &name, output).await,
             Self::Adopt { name, id } => print_stored(&client()?.adopt_snapshot(&name, &id).await?, output),
             Self::Forget { name, id, yes } => {
+                describe_forgotten(&id, &client()?.stored_snapshots(&name).await.unwrap_or_default());
                 if !confirmed(&format!("Delete `{id}` from `{name}`? This cannot be undone."), yes)? {
                     note("nothing was changed");
                     return Ok(());
@@ -203,9 +204,27 @@ pub(super) fn print_stored(all: &[StoredSnapshot], output: &mut Output) -> Resul
         let remark = if is_partial { " (incomplete)" } else { "" };
         let cluster = it.cluster.as_ref().map(|id| format!("cluster {}{remark}", words::short(id)));
         let (of, node) = (cluster.or(it.volume.clone()).unwrap_or_default(), it.node.clone().unwrap_or_default());
-        [it.id.clone(), words::seconds(&it.taken_at), of, node, words::size(it.size)]
+        [it.id.clone(), words::seconds(&it.taken_at), of, node, words::size(it.size), origin_of(it)]
     };
-    output.answer(&all, || table(["ID", "TAKEN", "OF", "NODE", "SIZE"], all.iter().map(row)))
+    output.answer(&all, || table(["ID", "TAKEN", "OF", "NODE", "SIZE", "CLUSTER"], all.iter().map(row)))
+}
+
+/// The short ID of the cluster that has stored something, if it is known.
+pub(super) fn origin_of(stored: &StoredSnapshot) -> String {
+    words::short(stored.cluster.as_deref().or(stored.origin.as_deref()).unwrap_or_default()).to_string()
+}
+
+/// Prints what `forget` deletes, and the backups that need it.
+fn describe_forgotten(id: &str, all: &[StoredSnapshot]) {
+    let is_meant = |other: &String| other.eq_ignore_ascii_case(id.trim());
+    for one in all.iter().filter(|one| is_meant(&one.id)) {
+        let what = one.volume.as_ref().map_or("a backup".to_owned(), |volume| format!("a snapshot of `{volume}`"));
+        let origin = Some(origin_of(one)).filter(|id| !id.is_empty()).map(|id| format!(" from cluster {id}"));
+        note(format!("{} is {what}{}, taken at {}", one.id, origin.unwrap_or_default(), words::seconds(&one.taken_at)));
+    }
+    for one in all.iter().filter(|one| one.backup.as_ref().is_some_and(|it| it.snapshots.iter().any(is_meant))) {
+        note(format!("warning: backup {} of cluster {} needs it", one.id, origin_of(one)));
+    }
 }
 
 fn print_pruned(pruned: &TargetPruned, output: &mut Output) -> Result<(), Failure> {

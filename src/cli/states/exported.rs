@@ -3,7 +3,7 @@
 //! An export has the current version of each state, and encrypts it like the secrets.
 
 use narun_client::Client;
-use narun_client::wire::terraform::{StateWrite, TerraformState};
+use narun_client::wire::terraform::{StateRestore, StateWrite, TerraformState};
 use narun_export::contents::states;
 use narun_export::format::{ExportedState, StateFiles};
 
@@ -43,8 +43,21 @@ pub(crate) async fn changes(client: &Client, exported: &[ExportedState]) -> Resu
     Ok(exported.iter().map(change).collect())
 }
 
-pub(crate) async fn import(client: &Client, name: &str, files: &StateFiles) -> Result<(), Failure> {
+/// `written_at` is set for a state from a backup, which is marked as possibly incomplete.
+pub(crate) async fn import(
+    client: &Client,
+    name: &str,
+    files: &StateFiles,
+    written_at: Option<String>,
+) -> Result<(), Failure> {
     let file = files.get(name).ok_or_else(|| Failure::failed("the export has no file for this state"))?;
+    if let Some(written_at) = written_at {
+        match client.restore_state(name, file.expose().into(), &StateRestore { written_at }).await {
+            // A node of 0.13.0 lacks the route.
+            Err(error) if error.is_not_found() => {}
+            restored => return Ok(restored.map(drop)?),
+        }
+    }
     client.push_state(name, file.expose().into(), &StateWrite { lock: None, force: false }).await?;
     Ok(())
 }

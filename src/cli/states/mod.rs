@@ -100,7 +100,7 @@ pub(crate) struct Push {
 /// Release the lock of a client that has stopped
 ///
 /// A client that is still running can no longer save its changes. The lock of a step needs no release, because it ends
-/// with the step. If an apply was interrupted, this command confirms that the state is complete again.
+/// with the step. After an interrupted apply or a restore, this command confirms that the state is complete.
 /// JSON keys: name, locked.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun state unlock prod")]
@@ -175,9 +175,12 @@ impl Unlock {
                 client.unlock_state(&name, lock.id).await?
             }
             None if state.interrupted.is_some() => {
-                let question = format!("An apply of `{name}` was interrupted. Mark the state as complete?");
+                let question = format!("`{name}` may lack resources. Mark the state as complete?");
                 if confirmed(&question, yes)? {
-                    client.unlock_state(&name, state.interrupted.map(|lock| lock.id).unwrap_or_default()).await?
+                    let result =
+                        client.unlock_state(&name, state.interrupted.map(|lock| lock.id).unwrap_or_default()).await?;
+                    note(format!("`{name}` is marked as complete"));
+                    result
                 } else {
                     StateLocked { name, locked: false }
                 }

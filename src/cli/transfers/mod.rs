@@ -9,10 +9,13 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::Instant;
 
+use narun_client::wire::apps::App;
 use narun_client::wire::impact::Consequence;
 use narun_client::wire::states::{ConsequenceKind, Fate, TransferState, VolumeState};
 use narun_client::wire::transfers::{Transfer, VolumeMove};
 use narun_client::{Client, ClientError};
+use narun_spec::ServiceSpec;
+use narun_spec::app::owner_name;
 
 use crate::connection::Connection;
 use crate::console::confirm::ask;
@@ -178,7 +181,11 @@ pub(super) async fn finished(
 
 /// The moves that take the volumes off a node before it is drained or leaves.
 #[derive(Default)]
-pub(crate) struct Evacuation(Vec<Transfer>);
+pub(crate) struct Evacuation {
+    moves: Vec<Transfer>,
+    /// The services that follow the shared volumes which move.
+    sharers: Vec<String>,
+}
 
 impl Evacuation {
     /// Plans the moves if `is_wanted`, and otherwise offers them: with a question if `may_ask`, or else in a note.
@@ -198,7 +205,7 @@ impl Evacuation {
             }
         }
         if is_wanted || moves.is_empty() {
-            return Ok(Self(moves));
+            return Ok(Self::of(client, moves).await);
         }
         let names = moves.iter().map(|it| format!("`{}`", it.instance)).collect::<Vec<_>>().join(", ");
         if !may_ask || !io::stdin().is_terminal() {
@@ -207,12 +214,35 @@ impl Evacuation {
         }
         let question = format!("First move {names} to other nodes, with the volumes? Type `yes` or `no`: ");
         let answer = ask(&mut io::stdin().lock(), &mut io::stderr(), &question)?.to_lowercase();
-        Ok(Self(if matches!(answer.as_str(), "yes" | "y") { moves } else { Vec::new() }))
+        Ok(if matches!(answer.as_str(), "yes" | "y") { Self::of(client, moves).await } else { Self::default() })
+    }
+
+    async fn of(client: &Client, moves: Vec<Transfer>) -> Self {
+        let is_moved = |app: &&App| {
+            let owner = app.app.parse().ok().and_then(|app| owner_name(&app));
+            owner.is_some_and(|owner| moves.iter().any(|it| it.service == owner.as_str()))
+        };
+        let apps = if moves.is_empty() { Vec::new() } else { client.apps().await.unwrap_or_default() };
+        let parts: Vec<_> = apps.iter().filter(is_moved).flat_map(|app| &app.parts).map(|part| &part.service).collect();
+        let mut services = if parts.is_empty() { Vec::new() } else { client.services().await.unwrap_or_default() };
+        services.retain(|it| {
+            parts.contains(&&it.service)
+                && ServiceSpec::from_yaml(&it.revision.spec).is_ok_and(|spec| spec.shares_volumes())
+        });
+        Self { moves, sharers: services.into_iter().map(|it| it.service).collect() }
     }
 
     /// Replaces the consequences that the moves avoid.
     pub(crate) fn adjust(&self, consequences: &mut Vec<Consequence>) {
-        for transfer @ Transfer { instance, service, volumes, .. } in &self.0 {
+        consequences.retain(|one| {
+            let service = match one.kind {
+                ConsequenceKind::Instance => one.subject.rsplit_once('-').map(|(service, _)| service),
+                ConsequenceKind::Schedule => Some(one.subject.as_str()),
+                _ => None,
+            };
+            !self.sharers.iter().any(|sharer| Some(sharer.as_str()) == service)
+        });
+        for transfer @ Transfer { instance, service, volumes, .. } in &self.moves {
             let is_avoided = |one: &Consequence| match one.kind {
                 ConsequenceKind::Instance => one.subject == *instance,
                 ConsequenceKind::Schedule => one.subject == *service,
@@ -228,7 +258,7 @@ impl Evacuation {
 
     /// Moves one instance at a time, so that a service loses only one.
     pub(crate) async fn run(self, client: &Client, within: Option<Duration>) -> Result<(), Failure> {
-        for Transfer { instance, from, .. } in self.0 {
+        for Transfer { instance, from, .. } in self.moves {
             let started = client.move_volumes(&instance, &VolumeMove { node: None, from, dry_run: false }).await?;
             note(format!("`{instance}` has moved {}", route(&finished(client, started, within).await?)));
         }

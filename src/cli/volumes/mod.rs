@@ -49,8 +49,8 @@ pub(crate) enum Volume {
 ///
 /// Columns and JSON keys: VOLUME INSTANCE NODE SIZE LIMIT SINCE STATE FOLDER. FOLDER is relative to the node's data
 /// directory. States: `used`, `idle` (the instance is not running), `unused` (the service does not need the volume on
-/// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`, `deleted`. JSON
-/// also has service, node_status and origin.
+/// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`, `deleted`,
+/// `missing` (the data has vanished from the node). JSON also has service, node_status and origin.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun volume list\n  narun volume list db")]
 pub(crate) struct List {

@@ -16,7 +16,7 @@ use crate::console::output::{Output, note};
 /// How long the instances may take to stop. Afterwards the node refuses the deletion.
 const STOPPED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Start an instance anew, with empty volumes
+/// Start an instance with empty volumes
 ///
 /// Deletes the volumes like `narun volume delete`, so their node keeps any data for a day. If a volume is in use, its
 /// service is stopped for that, and started again. JSON keys: deleted.

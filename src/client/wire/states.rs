@@ -310,6 +310,8 @@ words! {
         Idle = "idle",
         /// Its service does not need it on that node.
         Unused = "unused",
+        /// Its data has vanished from the node.
+        Missing = "missing",
         /// Its service was deleted.
         Orphaned = "orphaned",
         Deleting = "deleting",

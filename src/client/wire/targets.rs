@@ -131,6 +131,9 @@ pub struct StoredSnapshot {
     pub key: String,
     /// The ID of the cluster, for a backup of a cluster.
     pub cluster: Option<String>,
+    /// The ID of the cluster that took a snapshot of a volume. Null if that cluster had used the target with 0.13.0.
+    #[serde(default)]
+    pub origin: Option<String>,
     pub backup: Option<ClusterBackup>,
 }
 
@@ -177,6 +180,9 @@ pub struct ConfigurationRestore {
     /// The new name of each node that has one.
     #[serde(default)]
     pub nodes: std::collections::BTreeMap<String, String>,
+    /// The passphrase of the target. Without it, the items of the kind `limited secret` are omitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase: Option<Hidden>,
 }
 
 /// When an item is restored, relative to the import and the start of the backup's services.

@@ -10,7 +10,8 @@ pub struct TerraformState {
     /// `locked`, `unlocked`, or `unknown` if the ledger does not respond. Newer versions may then exist too.
     pub status: String,
     pub lock: Option<TerraformLock>,
-    /// The lock of a step that was lost during an apply. The state may lack resources until a user releases this lock.
+    /// The lock of a step that was lost during an apply, or with the ID `restored` that of a restore from a backup. The
+    /// state may lack resources until a user releases this lock.
     pub interrupted: Option<TerraformLock>,
     /// The retained versions, newest first. The first is current. A list of states has only that one.
     pub versions: Vec<TerraformVersion>,
@@ -70,6 +71,15 @@ pub struct StateWrite {
     pub lock: Option<String>,
     /// Accepts another lineage or a serial that is not newer, or deletes a state that has resources.
     pub force: bool,
+}
+
+/// The query of `POST /v1/states/{name}/restore`.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct StateRestore {
+    /// When the version was first written, in RFC 3339.
+    pub written_at: String,
 }
 
 /// The result of a write or a deletion.

@@ -24,7 +24,7 @@ pub struct Volume {
     /// When the node first found the volume or, for a deleted volume, when it was deleted.
     pub since: String,
     /// `used`, `idle` (its instance is not running), `unused` (its service no longer needs it there), `orphaned` (its
-    /// service was deleted), `deleting` or `deleted` (it can still be restored).
+    /// service was deleted), `deleting`, `deleted` (it can still be restored) or `missing` (its data has vanished).
     pub state: VolumeState,
     /// The revision that redeployed the service after a deletion, or 0.
     pub origin: u32,

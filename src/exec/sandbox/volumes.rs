@@ -149,12 +149,16 @@ pub(crate) fn place(
 fn make(volume: &GivenVolume, work_dir: &Folder) -> Result<Folder, VolumeError> {
     let (folder, path) = (&volume.folder, Path::new(&volume.path));
     let failed = |e: io::Error| VolumeError::Make { name: volume.id.name.clone(), cause: why(&e) };
+    let missing = || VolumeError::Missing { name: volume.id.name.clone(), folder: folder.clone() };
+    if volume.must_exist && narun_folders::mark::is_displaced(folder) {
+        return Err(missing());
+    }
     match Folder::open(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         opened => return opened.map_err(failed),
     }
     if volume.must_exist {
-        return Err(VolumeError::Missing { name: volume.id.name.clone(), folder: folder.clone() });
+        return Err(missing());
     }
     if let Some(above) = folder.parent() {
         DirBuilder::new().recursive(true).mode(ABOVE_MODE).create(above).map_err(failed)?;

@@ -45,6 +45,18 @@ pub struct StateLock {
     pub step: Option<StepAttempt>,
 }
 
+/// The ID of the lock that marks a state as restored from a backup.
+pub const RESTORED: &str = "restored";
+
+impl StateLock {
+    /// A restored state may lack the resources of later applies. Its lock is that of an apply whose step has ended, so
+    /// that it marks the state as incomplete, also for the voters of 0.13.0.
+    pub fn of_restore(written_at: Wall, by: String) -> Self {
+        let step = Some(StepAttempt { job: RunId([0; 16]), attempt: RunId([0; 16]) });
+        Self { id: RESTORED.to_owned(), operation: "apply".to_owned(), by, at: written_at, step }
+    }
+}
+
 /// One attempt of a step's job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]

@@ -185,8 +185,12 @@ impl Checkup {
             Some(problem(workflow, ProblemCode::CommitStatusFailed, text, hint))
         });
         let incomplete = self.survey.interrupted_states.iter().map(|(name, lock)| {
-            let text = format!("this state may lack resources: {} was lost in an apply from {}", lock.by, lock.at);
-            let hint = format!("import what that step created, then confirm with `narun state unlock {name}`");
+            let (cause, creator) = match lock.id == narun_ledger_core::states::RESTORED {
+                true => (format!("it was restored as of {}", lock.at), "later applies"),
+                false => (format!("{} was lost in an apply from {}", lock.by, lock.at), "that step"),
+            };
+            let text = format!("this state may lack resources: {cause}");
+            let hint = format!("import what {creator} created, then confirm with `narun state unlock {name}`");
             problem(name, ProblemCode::StateIncomplete, text, &hint)
         });
         blocked

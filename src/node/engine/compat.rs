@@ -109,6 +109,10 @@ pub enum Feature {
     Adoption,
     /// Earlier versions would report the owner of shared volumes as a service without a binary.
     SharedVolumes,
+    /// Earlier versions look for every snapshot in the series that all clusters share.
+    OwnSeries,
+    /// Earlier versions do not encrypt limited secrets to the recovery keys of backup targets.
+    RecoveryKeys,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -163,6 +167,8 @@ impl Feature {
             | Self::MinorityPlacement
             | Self::CompatRelease
             | Self::Adoption
+            | Self::OwnSeries
+            | Self::RecoveryKeys
             | Self::SharedVolumes => (0, 14),
             Self::SpecField(since) => since,
         }

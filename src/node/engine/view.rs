@@ -481,6 +481,8 @@ pub struct VolumeView {
     /// When the node first found the volume, or when it set a deleted volume aside.
     pub since: Wall,
     pub state: VolumeState,
+    /// Whether its data has vanished from the node.
+    pub is_missing: bool,
 }
 
 /// Whether a volume is in use.
@@ -632,6 +634,8 @@ pub enum ProblemCode {
     VolumeOutdated,
     /// The data of a volume is gone from its node.
     VolumeMissing,
+    /// Two nodes have created the same volume, unknown to each other.
+    VolumeSplit,
     /// A node that was lost has returned with data that a restore or a failover has replaced.
     VolumeKeptAside,
     /// An instance was started on a volume before its node learned that the volume is to be deleted.
@@ -694,6 +698,8 @@ pub enum ProblemCode {
     BackupPruneFailed,
     /// No member and no bucket has a snapshot.
     SnapshotLost,
+    /// The scheduled checks cannot read a backup target.
+    BackupTargetUnreadable,
     /// The last backup of the cluster to a target with a schedule has failed.
     ClusterBackupFailed,
     ClusterBackupOverdue,
@@ -758,6 +764,7 @@ impl ProblemCode {
             Self::Stopped => ("stopped", "instance"),
             Self::VolumeOutdated => ("volume-outdated", "volume"),
             Self::VolumeMissing => ("volume-missing", "volume"),
+            Self::VolumeSplit => ("volume-split", "volume"),
             Self::VolumeKeptAside => ("volume-kept-aside", "volume"),
             Self::VolumeDeletionPending => ("volume-deletion-pending", "volume"),
             Self::TransferFailed => ("volume-transfer-failed", "volume"),
@@ -769,6 +776,7 @@ impl ProblemCode {
             Self::BackupLocal => ("backup-local", "volume"),
             Self::BackupPruneFailed => ("backup-prune-failed", "volume"),
             Self::SnapshotLost => ("snapshot-lost", "volume"),
+            Self::BackupTargetUnreadable => ("backup-target-unreadable", "backup"),
             Self::ClusterBackupFailed => ("cluster-backup-failed", "backup"),
             Self::ClusterBackupDamaged => ("cluster-backup-damaged", "backup"),
             Self::ClusterBackupIncomplete => ("cluster-backup-incomplete", "backup"),

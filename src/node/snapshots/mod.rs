@@ -9,10 +9,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use narun_blobs::exchange::Exchange;
-use narun_core::ids::{TargetName, VolumeId};
+use narun_core::ids::TargetName;
 use narun_core::layout::Layout;
 use narun_core::refusal::Refusal;
-use narun_crdt::snapshot::{SnapshotId, series};
+use narun_crdt::snapshot::SnapshotId;
 use narun_engine::input::Input;
 use narun_engine::snapshots::Source;
 use narun_engine::snapshots::task::{Event, Task};
@@ -72,7 +72,7 @@ impl Reader {
             others.extend(opened.is_err().then(|| Arc::new(on_nodes()) as _));
         }
         for bucket in &source.buckets {
-            let series = self.series(bucket, &source.snapshot.volume).await;
+            let series = self.series(bucket, &source.snapshot.series()).await;
             let store = series.as_ref().ok().map(Series::store);
             if let Err(Unopened { is_damaged, .. }) = opened {
                 opened = match series {
@@ -106,20 +106,20 @@ impl Reader {
         Ok(blocking(move || Snapshot::open(Arc::new(store), &keys, root)).await?)
     }
 
-    async fn series(&self, bucket: &TargetName, volume: &VolumeId) -> Result<Series, Refusal> {
-        Ok(targets::bucket(&self.node, &self.vault, bucket.as_str()).await?.series(&series(volume)))
+    async fn series(&self, bucket: &TargetName, name: &str) -> Result<Series, Refusal> {
+        Ok(targets::bucket(&self.node, &self.vault, bucket.as_str()).await?.series(name))
     }
 
-    async fn forget(&self, bucket: &TargetName, volume: &VolumeId, ids: Vec<SnapshotId>) -> Result<(), Refusal> {
-        let (node, target, name) = (self.node.clone(), bucket.clone(), series(volume));
+    async fn forget(&self, bucket: &TargetName, name: String, ids: Vec<SnapshotId>) -> Result<(), Refusal> {
+        let (series, keys) = (self.series(bucket, &name).await?, targets::keys(&self.node, &self.vault).await?);
+        let (node, target) = (self.node.clone(), bucket.clone());
         let kept = move || node.view().snapshots.kept_in(&target).remove(&name).unwrap_or_default();
-        let (series, keys) = (self.series(bucket, volume).await?, targets::keys(&self.node, &self.vault).await?);
-        blocking(move || {
-            ids.iter().try_for_each(|id| series.forget_own(&id.to_string(), &keys))?;
-            series.prune(kept)
-        })
-        .await?;
-        Ok(())
+        let forgotten = blocking(move || {
+            let are_own: Result<Vec<bool>, Error> =
+                ids.iter().map(|id| series.forget_own(&id.to_string(), &keys)).collect();
+            if are_own?.contains(&true) { series.prune(kept).map(drop) } else { Ok(()) }
+        });
+        Ok(forgotten.await?)
     }
 }
 
@@ -171,10 +171,18 @@ impl Snapshots for SnapshotShell {
                     let _ = inputs.send(Input::Snapshots(Event::Checked(bucket, damaged.map_err(Into::into)))).await;
                 });
             }
-            Task::Forget { bucket, volume, ids } => {
+            Task::Scrub { blobs, share } => {
+                let (exchange, inputs) = (self.exchange.clone(), self.inputs.clone());
+                tokio::spawn(async move {
+                    check::scrub(&exchange, blobs, share).await;
+                    // Fails only if the runtime has stopped.
+                    let _ = inputs.send(Input::Snapshots(Event::Scrubbed)).await;
+                });
+            }
+            Task::Forget { bucket, volume, series, ids } => {
                 let (Some(reader), inputs) = (self.reader(), self.inputs.clone()) else { return };
                 tokio::spawn(async move {
-                    let forgotten = reader.forget(&bucket, &volume, ids).await;
+                    let forgotten = reader.forget(&bucket, series, ids).await;
                     if let Err(refusal) = &forgotten {
                         tracing::warn!(%bucket, %volume, error = refusal.message, "cannot remove snapshots from a bucket");
                     }

@@ -122,8 +122,14 @@ impl Work {
     }
 
     async fn open(&self, part: Part, keys: Arc<Keys>) -> Result<(Destination, (Writer, Folder)), Refusal> {
-        let Part { volume, folder, bucket, has_alternative, mut parent } = part;
+        let Part { volume, folder, bucket, series, has_alternative, mut parent } = part;
         let (id, inputs, progress) = (self.id, self.inputs.clone(), self.progress.clone());
+        // The engine learns of an unmounted disk only from the next scan.
+        if narun_folders::mark::is_displaced(&folder) {
+            return Err(Refusal::unavailable(format!(
+                "the data of `{volume}` is missing; its disk may not be mounted"
+            )));
+        }
         let folder =
             Folder::open(&folder).map_err(|error| Refusal::unavailable(format!("cannot open `{volume}`: {error}")))?;
         let destination = match bucket {
@@ -137,7 +143,7 @@ impl Work {
                 }
             }
             Some(bucket) => {
-                let series = self.reader.series(&bucket, &volume).await?;
+                let series = self.reader.series(&bucket, &series).await?;
                 let parent_id = parent.as_ref().map(|parent| parent.snapshot.id.to_string());
                 let begun = blocking(move || {
                     let upload = series.begin(&id.to_string())?;
@@ -177,7 +183,7 @@ impl Work {
         bucket: &TargetName,
         keys: Arc<Keys>,
     ) -> Result<(), Refusal> {
-        let series = self.reader.series(bucket, &snapshot.volume).await?;
+        let series = self.reader.series(bucket, &snapshot.series()).await?;
         let begun = from.upload.iter().find(|(name, _)| name == bucket).map(|(_, upload)| upload.clone());
         let (store, written, progress) = (from.store.clone(), written.clone(), self.progress.clone());
         let (id, at, record) =

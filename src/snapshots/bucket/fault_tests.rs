@@ -63,6 +63,8 @@ struct State {
     /// The request, and which of its repetitions get the wrong response.
     fault: Option<(String, std::ops::Range<usize>, Fault)>,
     has_object_lock: bool,
+    /// Whether a page has 1,000 objects, as on real servers.
+    has_long_pages: bool,
 }
 
 impl State {
@@ -96,16 +98,17 @@ impl State {
     }
 
     fn page(&self, query: &str, fault: Option<Fault>) -> String {
+        let page_len = if self.has_long_pages { 1_000 } else { PAGE_LEN };
         let parameter = |name: &str| query.split('&').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
         let (prefix, after) = (parameter("prefix="), parameter("continuation-token="));
         let found = self.objects.iter().filter(|(key, _)| key.starts_with(prefix) && key.as_str() > after);
         let found: Vec<_> = found.filter(|_| fault != Some(Fault::EmptyListing)).collect();
-        let mut text = format!("<IsTruncated>{}</IsTruncated>", found.len() > PAGE_LEN);
-        if found.len() > PAGE_LEN && fault != Some(Fault::NoContinuation) {
-            text += &format!("<NextContinuationToken>{}</NextContinuationToken>", found[PAGE_LEN - 1].0);
+        let mut text = format!("<IsTruncated>{}</IsTruncated>", found.len() > page_len);
+        if found.len() > page_len && fault != Some(Fault::NoContinuation) {
+            text += &format!("<NextContinuationToken>{}</NextContinuationToken>", found[page_len - 1].0);
         }
         for (_, (key, content)) in
-            found.iter().take(PAGE_LEN).enumerate().filter(|it| fault != Some(Fault::Omits(it.0)))
+            found.iter().take(page_len).enumerate().filter(|it| fault != Some(Fault::Omits(it.0)))
         {
             let (size, modified) = (content.len(), "<LastModified>2026-01-01T00:00:00Z</LastModified>");
             text += &format!("<Contents><Key>{key}</Key><Size>{size}</Size>{modified}</Contents>");
@@ -217,7 +220,7 @@ fn ids<const N: usize>(ids: [&str; N]) -> BTreeSet<String> {
 fn one_wrong_response_harms_no_snapshot_even_if_the_catalog_does_not_know_it() {
     let delete = |bucket: &Bucket| {
         let series = bucket.series(SERIES);
-        let _ = series.forget_own("a", &KEY.clone().into()).and_then(|()| series.prune(BTreeSet::new));
+        let _ = series.forget_own("a", &KEY.clone().into()).and_then(|_| series.prune(BTreeSet::new));
     };
     assert!(Scene::new().survives(false, delete) >= 3, "the label, the root and a pack");
 }
@@ -237,7 +240,7 @@ fn one_wrong_response_hides_neither_an_upload_nor_another_cluster() {
     scene.objects.insert(format!("locks/{}/1.upload", scene.key.hide(SERIES)), "lock".into());
     let delete = |bucket: &Bucket| {
         let series = bucket.series(SERIES);
-        let _ = series.forget_own("a", &Key::generate().into()).and_then(|()| series.prune(BTreeSet::new));
+        let _ = series.forget_own("a", &Key::generate().into()).and_then(|_| series.prune(BTreeSet::new));
     };
     assert_eq!(scene.survives(false, delete), 0);
 }
@@ -296,4 +299,25 @@ fn an_object_that_the_server_refuses_to_send_is_not_damaged() {
     server.0.lock().fault = Some((request, 0..usize::MAX, Fault::Refuses(403, "InvalidObjectState")));
     assert!(matches!(bucket.series(SERIES).open("a"), Err(Error::Bucket { .. })));
     assert_eq!(server.0.lock().objects, scene.objects);
+}
+
+#[test]
+fn the_requests_to_delete_half_of_the_snapshots_grow_in_proportion_to_their_number() {
+    let requests = |count: usize| {
+        let (scene, mut volume) = (Scene::new(), Volume::new());
+        let (server, bucket) = scene.open();
+        server.0.lock().has_long_pages = true;
+        let (series, ids): (_, Vec<String>) = (bucket.series("many"), (0..count).map(|id| id.to_string()).collect());
+        for (seed, id) in (0..).zip(&ids) {
+            fs::write(volume.at("db"), noise(seed, 200)).unwrap();
+            let (written, _) = volume.snapshot();
+            upload(&series, id, &*volume.store, &written);
+        }
+        server.0.lock().seen.clear();
+        ids[..count / 2].iter().for_each(|id| assert!(series.forget_own(id, &KEY.clone().into()).unwrap()));
+        assert!(series.prune(BTreeSet::new).unwrap().bytes > 0);
+        server.0.lock().seen.values().sum::<usize>()
+    };
+    let (few, many) = (requests(50), requests(200));
+    assert!(many <= 4 * few, "{few} and {many}");
 }

@@ -1,5 +1,6 @@
 //! The lock that keeps uploads and pruning of one series apart. Shell; `lock_rules` has the rules.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -42,21 +43,21 @@ impl Lock {
         Ok(Self { client: client.clone(), directory, name, tenure, renewer: Mutex::new(Some((stop, renewer))) })
     }
 
-    /// Returns whether that side has a lock. Removes abandoned locks.
-    pub(super) fn meets(&self, other: Side) -> Result<bool, Error> {
+    /// The sides that have a lock. Removes abandoned locks.
+    pub(super) fn sides(&self) -> Result<BTreeSet<Side>, Error> {
         // One listing may omit a lock.
-        Ok(self.lists(other)? || self.lists(other)?)
+        Ok(&self.listed_sides()? | &self.listed_sides()?)
     }
 
-    fn lists(&self, other: Side) -> Result<bool, Error> {
+    fn listed_sides(&self) -> Result<BTreeSet<Side>, Error> {
         let locks = self.client.list(&self.directory)?;
         let locks: Vec<_> = locks.iter().map(|lock| (lock.name.as_str(), lock.modified)).collect();
-        let found = inspect(&self.name, &locks, other).ok_or_else(|| self.expired())?;
+        let found = inspect(&self.name, &locks).ok_or_else(|| self.expired())?;
         for name in found.abandoned {
             // The keys may not permit deletions.
             let _ = self.client.delete(&format!("{}/{name}", self.directory));
         }
-        Ok(found.has_other_side)
+        Ok(found.sides)
     }
 
     /// Fails if others may have taken the lock for abandoned at any time.

@@ -1,10 +1,12 @@
 //! The rules that keep uploads and pruning of one series apart. Pure.
 //!
 //! Each side writes its lock, and then lists the locks. So of two that overlap, at least one sees the other. Pruning
-//! then gives up, and an upload waits. This needs no conditional writes, which some servers ignore.
+//! then gives up. It looks a second time after it has selected the unused objects, so an upload that starts later needs
+//! to wait only if it would reuse one of them. This needs no conditional writes, which some servers ignore.
 //!
 //! A holder rewrites its lock regularly. Ages are measured by the server's clock, so nodes need not agree on the time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use narun_core::time::Wall;
@@ -19,19 +21,26 @@ pub const HELD_FOR: Duration = Duration::from_secs(5 * 60);
 /// The age from which a lock belongs to a node that died.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Side {
     Upload,
     Prune,
+    /// The pruning of 0.13.0, which looks only once, so that every upload must wait for it.
+    ExclusivePrune,
 }
 
 impl Side {
-    /// The end of the name of a lock.
+    /// The end of the name of a lock. 0.13.0 waits for both kinds of pruning.
     pub fn suffix(self) -> &'static str {
         match self {
             Self::Upload => ".upload",
-            Self::Prune => ".prune",
+            Self::Prune => ".2.prune",
+            Self::ExclusivePrune => ".prune",
         }
+    }
+
+    fn of(name: &str) -> Option<Self> {
+        [Self::Upload, Self::Prune, Self::ExclusivePrune].into_iter().find(|side| name.ends_with(side.suffix()))
     }
 }
 
@@ -61,17 +70,18 @@ impl Tenure {
 /// What a listing of the locks shows.
 #[derive(Debug)]
 pub struct Inspection<'a> {
-    pub has_other_side: bool,
+    /// The sides that have a lock.
+    pub sides: BTreeSet<Side>,
     /// The locks to remove.
     pub abandoned: Vec<&'a str>,
 }
 
 /// Inspects the locks, each a name and the server's time of its last write in seconds. `None` if `own` is missing.
-pub fn inspect<'a>(own: &str, locks: &[(&'a str, i64)], other: Side) -> Option<Inspection<'a>> {
+pub fn inspect<'a>(own: &str, locks: &[(&'a str, i64)]) -> Option<Inspection<'a>> {
     let (_, written) = locks.iter().find(|(name, _)| *name == own)?;
     let oldest = written - ABANDONED_AFTER.as_secs().cast_signed();
     Some(Inspection {
-        has_other_side: locks.iter().any(|(name, written)| *written >= oldest && name.ends_with(other.suffix())),
+        sides: locks.iter().filter(|(_, written)| *written >= oldest).filter_map(|(name, _)| Side::of(name)).collect(),
         abandoned: locks.iter().filter(|(_, written)| *written < oldest).map(|(name, _)| *name).collect(),
     })
 }

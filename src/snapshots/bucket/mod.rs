@@ -255,9 +255,11 @@ fn labels_of(snapshots: &[(Series, String)]) -> Result<Vec<Label>, Error> {
     Ok(labels)
 }
 
-/// Returns `None` if the bucket has no key.
+/// Returns `None` if the bucket is new. A second key would hide the backups of a lost one.
 fn read_key(client: &Client, passphrase: &str) -> Result<Option<Key>, Error> {
-    let Some(file) = client.list("keys")?.into_iter().find(|file| file.name.ends_with(".age")) else { return Ok(None) };
+    let Some(file) = client.list("keys")?.into_iter().find(|file| file.name.ends_with(".age")) else {
+        return if client.list("snapshots")?.is_empty() { Ok(None) } else { Err(Error::KeyLost(client.name.clone())) };
+    };
     let sealed = client.get(&format!("keys/{}", file.name))?.unwrap_or_default();
     let failed = |cause| Error::Passphrase { bucket: client.name.clone(), cause };
     let plain = export::unlock(&sealed, &export::Key::Passphrase(Zeroizing::new(passphrase.to_owned())));

@@ -41,11 +41,13 @@ struct Packs {
     directory: String,
 }
 
-/// A snapshot that is being written. Nothing in its series is pruned until it is committed or dropped.
+/// A snapshot that is being written. No pruning of its series starts until it is committed or dropped.
 pub struct Upload {
     series: Series,
     id: String,
     lock: Lock,
+    /// Whether the series had a pruning lock at the start. Any later pruning gives up.
+    is_beside_pruning: bool,
 }
 
 /// The result of pruning.
@@ -74,17 +76,45 @@ impl Series {
         format!("snapshots/{}/{id}", self.packs.directory)
     }
 
-    /// Starts a snapshot. Waits if the series is being pruned.
+    /// Starts a snapshot. Waits if a node of 0.13.0 is pruning the series.
     pub fn begin(&self, id: &str) -> Result<Arc<Upload>, Error> {
-        let (lock, started) = (self.lock(Side::Upload)?, Instant::now());
+        let lock = self.lock(Side::Upload)?;
         self.bucket.check_key()?;
-        while lock.meets(Side::Prune)? {
+        let is_beside_pruning = self.wait_for(&lock, Side::ExclusivePrune)?.contains(&Side::Prune);
+        Ok(Arc::new(Upload { series: self.clone(), id: id.to_owned(), lock, is_beside_pruning }))
+    }
+
+    /// Waits until a side has no lock. Returns the sides that have one.
+    fn wait_for(&self, lock: &Lock, side: Side) -> Result<BTreeSet<Side>, Error> {
+        let started = Instant::now();
+        loop {
+            let sides = lock.sides()?;
+            if !sides.contains(&side) {
+                return Ok(sides);
+            }
             if started.elapsed() > 2 * ABANDONED_AFTER {
                 return Err(Error::Locked(self.client().name.clone()));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(Arc::new(Upload { series: self.clone(), id: id.to_owned(), lock }))
+    }
+
+    /// Whether the bucket has one of these objects although no snapshot uses it, so that pruning may have selected it.
+    pub(super) fn has_unused(&self, objects: &[Object]) -> Result<bool, Error> {
+        let list = || self.client().list(&self.packs.path(""));
+        // One listing may omit an object.
+        let stored: BTreeSet<String> = list()?.into_iter().chain(list()?).map(|found| found.name).collect();
+        let mut unused: BTreeSet<BlobHash> =
+            objects.iter().map(|object| object.hash).filter(|hash| stored.contains(&hash.to_string())).collect();
+        for id in self.ids()? {
+            if unused.is_empty() {
+                break;
+            }
+            for object in self.objects(&id).unwrap_or_default() {
+                unused.remove(&object.hash);
+            }
+        }
+        Ok(!unused.is_empty())
     }
 
     /// The IDs of the complete snapshots.
@@ -201,12 +231,13 @@ impl Series {
         self.client().delete(&self.label_path(id))
     }
 
-    /// Like [`forget`](Self::forget), but leaves a snapshot of another cluster alone, which may still need it.
-    pub fn forget_own(&self, id: &str, keys: &Keys) -> Result<(), Error> {
+    /// Like [`forget`](Self::forget), but leaves a snapshot of another cluster alone, which may still need it. Returns
+    /// false in that case.
+    pub fn forget_own(&self, id: &str, keys: &Keys) -> Result<bool, Error> {
         match self.label(id) {
-            Ok(label) if keys.iter().all(|key| key.expose() != label.key.expose()) => Ok(()),
-            Err(Error::NoSnapshot { .. }) => Ok(()),
-            Ok(_) | Err(Error::Label { .. }) => self.forget(id),
+            Ok(label) if keys.iter().all(|key| key.expose() != label.key.expose()) => Ok(false),
+            Err(Error::NoSnapshot { .. }) => Ok(true),
+            Ok(_) | Err(Error::Label { .. }) => self.forget(id).map(|()| true),
             Err(error) => Err(error),
         }
     }
@@ -218,28 +249,39 @@ impl Series {
     /// concurrent deletion is no failure.
     pub fn prune(&self, kept: impl FnOnce() -> BTreeSet<String>) -> Result<Pruned, Error> {
         let lock = self.lock(Side::Prune)?;
-        let pruned = match lock.meets(Side::Upload) {
-            Ok(true) => Ok(Pruned { bytes: 0, deferred: 1 }),
-            Ok(false) => self.sweep(&lock, kept),
-            Err(error) => Err(error),
-        };
+        let pruned = self.sweep(&lock, kept);
         lock.release();
         pruned
     }
 
     fn sweep(&self, lock: &Lock, kept: impl FnOnce() -> BTreeSet<String>) -> Result<Pruned, Error> {
-        let read = parallel::map(&self.ids()?, parallel::REQUESTS, |id| match self.objects(id) {
-            Err(Error::NoSnapshot { .. }) => Ok(None),
-            objects => Ok(Some((id.clone(), objects?))),
-        })?;
-        let read: BTreeMap<String, Vec<Object>> = read.into_iter().flatten().collect();
-        let used: BTreeSet<BlobHash> = read.values().flatten().map(|object| object.hash).collect();
-        let mut unused = self.client().list(&self.packs.path(""))?;
-        unused.retain(|found| found.name.trim_end_matches(DAMAGED).parse().is_ok_and(|hash| !used.contains(&hash)));
-        // The lock keeps new labels out. The second listing covers the snapshots that are not in this node's catalog.
-        if let Some(id) = self.ids()?.into_iter().chain(kept()).find(|id| !read.contains_key(id)) {
-            return Err(Error::NotPruned { bucket: self.client().name.clone(), id });
+        let deferred = Pruned { bytes: 0, deferred: 1 };
+        if lock.sides()?.contains(&Side::Upload) {
+            return Ok(deferred);
         }
+        let not_pruned = |id: &str| Error::NotPruned { bucket: self.client().name.clone(), id: id.to_owned() };
+        let read = |ids: &[String]| {
+            let found = parallel::map(ids, parallel::REQUESTS, |id| match self.objects(id) {
+                Err(Error::NoSnapshot { .. }) => Ok(None),
+                Err(error) if error.is_damage() => Err(not_pruned(id)),
+                objects => Ok(Some((id.clone(), objects?))),
+            });
+            found.map(|found| found.into_iter().flatten())
+        };
+        let mut snapshots: BTreeMap<String, Vec<Object>> = read(&self.ids()?)?.collect();
+        let mut unused = self.client().list(&self.packs.path(""))?;
+        if lock.sides()?.contains(&Side::Upload) {
+            return Ok(deferred);
+        }
+        // An upload may have ended since the first listing, and that listing may have omitted a label.
+        let others: Vec<String> =
+            self.ids()?.into_iter().chain(kept()).filter(|id| !snapshots.contains_key(id)).collect();
+        snapshots.extend(read(&others)?);
+        if let Some(id) = others.into_iter().find(|id| !snapshots.contains_key(id)) {
+            return Err(not_pruned(&id));
+        }
+        let used: BTreeSet<BlobHash> = snapshots.values().flatten().map(|object| object.hash).collect();
+        unused.retain(|found| found.name.trim_end_matches(DAMAGED).parse().is_ok_and(|hash| !used.contains(&hash)));
         parallel::map(&unused, parallel::REQUESTS, |found| {
             lock.check()?;
             self.client().delete(&self.packs.path(&found.name))
@@ -281,6 +323,9 @@ impl Upload {
 
     /// Copies the objects that the bucket lacks or that are damaged there.
     pub fn copy_from(&self, source: &dyn Store, objects: &[Object], progress: &Progress) -> Result<(), Error> {
+        if self.is_beside_pruning && self.series.has_unused(objects)? {
+            self.series.wait_for(&self.lock, Side::Prune)?;
+        }
         let packs = &self.series.packs;
         let copy = |(object, is_marked): &(Object, bool)| {
             self.put(from_any_copy(source, *object, || get_verified(source, *object))?)?;
@@ -294,7 +339,7 @@ impl Upload {
 
     /// Makes the snapshot visible, after confirming that the bucket has all of it. `key` is the writer's key.
     pub fn commit(&self, key: &Key, written: &Written, taken_at: Wall, record: Vec<u8>) -> Result<(), Error> {
-        let Self { series, id, lock } = self;
+        let Self { series, id, lock, .. } = self;
         if let Some((object, is_marked)) = series.packs.lacking(&written.objects())?.first() {
             return Err(if *is_marked { Error::Damaged(object.hash) } else { Error::Missing(object.hash) });
         }

@@ -128,10 +128,13 @@ fn nothing_is_committed_without_its_packs_or_pruned_beside_a_damaged_label() {
     early.commit(&KEY, &written, Wall(0), Vec::new()).unwrap();
 
     bucket.client.put(&format!("snapshots/{}/1", bucket.key.hide("db-0/data")), "noise".into()).unwrap();
-    assert!(matches!(series.prune(BTreeSet::new), Err(Error::Label { .. })) && bucket.snapshots().unwrap().is_empty());
+    assert!(
+        matches!(series.prune(BTreeSet::new), Err(Error::NotPruned { .. })) && bucket.snapshots().unwrap().is_empty()
+    );
     assert_eq!(damage(&bucket), [("1".to_owned(), true)]);
     bucket.client.delete(&bucket.key_path()).unwrap();
     assert!(matches!(series.begin("2"), Err(Error::KeyReplaced(_))));
+    assert!(matches!(read_key(&bucket.client, "passphrase"), Err(Error::KeyLost(_))));
 }
 
 /// Flips a bit in the bucket's copy of an object.
@@ -164,4 +167,27 @@ fn a_restore_and_a_repair_continue_in_another_copy() {
     assert_eq!(first.absent(&expected).unwrap().len(), 1);
     damaged.repair("1", &intact.open("1").unwrap(), (Wall(0), written.bytes), Vec::new()).unwrap();
     assert!(first.absent(&expected).unwrap().is_empty() && damaged.verify(&ids, |_| true).unwrap().is_empty());
+}
+
+#[test]
+fn an_upload_waits_for_pruning_only_if_it_would_reuse_an_unused_object() {
+    let (runtime, mut volume) = (Runtime::new().unwrap(), Volume::new());
+    let bucket = bucket(&runtime);
+    let series = bucket.series("db-0/data");
+    fs::write(volume.at("db"), noise(1, 200_000)).unwrap();
+    let (first, _) = volume.snapshot();
+    upload(&series, "1", &*volume.store, &first);
+    fs::write(volume.at("log"), "more").unwrap();
+    let (second, _) = volume.snapshot();
+    // The pruning has selected the unused objects, and could as well have died with its lock.
+    let meanwhile = || {
+        upload(&series, "2", &*volume.store, &second);
+        BTreeSet::new()
+    };
+    series.prune(meanwhile).unwrap();
+    assert_eq!(damage(&bucket), [("1".to_owned(), false), ("2".to_owned(), false)]);
+
+    assert!(!series.has_unused(&second.objects()).unwrap());
+    series.forget("2").unwrap();
+    assert!(series.has_unused(&second.objects()).unwrap() && !series.has_unused(&first.objects()).unwrap());
 }

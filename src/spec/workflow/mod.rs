@@ -16,6 +16,7 @@ pub mod triggers;
 
 mod fields;
 mod file;
+mod nodes;
 mod pipelines;
 mod warnings;
 

@@ -156,10 +156,15 @@ fn state_warning(name: &str, state: Option<&Value>, is_destroy: bool) -> Result<
     if state.is_none() && is_destroy {
         return Err(permanent!("there is no state `{name}` to destroy: see `narun state list`"));
     }
-    Ok(state.and_then(|state| state["interrupted"]["locked_at"].as_str()).map(|at| {
+    let Some(lock) = state.map(|state| &state["interrupted"]) else { return Ok(None) };
+    Ok(lock["locked_at"].as_str().map(|at| {
+        let cause = match lock["id"] == "restored" {
+            true => format!("it was restored as of {at}"),
+            false => format!("the apply that started at {at} was interrupted"),
+        };
         format!(
-            "the state `{name}` may be incomplete: the apply that started at {at} was interrupted, so resources that \
-             this plan creates may exist already; see `narun status`"
+            "the state `{name}` may be incomplete: {cause}, so resources that this plan creates may exist already; see \
+             `narun status`"
         )
     }))
 }

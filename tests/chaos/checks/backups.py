@@ -96,16 +96,4 @@ def check_schedule(world: World) -> None:
         scheduled = [entry for entry in listed(world) if entry["cause"] == "schedule"]
         return any(parse_time(entry["taken_at"]) > world.step.healed_at for entry in scheduled)
 
-    if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS):
-        world.check("backups", None)
-        return
-    report_stall(world, "backups", "scheduled snapshots have stopped")
-
-
-def report_stall(world: World, check: str, symptom: str) -> bool:
-    """Fails a check. If pruning locks may be the cause, says so, removes them and returns True."""
-    locks = [lock for bucket in world.buckets for lock in world.bucket_folder(bucket).glob("locks/*/*.prune")]
-    world.check(check, symptom + (", and a bucket has a pruning lock" if locks else ""))
-    for lock in locks:
-        shutil.rmtree(lock, ignore_errors=True)
-    return bool(locks)
+    world.check("backups", None if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS) else "scheduled snapshots have stopped")

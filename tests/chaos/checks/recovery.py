@@ -9,7 +9,6 @@ from ..clients import summarize
 from ..cluster import query
 from ..monitor import Problem, problems_in
 from ..world import World
-from .backups import report_stall
 
 # After a fault, an instance may wait for a minute before its next start.
 RECOVERY_SECONDS = 50
@@ -20,7 +19,6 @@ PROBLEM_SECONDS = 100
 CALM_SECONDS = 3
 # These problems describe a failed deploy until the next one.
 FAILED_DEPLOY_CODES = {"app-rolled-back", "update-rolled-back"}
-STALLED_UPLOAD = "the upload of an earlier snapshot is still in progress"
 # narun retries this only every 15 minutes.
 SLOWLY_RETRIED_CODES = {"backup-prune-failed"}
 
@@ -122,10 +120,7 @@ def check_problems(world: World) -> None:
             remedy(world, problem)
         return "; ".join(sorted({str(problem) for problem in problems})) or None
 
-    found = persisting(symptom, PROBLEM_SECONDS)
-    if found and STALLED_UPLOAD in found:
-        found = persisting(symptom, PROBLEM_SECONDS) if report_stall(world, "problems", found) else None
-    world.check("problems", found)
+    world.check("problems", persisting(symptom, PROBLEM_SECONDS))
 
 
 def remedy(world: World, problem: Problem) -> None:

@@ -47,7 +47,8 @@ fn of_targets(request: backups::Request) -> Request {
 async fn add_target(world: &mut World, bucket: &str) {
     let (name, location) =
         (TargetName::new(bucket).unwrap(), Location::parse(&format!("s3://{bucket}"), None, None).unwrap());
-    let sealed = Some(Box::new((location, bucket.to_owned(), seal(world, secret_of(&name)).await)));
+    let sealed = seal(world, secret_of(&name)).await;
+    let sealed = Some(Box::new(backups::NewTarget { location, key_name: bucket.to_owned(), recovery: None, sealed }));
     accepted(world, of_targets(backups::Request::Put { name, may_replace: false, sealed })).await;
 }
 
@@ -146,7 +147,7 @@ fn a_round_trip_restores_or_names_every_kind_of_configuration() {
                     let sealed = seal(world, secret).await;
                     accepted(world, item.request(sealed)).await;
                 }
-                Action::Keep => {}
+                Action::Keep | Action::Unlock(_) => {}
                 Action::Omit(_) => omitted.push(format!("{} {}", step.kind, step.name)),
             }
         }

@@ -26,20 +26,6 @@ impl Known {
 
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        name: "an instance starts empty on a node that has not heard of its volume elsewhere",
-        checks: &[Check::NoEmptyVolume, Check::RowsSurvive],
-        symptoms: &["has not heard of its volume"],
-        needs: &[],
-        seed: 4048,
-    },
-    Known {
-        name: "a volume that returns to a specification is empty if the instance has moved meanwhile",
-        checks: &[Check::NoEmptyVolume],
-        symptoms: &["after a revision without it has moved"],
-        needs: &[],
-        seed: 10825,
-    },
-    Known {
         name: "a failed deploy keeps its secrets",
         checks: &[Check::FailedDeployChangesNothing],
         symptoms: &["keeps the secrets"],

@@ -91,7 +91,14 @@ pub(super) async fn follow_hint(user: User, problem: Problem) -> Option<()> {
                 user.send(Request::DeleteVolumes { which, now: true }).await?;
             }
         }
-        "volume-missing" => {
+        "volume-unreachable" if problem.hint.contains("narun node drain") => {
+            let node = view.nodes.iter().find(|node| problem.message.starts_with(&format!("`{}`", node.name)))?;
+            let service =
+                view.services.iter().map(|it| it.name.clone()).find(|it| problem.subject.starts_with(it.as_str()))?;
+            user.with_history(|history| history.rewound.insert(service));
+            user.send(Request::DrainNode { node: node.name.clone() }).await?;
+        }
+        "volume-missing" | "volume-split" => {
             let InstanceId { service, index } =
                 view.volumes.iter().map(|volume| volume.id.instance.clone()).find(is_about)?;
             let node = view

@@ -92,6 +92,7 @@ fn seeds() {
             .filter(|seed| has_areas(*seed, areas))
             .take(seeds.len())
             .collect();
+        assert!(!seeds.is_empty(), "no world has the areas {areas}");
     }
     let (next, totals) = (AtomicUsize::new(0), Mutex::new(Totals::default()));
     let totals_now = || totals.lock().unwrap_or_else(PoisonError::into_inner);

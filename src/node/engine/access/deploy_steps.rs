@@ -176,6 +176,7 @@ impl ClusterState {
                 return Ok(());
             }
             _ if only_plans => "a step that makes a plan may not change its state",
+            StateRequest::MarkRestored { .. } => "a step may not restore its state",
             StateRequest::Write(_, Write { content: None, .. } | Write { force: true, .. }) => {
                 "a step may not delete its state or force a write"
             }
@@ -429,7 +430,7 @@ mod tests {
         let write = |content, force| {
             StateRequest::Write(
                 "prod".parse().unwrap(),
-                Write { content, lock: None, force, is_from_tool: false, by: String::new() },
+                Write { content, lock: None, force, is_from_tool: false, written_at: None, by: String::new() },
             )
         };
         let content = || Some(crate::states::tests::content(1));

@@ -55,8 +55,9 @@ impl ClusterState {
         let origin = self.next_origin(up, spec).unwrap_or_else(|| self.origin_of(owner));
         let is_replaced = self.last_of_deleted(owner).is_some_and(|last| last.origin != origin);
         if is_replaced && parts.next().is_some() && !up.allows_empty_volumes {
-            return Err(Refusal::conflict(format!("the shared volumes were deleted with `{owner}`"))
-                .hint(format!("`narun service restore {owner}` restores them; `--empty-volumes` starts anew")));
+            return Err(Refusal::conflict(format!("the shared volumes were deleted with `{owner}`")).hint(format!(
+                "`narun service restore {owner}` restores them; `--empty-volumes` starts without them"
+            )));
         }
         let node = self.shared_node(up, spec)?;
         spec.placement = Placement::Named(vec![NamedPlace { node: Place::Node(node), replicas: 1 }]);
@@ -75,7 +76,7 @@ impl ClusterState {
             (Some(name), _) if self.nodes.by_name(name).is_none() && !up.allows_empty_volumes => {
                 return Err(Refusal::conflict(format!("the shared volumes were on `{name}`, which is no member"))
                     .hint(format!(
-                        "`narun volume restore {owner}-0` restores their snapshots; `--empty-volumes` starts anew"
+                        "`narun volume restore {owner}-0` restores their snapshots; `--empty-volumes` starts without them"
                     )));
             }
             (Some(name), _) => self.nodes.by_name(name),

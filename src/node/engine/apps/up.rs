@@ -257,8 +257,9 @@ impl ClusterState {
             part.is_some_and(|part| part.spec.volumes.iter().any(|volume| volume.name == id.name))
         };
         let mut volumes = keys(spec, origin.unwrap_or_else(|| self.origin_of(name)));
-        let is_taken = volumes.any(|(key, _)| self.renames.successor(&self.services, &key.at(0)).is_some_and(stays));
-        is_taken.then(|| self.unused_origin(name)).or(origin)
+        let has_successor =
+            volumes.any(|(key, _)| self.renames.successor(&self.services, &key.at(0)).is_some_and(stays));
+        has_successor.then(|| self.unused_origin(name)).or(origin)
     }
 
     /// The revision with which its app has removed a part within the last day, without keeping its data.

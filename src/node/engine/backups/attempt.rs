@@ -139,13 +139,18 @@ impl Attempt {
     fn store(&mut self, cluster: &ClusterState, out: &mut Out) {
         let view = cluster.view();
         let is_closed = |nodes: &[NodeName]| !nodes.is_empty() && !nodes.contains(&cluster.config.name);
-        self.backup.omitted =
-            view.secrets.iter().filter(|it| is_closed(&it.nodes)).map(|it| it.name.to_string()).collect();
+        let mut limited = Vec::new();
+        for secret in view.secrets.iter().filter(|it| is_closed(&it.nodes)) {
+            match cluster.limited_secret(&secret.name, &self.target) {
+                Some(item) => limited.push(item),
+                None => self.backup.omitted.push(secret.name.to_string()),
+            }
+        }
         self.backup.incomplete = self.errors.keys().cloned().collect();
         self.stage = Stage::Storing;
         self.record(cluster, Some(RunState::Exporting), None, out);
         let (mut items, sealed) = cluster.configuration();
-        items.extend(cluster.omitted_volumes());
+        items.extend(limited.into_iter().chain(cluster.omitted_volumes()));
         // A deploy may have replaced a finished service since.
         let now = cluster.outcome_items();
         items.extend(self.outcomes.drain(..).filter(|item| !matches!(item, Item::Finished(_)) || now.contains(item)));

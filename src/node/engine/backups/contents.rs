@@ -1,10 +1,10 @@
 //! What a backup of the cluster does with each kind of document. Pure.
 
-use narun_core::ids::{NodeKey, SecretName};
+use narun_core::ids::{NodeKey, SecretName, TargetName};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::Record;
 use narun_crdt::certificate::task::Sealed;
-use narun_crdt::configuration::Item;
+use narun_crdt::configuration::{Item, LimitedSecret};
 use narun_crdt::doc_kind::{DocKind, SecretKind};
 use narun_crdt::document::Content;
 use narun_crdt::notification;
@@ -57,6 +57,22 @@ impl ClusterState {
             items.extend(found);
         }
         (items, sealed)
+    }
+
+    /// A secret as it is stored, if the recovery key of a target can decrypt it.
+    pub(super) fn limited_secret(&self, name: &SecretName, target: &TargetName) -> Option<Item> {
+        let (secret, key) = (self.secrets.all().get(name)?, self.targets.all.get(target)?.target.recovery.clone()?);
+        secret.recovery_keys.contains(&key.recipient).then(|| {
+            Item::LimitedSecret(LimitedSecret {
+                name: name.clone(),
+                version: secret.version,
+                sealed: secret.sealed.clone(),
+                key,
+                description: secret.description.clone(),
+                services: secret.services.iter().cloned().collect(),
+                nodes: secret.nodes.iter().filter_map(|node| self.name_of(node).cloned()).collect(),
+            })
+        })
     }
 
     /// The volumes that no backup has, although they stay until a user deletes them.

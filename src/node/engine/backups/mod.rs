@@ -29,7 +29,7 @@ use narun_crdt::target::{AREA, History, Target};
 use crate::ClusterState;
 use crate::secrets::Secrets;
 
-pub use requests::{Request, Response};
+pub use requests::{NewTarget, Request, Response};
 pub(crate) use runs::ClusterBackups;
 
 /// The backup targets, by name.
@@ -69,6 +69,11 @@ impl TargetTable {
 impl ClusterState {
     pub(crate) fn has_target(&self, name: &str) -> bool {
         self.targets.all.keys().any(|known| known.as_str() == name)
+    }
+
+    /// The public recovery keys of all targets.
+    pub(crate) fn recovery_keys(&self) -> Vec<String> {
+        self.targets.all.values().filter_map(|known| Some(known.target.recovery.as_ref()?.recipient.clone())).collect()
     }
 
     /// The IDs of the snapshots that are part of a backup of the cluster.

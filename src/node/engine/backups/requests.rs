@@ -10,7 +10,7 @@ use narun_crdt::certificate::{Issued, current};
 use narun_crdt::configuration::Item;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
-use narun_crdt::target::{Backup, KEY_AREA, Location, Target, Timing, secret_of};
+use narun_crdt::target::{Backup, KEY_AREA, Location, RecoveryKey, Target, Timing, secret_of};
 use narun_ledger_core::survey::Survey;
 use narun_spec::backup::NODES;
 use narun_spec::schedule::{Schedule, Zone};
@@ -41,7 +41,7 @@ pub enum Request {
     Put {
         name: TargetName,
         may_replace: bool,
-        sealed: Option<Box<(Location, String, SealedSecret)>>,
+        sealed: Option<Box<NewTarget>>,
     },
     /// Change when the cluster is backed up. `None` keeps a value, and an empty expression ends the schedule.
     Schedule {
@@ -73,6 +73,14 @@ pub enum Request {
     },
 }
 
+#[derive(Clone, Debug)]
+pub struct NewTarget {
+    pub location: Location,
+    pub key_name: String,
+    pub recovery: Option<RecoveryKey>,
+    pub sealed: SealedSecret,
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
     Done,
@@ -96,9 +104,7 @@ pub(crate) fn backup_target_request(
     match request {
         Request::Put { name, may_replace, sealed } => {
             cluster.check_backup_target(&name, may_replace)?;
-            if let Some((location, key_name, sealed)) = sealed.map(|boxed| *boxed) {
-                put_backup_target(cluster, &name, (location, key_name), sealed, out)?;
-            }
+            sealed.map_or(Ok(()), |new| put_backup_target(cluster, &name, *new, out))?;
         }
         Request::Schedule { name, expression, timezone, keep } => {
             let old = cluster.backup_target(&name)?.target.clone();
@@ -140,8 +146,7 @@ pub(crate) fn backup_target_request(
 fn put_backup_target(
     cluster: &ClusterState,
     name: &TargetName,
-    (location, key_name): (Location, String),
-    mut sealed: SealedSecret,
+    NewTarget { location, key_name, recovery, mut sealed }: NewTarget,
     out: &mut Out,
 ) -> Result<(), Refusal> {
     let old = cluster.targets.all.get(name).map(|known| &known.target);
@@ -156,7 +161,7 @@ fn put_backup_target(
         return Err(Refusal::conflict(format!("`{location}` already is the target `{other}`")));
     }
     let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
-    sealed.new.description = Some(Target { location, key_name, schedule, keep }.to_description());
+    sealed.new.description = Some(Target { location, key_name, schedule, keep, recovery }.to_description());
     put_secret(cluster, sealed, out).map(drop)
 }
 

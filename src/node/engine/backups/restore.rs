@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use narun_core::ids::{NodeName, SecretName, TargetName};
 use narun_core::secret_value::SecretValue;
 use narun_crdt::certificate::{Issued, Record};
-use narun_crdt::configuration::{Configuration, Entry, Item};
+use narun_crdt::configuration::{Configuration, Entry, Item, LimitedSecret};
 use narun_crdt::{notification, target};
 
 use crate::input::{Request, SealedSecret};
@@ -38,6 +38,8 @@ pub enum Action {
     Send(Request),
     /// Encrypt this value as this secret, and send the request for it.
     Seal(SecretName, SecretValue, SealedItem),
+    /// Decrypt this secret with the passphrase, and store it.
+    Unlock(Box<LimitedSecret>),
     /// The cluster has the item, or one that its admin has put in its place.
     Keep,
     /// The item cannot be restored, for this reason.
@@ -57,8 +59,8 @@ impl SealedItem {
     pub fn request(self, sealed: SealedSecret) -> Request {
         match self {
             Self::Setting => Request::Settings(Box::new(settings::Request::PutSecret(sealed))),
-            Self::BackupTarget(name, target) => {
-                let sealed = Some(Box::new((target.location, target.key_name, sealed)));
+            Self::BackupTarget(name, target::Target { location, key_name, recovery, .. }) => {
+                let sealed = Some(Box::new(backups::NewTarget { location, key_name, recovery, sealed }));
                 Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: false, sealed }))
             }
             Self::Certificate(host, issued) => {
@@ -125,6 +127,7 @@ impl Planner<'_> {
                 (Stage::BeforeStart, Action::Send(Request::BackupTargets(Box::new(request))))
             }
             Item::Certificate(host, issued) => (Stage::BeforeImport, self.certificate(host, issued)),
+            Item::LimitedSecret(secret) => (Stage::BeforeImport, self.limited_secret(secret)),
             Item::Finished(_) => (Stage::BeforeStart, Action::Keep),
             Item::Omitted(_, _, advice) => (Stage::AfterStart, Action::Omit(advice)),
         };
@@ -175,6 +178,23 @@ impl Planner<'_> {
         match self.view.certificates.hosts.iter().any(|it| it.host == host && it.description.is_some()) {
             true => Action::Keep,
             false => self.seal(Record::secret_of(&issued.key), SealedItem::Certificate(host, issued)),
+        }
+    }
+
+    /// The secret is limited to those of its nodes that the cluster has.
+    fn limited_secret(&self, mut secret: LimitedSecret) -> Action {
+        if self.view.secrets.iter().any(|known| known.name == secret.name) {
+            return Action::Keep;
+        }
+        let renamed = secret.nodes.iter().map(|old| self.renamed.get(old).unwrap_or(old));
+        let nodes: Vec<_> =
+            renamed.filter(|node| self.view.nodes.iter().any(|it| it.name == **node)).cloned().collect();
+        match secret.nodes.first().filter(|_| nodes.is_empty()) {
+            Some(old) => self.on_node(old, |_| Action::Keep),
+            None => {
+                secret.nodes = nodes;
+                Action::Unlock(Box::new(secret))
+            }
         }
     }
 

@@ -161,7 +161,12 @@ fn lacks_secrets(name: &TargetName, known: &TargetView) -> Option<Problem> {
             "the newest backup lacks secrets that are limited to other nodes: `{}`",
             newest.omitted.join("`, `")
         ),
-        hint: "keep their values elsewhere, or lift the limit with `narun secret set NAME --nodes ''`".to_owned(),
+        hint: match known.target.recovery {
+            None => {
+                format!("run `narun backup-target add {name} {} --replace`, and back up again", known.target.location)
+            }
+            Some(_) => "the next backup has them if one of their nodes is up and runs 0.14.0 or later".to_owned(),
+        },
     })
 }
 

@@ -26,7 +26,8 @@ pub(crate) fn put(node: &mut Node, target: &str, key: &str, may_replace: bool) -
     let (version, readers) = node.engine.cluster.next_sealing(&new)?;
     let sealed =
         SealedSecret { new, version, readers: readers.into_iter().map(|(it, _)| it).collect(), sealed: vec![1] };
-    let sealed = Some(Box::new((Location::parse("s3://bucket", None, None).unwrap(), key.to_owned(), sealed)));
+    let location = Location::parse("s3://bucket", None, None).unwrap();
+    let sealed = Some(Box::new(super::NewTarget { location, key_name: key.to_owned(), recovery: None, sealed }));
     ask(node, Request::Put { name: target.parse().unwrap(), may_replace, sealed })
 }
 

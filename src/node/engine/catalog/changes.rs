@@ -234,7 +234,7 @@ impl Engine {
 
     fn backup_targets_changed(&mut self) {
         if self.cluster.targets.update(&self.cluster.secrets, &self.cluster.catalog) {
-            self.dirty.problems = true;
+            (self.dirty.problems, self.dirty.secrets) = (true, true);
             self.components.cluster_backups.mark_dirty();
             self.components.snapshots.mark_dirty();
             self.components.checkup.hurry(self.cluster.now.mono);

@@ -7,6 +7,7 @@ use narun_core::ids::TargetName;
 use narun_core::time::Mono;
 use narun_crdt::notification::{Delivery, DeliveryError, Message, Notice};
 
+use super::failovers::is_data_loss;
 use super::topics::short;
 use super::{KnownTarget, Sender, digest, progress};
 use crate::ClusterState;
@@ -58,9 +59,9 @@ struct Running {
 
 impl Outbox {
     /// The earliest time for a new message.
-    fn next_message_at(&mut self, now: Mono) -> Mono {
+    fn next_message_at(&mut self, now: Mono, is_urgent: bool) -> Mono {
         let grouped = *self.grouped_at.get_or_insert(now + GROUPED_WITHIN);
-        grouped.max(self.paid_until - SUSTAINED_PAUSE * (BURST - 1))
+        if is_urgent { grouped } else { grouped.max(self.paid_until - SUSTAINED_PAUSE * (BURST - 1)) }
     }
 
     /// Returns true if the failures have become a problem.
@@ -84,11 +85,13 @@ impl Sender {
         let queue = self.progress.queues.get_mut(name).filter(|queue| !queue.notices.is_empty()).ok_or(None)?;
         let outbox = self.outboxes.entry(name.clone()).or_default();
         if queue.in_message == 0 {
-            let due = outbox.next_message_at(now);
+            let mut notices = queue.notices.iter().filter_map(|id| self.progress.notices.get(id));
+            let due = outbox.next_message_at(now, notices.any(is_data_loss));
             if due > now {
                 return Err(Some(due));
             }
-            (outbox.grouped_at, outbox.paid_until) = (None, outbox.paid_until.max(now) + SUSTAINED_PAUSE);
+            (outbox.grouped_at, outbox.paid_until) =
+                (None, (outbox.paid_until.max(now) + SUSTAINED_PAUSE).min(now + SUSTAINED_PAUSE * BURST));
             queue.in_message = queue.notices.len().min(MESSAGE_MAX) as u32;
             self.is_unpublished = true;
         }

@@ -121,6 +121,23 @@ fn a_stream_of_problems_is_paced() {
 }
 
 #[test]
+fn a_failover_is_not_paced() {
+    let mut world = World::new();
+    for number in 0..12 {
+        world.break_service(&format!("s{number}"));
+        world.wait(2);
+    }
+    assert_eq!(world.received("ops").len(), 6);
+    let mut notice = world.last_notice().clone();
+    (notice.incident, notice.state, notice.about.code) = (1, State::Occurred, "volume-failed-over".to_owned());
+    let notifications = &mut world.solo.node.engine.components.notifications;
+    notifications.sender.as_mut().unwrap().tell(&notifications.targets, notice, |_| true);
+    notifications.mark_dirty();
+    world.wait(2);
+    assert_eq!(world.received("ops").len(), 7);
+}
+
+#[test]
 fn an_outage_of_the_receiver_and_a_restart_lose_nothing() {
     let mut world = World::new();
     world.is_receiver_down = true;

@@ -74,6 +74,7 @@ struct SealingJob {
     new_version: u32,
     sealing: u32,
     readers: Vec<Reader>,
+    recovery_keys: Vec<String>,
 }
 
 /// Whether this node can decrypt a secret.
@@ -199,7 +200,10 @@ impl Component for Sealer {
             let is_old = secret.sealing < secret.sealings_asked;
             let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
             let resolver = cluster.resolver_of(name, secret);
-            if !is_old && !is_missing && resolver.is_none() {
+            let recovery_keys = if secret.nodes.is_empty() { Vec::new() } else { cluster.recovery_keys() };
+            let lacks_recovery = recovery_keys.iter().any(|key| !secret.recovery_keys.contains(key));
+            let is_for_readers = is_old || is_missing || resolver.is_some();
+            if !is_for_readers && !lacks_recovery {
                 continue;
             }
             if !is_old && secret.nodes.is_empty() {
@@ -214,14 +218,18 @@ impl Component for Sealer {
                 wanted.extend(still);
                 wanted.sort_unstable();
             }
-            let sealer = resolver.or_else(|| cluster.sealer_of(name, secret, |_| true));
+            let sealer = resolver.or_else(|| {
+                cluster.sealer_of(name, secret, |node| is_for_readers || cluster.supports(node, Feature::RecoveryKeys))
+            });
             if sealer == Some(cluster.me) && !wanted.is_empty() {
                 let job = SealingJob {
                     version: secret.version,
                     value_id: secret.value_id(),
                     new_version: secret.version.saturating_add(u32::from(resolver.is_some())),
-                    sealing: secret.sealings_asked,
+                    // Otherwise an earlier revision with more readers would prevail.
+                    sealing: secret.sealings_asked + u32::from(lacks_recovery),
                     readers: wanted.iter().map(|(reader, _)| *reader).collect(),
+                    recovery_keys,
                 };
                 to_seal.push((name.clone(), job, wanted));
             }
@@ -230,9 +238,17 @@ impl Component for Sealer {
             if self.sealing.get(&name).is_none_or(|(_, open)| *open != job) {
                 self.sealings += 1;
                 let (id, version, new_version) = (self.sealings, job.version, job.new_version);
-                let sealed = cluster.secrets.of[&name].sealed.clone();
+                let (sealed, recovery_keys) = (cluster.secrets.of[&name].sealed.clone(), job.recovery_keys.clone());
                 self.sealing.insert(name.clone(), (id, job));
-                out.act(Effect::Seal(Box::new(Sealing { name, id, version, new_version, sealed, readers })));
+                out.act(Effect::Seal(Box::new(Sealing {
+                    name,
+                    id,
+                    version,
+                    new_version,
+                    sealed,
+                    readers,
+                    recovery_keys,
+                })));
             }
         }
     }
@@ -256,7 +272,18 @@ impl Sealer {
                 let Some(secret) = cluster.secrets.of.get(&name).filter(is_same) else { return };
                 let known_to =
                     secret.known_to.iter().copied().chain(readers.iter().map(|reader| reader.node)).collect();
-                let secret = Secret { version, sealed, readers, sealing: job.sealing, known_to, ..secret.clone() };
+                let SealingJob { sealing, recovery_keys, .. } = job;
+                let sealings_asked = secret.sealings_asked.max(sealing);
+                let secret = Secret {
+                    version,
+                    sealed,
+                    readers,
+                    sealing,
+                    sealings_asked,
+                    known_to,
+                    recovery_keys,
+                    ..secret.clone()
+                };
                 write_secret(&name, secret, out);
             }
             // Logged by the shell; retried when readers or value change.
@@ -316,6 +343,7 @@ pub(crate) fn put_secret(cluster: &ClusterState, sealed: SealedSecret, out: &mut
         settings_at: cluster.next_settings_at(&new.name),
         asked_by: BTreeSet::new(),
         resolves_conflicts: true,
+        recovery_keys: Vec::new(),
     };
     write_secret(&new.name, secret, out);
     Ok(Response::SecretStored { version })

@@ -184,7 +184,8 @@ impl ClusterState {
     pub(super) fn layout(&self, service: &Service, candidates: &[Candidate], preferences: Preferences) -> Layout {
         let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.nodes.boot(key) };
         let incumbents = self.reports.incumbents(&service.name, service.current.launch_hash, boot_of);
-        let homes = self.homes(service, &incumbents);
+        let mut homes = self.presumed_homes(service, &preferences.planned);
+        homes.extend(self.homes(service, &incumbents));
         layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
     }
 

@@ -97,11 +97,12 @@ impl ClusterState {
         let same = before.filter(|before| before.current.content_hash == next.current.content_hash);
         let mut preferences = self.preferences(next);
         preferences.leaving = same.map(|same| self.leaving(same)).unwrap_or_default();
+        preferences.planned = self.unsettled_places(next);
         // A node may already be starting an index that it has not reported yet.
         if let Some(before) = before {
             let stored = before.current.revision.places.iter().flat_map(|places| places.destinations());
             let assigned = self.assignments.get(name).into_iter().flatten();
-            preferences.planned = stored.chain(assigned.filter_map(|one| Some((one.index, one.node?)))).collect();
+            preferences.planned.extend(stored.chain(assigned.filter_map(|one| Some((one.index, one.node?)))));
         }
         let leaving = preferences.leaving.clone();
         let layout = self.layout(next, &self.possible_candidates(next), preferences);

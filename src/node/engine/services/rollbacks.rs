@@ -43,6 +43,10 @@ impl Editor<'_> {
         self.cluster().check_named_nodes(&earlier.spec)?;
         self.cluster().check_fields_known(&earlier.spec)?;
         self.cluster().check_claims(&[&*earlier.spec], &[])?;
+        let spec = spec_after(service, &earlier);
+        self.cluster()
+            .compare_volumes(&[(&spec, service.current.revision.origin)], &[], None)
+            .check_places(self.cluster())?;
         Ok(self.revise_like(&earlier, None, out))
     }
 

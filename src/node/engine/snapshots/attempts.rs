@@ -18,14 +18,14 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_blobs_core::plan::Sweep;
-use narun_core::ids::{InstanceId, RunId, ServiceName, TargetName, VolumeId};
+use narun_core::ids::{ClusterId, InstanceId, RunId, ServiceName, TargetName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::plan::{Probe, ProcessEvent};
 use narun_core::release::Blob;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::one_line;
-use narun_crdt::snapshot::{Attempt, Cause, Order, Snapshot, SnapshotId, State};
+use narun_crdt::snapshot::{Attempt, Cause, Order, Snapshot, SnapshotId, State, series};
 use narun_spec::backup::{Backup, Consistency, Targets};
 
 use self::storing::Uploads;
@@ -33,6 +33,7 @@ use super::holding::Copied;
 use super::task::{Event, Part, Step, Task};
 use super::{Snapshots, Source};
 use crate::ClusterState;
+use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
 use crate::mutation::Mutation;
@@ -85,6 +86,8 @@ struct SnapshotRun {
     deadline: Option<Mono>,
     /// The snapshots with which data is shared.
     parents: Vec<SnapshotId>,
+    /// The cluster of its series.
+    owner: Option<ClusterId>,
     /// The new blobs, of which only this attempt knows so far.
     made: Vec<Blob>,
     /// The instant that the snapshot shows.
@@ -246,6 +249,7 @@ impl Snapshots {
             asked: None,
             deadline: None,
             parents: Vec::new(),
+            owner: None,
             made: Vec::new(),
             at: cluster.now.wall,
             writers: Vec::new(),
@@ -324,7 +328,8 @@ impl Snapshots {
             Event::Forgotten(bucket, result) => {
                 return self.snapshots_forgotten(cluster, bucket, result.as_ref().err(), out);
             }
-            Event::Checked(bucket, result) => return self.bucket_checked(cluster, bucket, result.as_ref().ok()),
+            Event::Checked(bucket, result) => return self.bucket_checked(cluster, bucket, result.as_ref()),
+            Event::Scrubbed => return self.scrubbed(),
             Event::Progress(id, _) | Event::Stored(id, _) => *id,
             Event::Read(id, _) | Event::Written(id, _) | Event::Uploaded(id, ..) => *id,
         };
@@ -516,12 +521,14 @@ fn run_command(cluster: &ClusterState, run: &mut SnapshotRun, command: Option<Ve
 /// A snapshot that is not stored on nodes is written to one of its buckets, from which the others copy it.
 fn begin_first_pass(cluster: &ClusterState, run: &mut SnapshotRun, failing: &BTreeSet<TargetName>, out: &mut Out) {
     let layout = Layout::new(&cluster.config.data_dir);
+    run.owner = cluster.series_owner();
     let part = |(volume, to): &(VolumeId, Targets)| {
         let buckets = to.buckets.iter().filter(|_| !to.nodes);
         let bucket = buckets.clone().min_by_key(|it| (run.tried.contains(it), failing.contains(it))).cloned();
         let has_alternative = buckets.filter(|it| !run.tried.contains(it)).count() > 1;
-        let parent = if run.is_full { None } else { cluster.parent(volume, bucket.as_ref()) };
-        Part { volume: volume.clone(), folder: layout.volume(volume), bucket, has_alternative, parent }
+        let parent = if run.is_full { None } else { cluster.parent(volume, bucket.as_ref(), run.owner) };
+        let series = series(volume, run.owner);
+        Part { volume: volume.clone(), folder: layout.volume(volume), bucket, series, has_alternative, parent }
     };
     let parts: Vec<Part> = run.volumes.iter().map(part).collect();
     run.tried.extend(parts.iter().filter_map(|part| part.bucket.clone()));
@@ -628,13 +635,23 @@ impl ClusterState {
         }
     }
 
-    /// The newest snapshot of a volume that is stored in `bucket`, or without one on a node that is up.
-    fn parent(&self, volume: &VolumeId, bucket: Option<&TargetName>) -> Option<Source> {
+    /// The cluster of new snapshots' series. A cluster that has used the series of 0.13.0 continues them, because a new
+    /// series would start with a full upload.
+    fn series_owner(&self) -> Option<ClusterId> {
+        let is_own = |node: &_| self.nodes.is_member(node) || self.is_gone(node);
+        let mut stored = self.snapshots.complete().filter(|it| !it.buckets.is_empty() && is_own(&it.node));
+        let is_shared = stored.any(|it| it.cluster.is_none()) || self.all_know("series", Feature::OwnSeries).is_err();
+        (!is_shared).then(|| self.view().me.cluster)
+    }
+
+    /// The newest snapshot of a volume that is in the series of `owner` in `bucket`, or without a bucket on a node that
+    /// is up.
+    fn parent(&self, volume: &VolumeId, bucket: Option<&TargetName>, owner: Option<ClusterId>) -> Option<Source> {
         let is_per_node = self.is_per_node(&volume.instance.service);
         let own = self.snapshots.complete().filter(|it| it.volume == *volume && (!is_per_node || it.node == self.me));
         let stored = |snapshot: &Arc<Snapshot>| {
             let mut source = self.snapshot_source(snapshot);
-            source.buckets.retain(|name| Some(name) == bucket);
+            source.buckets.retain(|name| Some(name) == bucket && snapshot.cluster == owner);
             source.holders.retain(|_| bucket.is_none());
             source.is_readable().then_some(source)
         };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::TargetName;
+use narun_core::shell_error::ShellError;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::certificate::one_line;
 use narun_crdt::snapshot::{Findings, SnapshotId};
@@ -24,7 +25,10 @@ const COMPARED_EVERY: Duration = Duration::from_secs(60);
 const AGAIN_AFTER: Duration = Duration::from_secs(900);
 
 /// How often all packs are looked for, and a share of them is read. Each byte is read once in 32 days.
-const READ_EVERY: Duration = Duration::from_secs(6 * 3_600);
+pub(super) const READ_EVERY: Duration = Duration::from_secs(6 * 3_600);
+
+/// How many checks in a row must fail for a problem. A restart of the server causes none.
+const FAILURES_SHOWN: u32 = 5;
 
 /// Maximum damaged snapshots in the findings about a target. More of them share their cause.
 const DAMAGED_MAX: usize = 100;
@@ -34,6 +38,8 @@ pub(super) struct Checks {
     /// The findings in this node's record.
     pub(super) findings: BTreeMap<TargetName, Findings>,
     progress: BTreeMap<TargetName, Progress>,
+    /// How many checks in a row could not read each target.
+    failures: BTreeMap<TargetName, u32>,
 }
 
 #[derive(Debug)]
@@ -51,6 +57,7 @@ impl Snapshots {
         let (now, targets) = (cluster.now.mono, cluster.targets.view());
         self.checks.findings.retain(|name, _| targets.contains_key(name));
         self.checks.progress.retain(|name, _| targets.contains_key(name));
+        self.checks.failures.retain(|name, _| targets.contains_key(name));
         for name in targets.keys() {
             let progress = self.checks.progress.entry(name.clone()).or_insert(Progress::Due(now + COMPARED_EVERY));
             if matches!(progress, Progress::Due(at) if *at <= now) {
@@ -70,17 +77,27 @@ impl Snapshots {
         }
     }
 
-    /// `damaged` is `None` if the bucket could not be read.
     pub(super) fn bucket_checked(
         &mut self,
         cluster: &ClusterState,
         name: &TargetName,
-        damaged: Option<&BTreeMap<SnapshotId, String>>,
+        result: Result<&BTreeMap<SnapshotId, String>, &ShellError>,
     ) {
         let Some(Progress::Running { thorough, reads_since }) = self.checks.progress.remove(name) else { return };
         self.is_dirty = true;
-        let Some(damaged) = damaged else { return };
+        let failures = self.checks.failures.remove(name).unwrap_or(0).saturating_add(1);
+        let damaged = match result {
+            Ok(damaged) => damaged,
+            Err(error) => {
+                self.checks.failures.insert(name.clone(), failures);
+                if failures >= FAILURES_SHOWN {
+                    self.record_findings(cluster, name, |findings| findings.error = Some(one_line(&error.to_string())));
+                }
+                return;
+            }
+        };
         self.record_findings(cluster, name, |findings| {
+            findings.error = None;
             findings.damaged.retain(|id, _| !thorough.contains(id));
             findings.damaged.extend(damaged.clone());
             if let Some(at) = reads_since {
@@ -125,7 +142,7 @@ impl ClusterState {
     }
 
     /// The IDs of the snapshots and the backups that the catalog has in a target.
-    fn expected_in(&self, name: &TargetName) -> BTreeSet<SnapshotId> {
+    pub(super) fn expected_in(&self, name: &TargetName) -> BTreeSet<SnapshotId> {
         let snapshots = self.snapshots.complete().filter(|it| it.buckets.contains(name)).map(|it| it.id);
         snapshots.chain(self.backups_in(name)).collect()
     }

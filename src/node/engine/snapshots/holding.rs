@@ -42,7 +42,7 @@ pub(super) struct Holding {
     /// The snapshots whose blobs this node keeps, by root.
     kept: BTreeMap<BlobHash, Interest>,
     /// The sizes of their blobs.
-    pinned: BTreeMap<BlobHash, u64>,
+    pub(super) pinned: BTreeMap<BlobHash, u64>,
     /// The blobs to fetch.
     missing: BTreeMap<BlobHash, Interest>,
     /// The store's counts of added and removed blobs when `missing` and `held` were computed.
@@ -286,7 +286,7 @@ impl ClusterState {
             let is_full = self.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
             if all.open.contains(node) && !is_full { &mut others.open } else { &mut others.spared }.insert(*node);
         }
-        let mut chosen = replica_nodes(&BlobHash::of(series(&snapshot.volume).as_bytes()), &others);
+        let mut chosen = replica_nodes(&BlobHash::of(series(&snapshot.volume, None).as_bytes()), &others);
         chosen.truncate(HOLDERS);
         if !chosen.iter().any(|node| all.open.contains(node)) {
             chosen.extend(homes.into_iter().filter(|node| all.open.contains(node) || all.spared.contains(node)));

@@ -2,7 +2,8 @@
 //!
 //! `requests` and `schedule` decide that a volume's node takes a snapshot, and `attempts` leads the shell and the
 //! keeper through it with the messages of `task`. The result is a catalog document. `holding` copies its blobs to other
-//! nodes, `tidy` removes what is no longer needed, and `checks` looks for damage. `view` and `problems` report.
+//! nodes, `tidy` removes what is no longer needed, and `checks` and `scrub` look for damage in buckets and on this
+//! node. `view` and `problems` report.
 
 pub(crate) mod requests;
 mod schedule;
@@ -12,6 +13,7 @@ pub mod task;
 
 mod checks;
 mod holding;
+mod scrub;
 mod tidy;
 
 mod problems;
@@ -32,11 +34,11 @@ use narun_crdt::roster::{Record, Roster, Subject};
 use narun_crdt::snapshot::{Cause, Report, Snapshot, SnapshotId, State};
 use narun_spec::backup::Backup;
 use narun_spec::schedule::Schedule;
-use narun_spec::{CronScope, Placement, RunMode};
 
 use crate::ClusterState;
 use crate::components::Component;
 use crate::out::Out;
+use crate::volumes::is_per_node;
 
 pub use requests::{Ordered, Request, Take};
 
@@ -74,6 +76,7 @@ pub(crate) struct Snapshots {
     holding: holding::Holding,
     forgetting: tidy::Forgetting,
     checks: checks::Checks,
+    scrubbing: scrub::Scrubbing,
     has_orders: bool,
     is_dirty: bool,
     due: Option<Mono>,
@@ -175,6 +178,7 @@ impl Component for Snapshots {
             self.settle_backup_schedules(cluster, out);
             self.tidy_snapshots(cluster, out);
             self.settle_checks(cluster, out);
+            self.settle_scrub(cluster, out);
             self.report_snapshots(cluster, out);
             self.update_view(cluster, out);
             if out.is_state_outdated() {
@@ -209,6 +213,7 @@ impl Snapshots {
         let own = cluster.snapshots.reports.get(&cluster.me).cloned().unwrap_or_default();
         self.holding.held = own.held;
         self.checks.findings = own.findings;
+        self.scrubbing.done = own.scrub;
         self.attempts.remember(own.attempts);
         self.orders_changed();
     }
@@ -230,6 +235,7 @@ impl Snapshots {
             trouble: self.holding.trouble.clone(),
             unpruned: self.unpruned(cluster),
             findings: self.checks.findings.clone(),
+            scrub: self.scrubbing.done,
         };
         if cluster.nodes.is_member(&cluster.me) {
             out.publish(cluster, Subject::snapshots(), Some(&report).filter(|it| **it != Report::default()));
@@ -296,14 +302,7 @@ impl ClusterState {
 
     /// Whether the indices of a service count per node, so that equal IDs on two nodes are different volumes.
     pub(crate) fn is_per_node(&self, name: &ServiceName) -> bool {
-        self.services.get(name).map(|service| &service.current.spec).is_some_and(|spec| {
-            match (&spec.mode, &spec.placement) {
-                (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
-                (_, Placement::Named(places)) => places.len() > 1 && !spec.singleton,
-                (_, Placement::EachNode { .. }) => true,
-                (_, Placement::Cluster { .. }) => false,
-            }
-        })
+        self.services.get(name).is_some_and(|service| is_per_node(&service.current.spec))
     }
 
     /// The schedule of a volume's snapshots. A service that has never run has only a copy of another's data.

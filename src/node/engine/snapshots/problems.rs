@@ -6,7 +6,7 @@ use std::time::Duration;
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
-use narun_crdt::snapshot::{Attempt, Cause, State};
+use narun_crdt::snapshot::{Attempt, Cause, Findings, State};
 
 use crate::ClusterState;
 use crate::view::{Problem, ProblemCode};
@@ -54,7 +54,13 @@ impl ClusterState {
     fn damage_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         for (name, target) in self.targets.view().iter() {
-            let Some(damaged) = self.findings(name).map(|findings| &findings.damaged) else { continue };
+            let Some(Findings { damaged, error, .. }) = self.findings(name) else { continue };
+            problems.extend(error.as_ref().filter(|_| !self.expected_in(name).is_empty()).map(|error| Problem {
+                subject: name.to_string(),
+                code: ProblemCode::BackupTargetUnreadable,
+                message: format!("the backups in this target cannot be checked, and may not be restorable: {error}"),
+                hint: format!("fix the cause; `narun backup-target check {name}` tries again now"),
+            }));
             let mut volumes: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for snapshot in self.snapshots.complete().filter(|it| it.buckets.contains(name)) {
                 if let Some(found) = damaged.get_key_value(&snapshot.id) {

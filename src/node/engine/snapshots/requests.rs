@@ -88,7 +88,9 @@ impl Snapshots {
         match request {
             Request::ReportDamage(name, started, damaged) => {
                 let count = damaged.len();
-                self.record_findings(cluster, &name, |it| (it.damaged, it.verified_at) = (damaged, Some(started)));
+                self.record_findings(cluster, &name, |it| {
+                    (it.damaged, it.verified_at, it.error) = (damaged, Some(started), None);
+                });
                 Ok(Response::SnapshotsChanged(count))
             }
             Request::Take(take) => order_snapshots(cluster, &take, out).map(Response::SnapshotsOrdered),

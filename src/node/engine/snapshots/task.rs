@@ -14,7 +14,7 @@ use super::Source;
 /// How long a bucket may take to accept a snapshot if another bucket can take its place.
 pub const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
 
-/// The number of parts into which checks divide a bucket's data.
+/// The number of parts into which checks divide the data.
 pub(super) const SHARES: u64 = 128;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,9 +30,12 @@ pub enum Task {
     /// Answered like `Freeze`, with an error if the freeze has not lasted.
     Thaw { name: RunId, instance: InstanceId },
     /// Remove snapshots of a volume from a bucket, and prune it once. Answered by [`Event::Forgotten`].
-    Forget { bucket: TargetName, volume: VolumeId, ids: Vec<SnapshotId> },
+    Forget { bucket: TargetName, volume: VolumeId, series: String, ids: Vec<SnapshotId> },
     /// Answered by [`Event::Checked`].
     Check(Box<Check>),
+    /// Look for this node's copies of `blobs`, and read those in `share`. The store drops the damaged ones. Answered by
+    /// [`Event::Scrubbed`].
+    Scrub { blobs: Vec<BlobHash>, share: u64 },
 }
 
 /// A comparison of a bucket with the catalog. Damaged snapshots are repaired if they have an intact copy.
@@ -51,8 +54,12 @@ pub struct Check {
 
 impl Check {
     pub fn reads(&self, pack: &BlobHash) -> bool {
-        self.share.is_some_and(|share| share % SHARES == u64::from(pack.0[0]) % SHARES)
+        self.share.is_some_and(|share| is_in_share(pack, share))
     }
+}
+
+pub fn is_in_share(pack: &BlobHash, share: u64) -> bool {
+    share % SHARES == u64::from(pack.0[0]) % SHARES
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +79,8 @@ pub struct Part {
     pub folder: PathBuf,
     /// The bucket to write to. `None` means this node's blob store.
     pub bucket: Option<TargetName>,
+    /// The series in that bucket.
+    pub series: String,
     /// Whether [`ACCEPTED_WITHIN`] applies.
     pub has_alternative: bool,
     /// The snapshot with which data is shared. It is stored where this one is written.
@@ -92,6 +101,7 @@ pub enum Event {
     Forgotten(TargetName, Result<(), ShellError>),
     /// What the bucket cannot restore, and why.
     Checked(TargetName, Result<BTreeMap<SnapshotId, String>, ShellError>),
+    Scrubbed,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -194,6 +194,28 @@ fn retention_keeps_the_last_snapshot_of_a_lost_volume() {
     assert_eq!(kept, [own.id, SnapshotId([2; 6]), SnapshotId([4; 6])]);
 }
 
+#[test]
+fn retention_keeps_the_last_snapshot_from_before_each_deletion() {
+    let mut node = database("{keep: 1}", "");
+    order(&mut node);
+    serve(&mut node, "", "");
+    let own = node.engine.view().snapshots.all[0].source.snapshot.clone();
+    for number in 1..=6 {
+        // Each volume has two snapshots, and another node.
+        let (id, at, taken_by) =
+            (SnapshotId([number; 6]), Wall(own.at.0 + u64::from(number)), [7, 7, 8, 8].get(usize::from(number) - 1));
+        let (spared, taken_by) =
+            (node.engine.cluster.spared_snapshots(&own.volume), taken_by.map_or(own.node, |it| NodeKey([*it; 32])));
+        // A volume's own snapshots do not name one another.
+        let spared = spared.into_iter().filter(|it| it.0[0] % 2 == 0).collect();
+        let snapshot = Snapshot { id, node: taken_by, at, cause: Cause::Slot(at), spared, ..(*own).clone() };
+        node.request(crate::input::Request::Snapshots(Request::Adopt(Box::new(snapshot)))).unwrap();
+    }
+    node.wait(Duration::from_secs(1));
+    let kept: Vec<_> = node.engine.cluster.snapshots.of(&own.volume).skip(1).map(|it| it.id.0[0]).collect();
+    assert_eq!(kept, [2, 4, 6]);
+}
+
 fn volume() -> VolumeId {
     VolumeId { instance: InstanceId { service: name("db"), index: 0 }, origin: 0, name: "data".parse().unwrap() }
 }
@@ -239,6 +261,8 @@ fn in_bucket(node: &mut Node, cause: Cause) -> SnapshotId {
         content: content(vec![PACK]),
         paused_ms: 0,
         is_unpaused: false,
+        cluster: None,
+        spared: Vec::new(),
     };
     let id = snapshot.id;
     node.request(crate::input::Request::Snapshots(Request::Adopt(Box::new(snapshot)))).unwrap();
@@ -350,6 +374,52 @@ fn damage_is_a_problem_until_a_check_finds_none_and_checks_read_one_share_after_
         assert_eq!(codes(&node), Vec::from_iter(is_damaged.then_some(ProblemCode::BackupDamaged)));
     }
     assert_eq!(shares, [(None, 0), (None, 1), (Some(0), 1), (Some(1), 1)]);
+}
+
+#[test]
+fn a_target_that_stays_unreadable_is_a_problem() {
+    let mut node = database("{}", "");
+    in_bucket(&mut node, Cause::Request);
+    let mut check = |result| {
+        node.jump(Duration::from_secs(100));
+        node.input(Input::Snapshots(Event::Checked("s3".parse().unwrap(), result)));
+        codes(&node) == [ProblemCode::BackupTargetUnreadable]
+    };
+    assert_eq!([(); 5].map(|()| check(Err("refused".to_owned().into()))), [false, false, false, false, true]);
+    assert!(!check(Ok(BTreeMap::new())));
+}
+
+#[test]
+fn a_holder_reads_one_share_of_its_copies_after_another() {
+    let mut node = database("{}", "");
+    order(&mut node);
+    serve(&mut node, "", "");
+    for (hours, share) in [(1, None), (5, Some(0)), (1, None), (5, Some(1))] {
+        node.jump(Duration::from_secs(hours * 3_600));
+        let tasks = node.take(|it| if let Effect::Snapshots(task) = it { Some(task.clone()) } else { None });
+        assert_eq!(tasks, Vec::from_iter(share.map(|share| Task::Scrub { blobs: vec![PACK.hash], share })));
+        node.input(Input::Snapshots(Event::Scrubbed));
+        assert_eq!(node.engine.view().snapshots.all[0].verified_at == Some(node.now.wall), share.is_some());
+    }
+}
+
+#[test]
+fn a_cluster_has_series_of_its_own_unless_it_has_used_those_of_0_13() {
+    for is_adopted in [true, false] {
+        let mut node = database("{}", "");
+        let old = in_bucket(&mut node, Cause::Request);
+        if is_adopted {
+            let own = node.engine.view().snapshots.all[0].source.snapshot.clone();
+            let foreign = Snapshot { id: SnapshotId([2; 6]), node: NodeKey([2; 32]), ..(*own).clone() };
+            for request in [Request::Adopt(Box::new(foreign)), Request::Delete { id: old, volume: None }] {
+                node.request(crate::input::Request::Snapshots(request)).unwrap();
+            }
+        }
+        let id = order(&mut node);
+        serve(&mut node, "", "");
+        let new = node.engine.cluster.snapshots.with_id(id).next().unwrap();
+        assert_eq!(new.cluster, is_adopted.then(|| node.engine.view().me.cluster));
+    }
 }
 
 #[test]

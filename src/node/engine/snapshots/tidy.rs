@@ -35,6 +35,9 @@ const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(900);
 /// Maximum volumes whose failed pruning a node reports. They usually share one cause.
 const UNPRUNED_MAX: usize = 100;
 
+/// Maximum deletions of one volume whose last snapshots retention spares. Each new snapshot lists them.
+const SPARED_MAX: usize = 100;
+
 /// The removal of snapshots from buckets. Each bucket works on the snapshots of one volume at a time.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
@@ -124,11 +127,11 @@ impl Snapshots {
             }
         }
         for (bucket, mut batch) in batches {
-            let volume = batch[0].1.volume.clone();
-            batch.retain(|(_, snapshot)| snapshot.volume == volume);
+            let (volume, series) = (batch[0].1.volume.clone(), batch[0].1.series());
+            batch.retain(|(_, snapshot)| snapshot.volume == volume && snapshot.series() == series);
             let (keys, ids) = batch.into_iter().map(|(key, snapshot)| (key.clone(), snapshot.id)).unzip();
             running.insert(bucket.clone(), keys);
-            out.act_when_durable(Effect::Snapshots(Task::Forget { bucket, volume, ids }));
+            out.act_when_durable(Effect::Snapshots(Task::Forget { bucket, volume, series, ids }));
         }
     }
 
@@ -191,6 +194,20 @@ impl ClusterState {
         })
     }
 
+    /// The last scheduled snapshots from before each deletion of this node's volume. Snapshots of an empty replacement
+    /// do not displace them.
+    pub(super) fn spared_snapshots(&self, volume: &VolumeId) -> Vec<SnapshotId> {
+        let mut series = self.series(&self.me, volume);
+        let mut spared: BTreeSet<SnapshotId> = series.iter().flat_map(|it| it.spared.iter().copied()).collect();
+        series.retain(|it| matches!(it.cause, Cause::Slot(_)) && !self.is_of_lost_data(it));
+        // If the clock was set back, every new snapshot seems older than the volume.
+        let mut here = self.reports.volumes_on(&self.me).iter().filter(|held| held.id == *volume);
+        if here.all(|held| held.since <= self.now.wall) {
+            spared.extend(series.iter().rfind(|it| self.is_of_lost_volume(it)).map(|it| it.id));
+        }
+        series.iter().rev().map(|it| it.id).filter(|id| spared.contains(id)).take(SPARED_MAX).collect()
+    }
+
     /// The scheduled snapshots of this node's volumes that retention does not keep.
     fn expired(&self) -> BTreeSet<(&VolumeId, SnapshotId)> {
         let mut expired = BTreeSet::new();
@@ -206,10 +223,13 @@ impl ClusterState {
             let off_node = series.iter().rposition(|it| self.is_held_elsewhere(it) && !self.is_local(it));
             let in_buckets =
                 backup.to.buckets.iter().map(|name| series.iter().rposition(|it| it.buckets.contains(name)));
-            // Snapshots of an empty replacement do not displace the last one of a deleted volume.
-            let lost = series.iter().rposition(|it| self.is_of_lost_volume(it));
-            let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes), lost]).flatten().collect();
-            let surplus = series.iter().enumerate().filter(|(at, _)| !kept.contains(at) && !last.contains(at));
+
+            let spared = self.spared_snapshots(volume);
+            let last: Vec<usize> = in_buckets.chain([off_node.filter(|_| backup.to.nodes)]).flatten().collect();
+            let surplus = series
+                .iter()
+                .enumerate()
+                .filter(|(at, it)| !kept.contains(at) && !last.contains(at) && !spared.contains(&it.id));
             expired.extend(surplus.map(|(_, snapshot)| (&snapshot.volume, snapshot.id)));
         }
         expired

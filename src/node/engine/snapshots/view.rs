@@ -6,7 +6,7 @@ use std::sync::Arc;
 use narun_core::ids::{NodeName, TargetName, VolumeId};
 use narun_core::time::Wall;
 use narun_crdt::access::Grant;
-use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State, series};
+use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State};
 
 use super::{Snapshots, Source, Stage};
 use crate::ClusterState;
@@ -38,7 +38,7 @@ pub struct SnapshotView {
     pub is_local: bool,
     /// Whether its volume was lost with a removed node, and has not been restored.
     pub is_of_lost_data: bool,
-    /// When a check has last found it restorable from a bucket.
+    /// When a check has last found it restorable from a bucket or a node.
     pub verified_at: Option<Wall>,
 }
 
@@ -56,7 +56,7 @@ impl SnapshotsView {
     pub fn kept_in(&self, target: &TargetName) -> BTreeMap<String, BTreeSet<String>> {
         let mut kept = BTreeMap::<_, BTreeSet<_>>::new();
         for snapshot in self.in_buckets.iter().filter(|it| it.buckets.contains(target)) {
-            kept.entry(series(&snapshot.volume)).or_default().insert(snapshot.id.to_string());
+            kept.entry(snapshot.series()).or_default().insert(snapshot.id.to_string());
         }
         kept
     }
@@ -129,8 +129,8 @@ impl ClusterState {
         let mut holders: Vec<_> = self.snapshot_holders(snapshot).into_iter().filter_map(named).collect();
         holders.sort();
         let (is_local, is_of_lost_data) = (self.is_local(snapshot), self.is_of_lost_data(snapshot));
-        let verified_at =
-            snapshot.buckets.iter().filter_map(|name| self.verified_at(name, snapshot.id, snapshot.at)).max();
+        let in_buckets = snapshot.buckets.iter().filter_map(|name| self.verified_at(name, snapshot.id, snapshot.at));
+        let verified_at = in_buckets.chain(self.scrubbed_at(snapshot)).max();
         SnapshotView {
             volume: self.current_id(&snapshot.volume),
             source: self.snapshot_source(snapshot),

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, StateName};
 use narun_core::refusal::Refusal;
-use narun_core::time::Mono;
+use narun_core::time::{Mono, Wall};
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::secret::Reader;
 use narun_crdt::state::{StateContent, Version};
@@ -67,6 +67,12 @@ pub enum StateRequest {
         operation: String,
         by: String,
     },
+    /// Marks the state as possibly incomplete, because a version of this time is about to be restored.
+    MarkRestored {
+        name: StateName,
+        written_at: Wall,
+        by: String,
+    },
     /// Releases the lock with this ID, or else any lock. A step releases only its own.
     Unlock(StateName, Option<String>),
 }
@@ -91,6 +97,8 @@ pub struct Write {
     pub force: bool,
     /// Whether the writer is Terraform or OpenTofu, which has changed the resources before it writes.
     pub is_from_tool: bool,
+    /// The time of a restored version.
+    pub written_at: Option<Wall>,
     pub by: String,
 }
 
@@ -159,6 +167,7 @@ impl StateRequest {
             | Self::PutKey(name, _)
             | Self::Write(name, _)
             | Self::Lock { name, .. }
+            | Self::MarkRestored { name, .. }
             | Self::Unlock(name, _) => Some(name),
         }
     }
@@ -279,6 +288,9 @@ impl StateRequests {
                 cluster.check_saved(&name)?;
                 let lock = StateLock { id, operation, by, at: cluster.now.wall, step };
                 Asking::change(name, StateChange::Lock(lock), BTreeSet::new())
+            }
+            StateRequest::MarkRestored { name, written_at, by } => {
+                Asking::change(name, StateChange::Lock(StateLock::of_restore(written_at, by)), BTreeSet::new())
             }
             StateRequest::Unlock(name, id) => {
                 let change = match step {

@@ -26,6 +26,7 @@ fn write(solo: &mut SoloCluster, content: StateContent, lock: Option<&str>) -> b
         lock: lock.map(str::to_owned),
         force: false,
         is_from_tool: false,
+        written_at: None,
         by: String::new(),
     };
     let request = Request::States(Box::new(StateRequest::Write("prod".parse().unwrap(), write)));

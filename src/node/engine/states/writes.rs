@@ -76,7 +76,7 @@ impl StateRequests {
         let history = cluster.states.of.get(&name).cloned().unwrap_or_default();
         let last = row.map_or(0, |row| row.number).max(history.number);
         let current = history.versions.first().map(|version| &version.content);
-        let Write { content, lock, force, is_from_tool, by } = write;
+        let Write { content, lock, force, is_from_tool, written_at, by } = write;
         let ignores_lock =
             is_from_tool && lock.is_none() && step.is_none() && row.is_some_and(|row| row.lock.is_some());
         let discards = match lock.is_none() && step.is_none() && !ignores_lock {
@@ -106,7 +106,8 @@ impl StateRequests {
                 saved.and(follows).err().map(Err)
             }
         };
-        let (number, author, at, job) = (last + 1, cluster.me, cluster.now.wall, step.map(|step| step.job));
+        let (number, author, at, job) =
+            (last + 1, cluster.me, written_at.unwrap_or(cluster.now.wall), step.map(|step| step.job));
         match (content.map(|content| Version { number, content, author, by, at, job }), objection) {
             (Some(version), Some(objection)) if ignores_lock => {
                 // An apply writes several times, and each version includes the earlier ones.

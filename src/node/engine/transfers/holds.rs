@@ -15,7 +15,7 @@ use crate::transfers::Transfers;
 use crate::volumes::runs_once;
 
 /// Whether an index exists on at most one node. Named nodes and `all` number the instances of each node from 0.
-pub(super) fn is_unique(spec: &ServiceSpec) -> bool {
+pub(crate) fn is_unique(spec: &ServiceSpec) -> bool {
     runs_once(spec) || (spec.mode == RunMode::Service && matches!(spec.placement, Placement::Cluster { .. }))
 }
 
@@ -89,7 +89,9 @@ impl ClusterState {
         let instance = InstanceId { service: service.name.clone(), index };
         let missing = || self.missing_volume(service, index, node).map(|id| Withheld::Missing(id.name.clone()));
         let unrenamed = || Some(Withheld::Unrenamed(Box::new(self.unrenamed_on(service, index, node).pop()?.clone())));
-        self.transfer_hold(service, instance, node).or_else(missing).or_else(unrenamed)
+        let elsewhere =
+            || self.volume_elsewhere(service, index, node).map(|(_, id)| Withheld::Missing(id.name.clone()));
+        self.transfer_hold(service, instance, node).or_else(missing).or_else(unrenamed).or_else(elsewhere)
     }
 
     fn transfer_hold(&self, service: &Service, instance: InstanceId, node: &NodeKey) -> Option<Withheld> {

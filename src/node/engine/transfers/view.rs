@@ -141,6 +141,7 @@ impl ClusterState {
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
             problems.extend(self.blocked_deletions(service));
             problems.extend(self.missing_volumes(service));
+            problems.extend(self.volumes_elsewhere(service));
             problems.extend(self.removed_home(service));
         }
         let kept = self.reports.deleted_volumes().filter(|(node, held)| self.is_kept_aside(node, held));
@@ -175,7 +176,14 @@ impl ClusterState {
         }
         if crate::volumes::runs_once(spec) {
             let is_awaited = |node: &NodeKey| self.nodes.is_member(node) || spec.failover.is_some();
-            return self.lost_home(service).filter(is_awaited).map(|node| (0, node)).into_iter().collect();
+            let presumed = || self.presumed_holder(service).filter(|node| self.is_lost(node));
+            return self
+                .lost_home(service)
+                .filter(is_awaited)
+                .or_else(presumed)
+                .map(|node| (0, node))
+                .into_iter()
+                .collect();
         }
         let assignments = self.assignments.get(&service.name).into_iter().flatten();
         let places = assignments.filter_map(|it| Some((it.index, it.node.filter(|node| self.is_lost(node))?)));
@@ -186,6 +194,16 @@ impl ClusterState {
         let (instance, shown) = (InstanceId { service: service.name.clone(), index }, self.shown(&node));
         let spec = &service.current.spec;
         let is_removed = !self.nodes.is_member(&node);
+        if !is_removed && is_unique(spec) && self.holders_of(service, index).is_empty() {
+            return Problem {
+                subject: instance.to_string(),
+                code: ProblemCode::VolumesOutOfReach,
+                message: format!("`{shown}` may have created its volumes, and is down"),
+                hint: format!(
+                    "it runs when the node returns; `narun node drain {shown}` lets another node run it with empty volumes"
+                ),
+            };
+        }
         let state = if is_removed { "was removed" } else { "is down" };
         let mut message = format!("its volumes are on `{shown}`, which {state}");
         let sources = self.newest_sources(service, &instance, Some(node));

@@ -10,6 +10,7 @@ use narun_spec::app::owner_name;
 
 use super::renames::{Renames, keys};
 use crate::ClusterState;
+use crate::transfers::is_unique;
 
 /// The maximum number of renames that connect the volumes of one service. Each of its revisions records them, within
 /// the space that is left beside the specification.
@@ -111,8 +112,16 @@ impl Comparison<'_> {
         }
         for Rename { from, to } in &self.new {
             if cluster.reports.volumes_of(&to.service).any(|(_, held)| VolumeKey::of(&held.id) == *to) {
-                return Err(Refusal::conflict(format!("cannot rename `{from}`: `{to}` has data of its own"))
-                    .hint(format!("choose another name, or run `narun volume delete {}`", to.at(0))));
+                let (state, hint) = match cluster.copies_of(to).next() {
+                    Some(_) => (
+                        "has data of its own",
+                        format!("choose another name, or run `narun volume delete {}`", to.at(0)),
+                    ),
+                    None => {
+                        ("is still being deleted", "try again once `narun volume list` no longer shows it".to_owned())
+                    }
+                };
+                return Err(Refusal::conflict(format!("cannot rename `{from}`: `{to}` {state}")).hint(hint));
             }
             let is_shared = self.app.and_then(owner_name).is_some_and(|owner| owner == to.service);
             if let Some((_, other)) = cluster.copies_of(from).find(|(_, id)| is_shared && id.instance.index > 0) {
@@ -131,13 +140,19 @@ impl Comparison<'_> {
         self.check_places(cluster)?;
         let mut added = self.only_in(&self.after, &self.before).filter(|_| !allows_empty);
         let Some((new, old)) = added.find_map(|new| Some((new, self.replaced_by(new)?))) else { return Ok(()) };
+        if cluster.copies_of(new).next().is_some() {
+            let text =
+                format!("this deploy replaces the volume `{old}` with `{new}`, which still has its earlier data");
+            return Err(Refusal::conflict(text).hint("`--empty-volumes` returns to that data; it empties nothing"));
+        }
         Err(Refusal::conflict(format!("this deploy replaces the volume `{old}` with `{new}`, which lacks its data"))
             .hint(format!("to keep the data, {}; to start without it, use `--empty-volumes`", self.remedy(old, new))))
     }
 
-    /// Refuses `nodes` that would separate a renamed volume from its data.
+    /// Refuses a volume that is renamed or declared again, if its data is not on the node of its instance.
     pub(crate) fn check_places(&self, cluster: &ClusterState) -> Result<(), Refusal> {
         for key in self.after.keys().filter(|key| !self.before.contains_key(key)) {
+            self.check_return(cluster, key)?;
             let copies = self.renames.others(key).into_iter().flat_map(|other| cluster.copies_of(other));
             let holders: BTreeMap<_, _> = copies.filter_map(|(node, id)| Some((cluster.name_of(node)?, id))).collect();
             let named = &self.places[&key.service];
@@ -145,6 +160,26 @@ impl Comparison<'_> {
             if let Some(((left, id), to)) = left.zip(named.iter().find(|node| !holders.contains_key(node))) {
                 let text = format!("the data of `{key}` is on `{left}`, so it would start empty on `{to}`");
                 let hint = format!("first run `narun volume move {} --from {left} --node {to}`", id.instance);
+                return Err(Refusal::conflict(text).hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_return(&self, cluster: &ClusterState, key: &VolumeKey) -> Result<(), Refusal> {
+        let (named, service) = (&self.places[&key.service], cluster.services.get(&key.service));
+        let service = service.filter(|it| named.is_empty() && is_unique(&it.current.spec));
+        let copies: Vec<_> = cluster.copies_of(key).collect();
+        for (left, id) in &copies {
+            let mut nodes: BTreeSet<_> =
+                named.iter().filter_map(|name| Some(cluster.nodes.by_name(name)?.key)).collect();
+            nodes.extend(service.into_iter().flat_map(|service| cluster.holders_of(service, id.instance.index)));
+            if let Some(to) = nodes.first().filter(|_| nodes.iter().all(|node| !copies.contains(&(node, id)))) {
+                let (left, to) = (cluster.shown(left), cluster.shown(to));
+                let text = format!("the data of `{id}` is on `{left}`, so it would start empty on `{to}`");
+                let hint = format!(
+                    "copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {left}`"
+                );
                 return Err(Refusal::conflict(text).hint(hint));
             }
         }

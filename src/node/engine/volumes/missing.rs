@@ -81,16 +81,18 @@ impl ClusterState {
         own.or_else(|| self.unrenamed_on(service, index, node).into_iter().find(|id| self.reports.is_missing(node, id)))
     }
 
+    /// The start of a hint that names the newest snapshot of a volume. Empty if there is none.
+    pub(super) fn restore_hint(&self, id: &VolumeId) -> String {
+        let newest = self.snapshots_of(id).next_back();
+        let command = format!("`narun volume restore {}`", self.current_id(id));
+        newest.map(|newest| format!("{command} restores the snapshot of {}; ", newest.at)).unwrap_or_default()
+    }
+
     pub(crate) fn missing_volumes(&self, service: &Service) -> Vec<Problem> {
         let missing = self.volumes_of(service).filter(|(node, held)| self.reports.is_missing(node, &held.id));
         let problem = |(node, HeldVolume { id, .. }): (&NodeKey, &HeldVolume)| {
             let (node, folder) = (self.shown(node), Layout::new("").volume(id));
-            let restore = match self.snapshots_of(id).next_back() {
-                Some(newest) => {
-                    format!("`narun volume restore {}` restores the snapshot of {}; ", self.current_id(id), newest.at)
-                }
-                None => String::new(),
-            };
+            let restore = self.restore_hint(id);
             Problem {
                 subject: id.instance.to_string(),
                 code: ProblemCode::VolumeMissing,
@@ -100,8 +102,9 @@ impl ClusterState {
                     folder.display()
                 ),
                 hint: format!(
-                    "mount its disk, or stop the service and put a copy there; {restore}`narun volume reset {id} --node \
-                     {node}` starts it with an empty volume"
+                    "mount its disk, or stop the service, put a copy there and delete `.{}.mark` beside it; {restore}`narun \
+                     volume reset {id} --node {node}` starts it with an empty volume",
+                    id.name
                 ),
             }
         };

@@ -4,11 +4,13 @@
 //! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
 //! node is down. The node sets the data aside and deletes it a day later; `deletion` has the requests.
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
-//! `missing` notices data that has vanished in any other way. `renames` keeps the data when its name changes,
+//! `missing` notices data that has vanished in any other way, and `elsewhere` data that another node may have.
+//! `renames` keeps the data when its name changes,
 //! `comparison` checks a deploy for that, and `shared` has the rules for volumes that several parts mount.
 
 pub(crate) mod comparison;
 pub(crate) mod deletion;
+mod elsewhere;
 mod missing;
 pub(crate) mod renames;
 pub(crate) mod shared;
@@ -100,6 +102,16 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
         RunMode::Service => spec.singleton,
         RunMode::Cron(cron) => cron.scope == CronScope::Cluster,
         RunMode::Job(_) => false,
+    }
+}
+
+/// Whether the indices of a specification count per node, so that equal IDs on two nodes are different volumes.
+pub(crate) fn is_per_node(spec: &ServiceSpec) -> bool {
+    match (&spec.mode, &spec.placement) {
+        (RunMode::Cron(cron), _) => cron.scope == CronScope::Node,
+        (_, Placement::Named(places)) => places.len() > 1 && !spec.singleton,
+        (_, Placement::EachNode { .. }) => true,
+        (_, Placement::Cluster { .. }) => false,
     }
 }
 
@@ -215,7 +227,8 @@ impl ClusterState {
             return None;
         }
         // An earlier revision may have had more instances, whose volumes are of no use to this one.
-        let holders = self.holders_of(service, 0);
+        let mut holders = self.holders_of(service, 0);
+        holders.extend(self.presumed_holder(service));
         let name = self.name_of(holders.first()?).cloned()?;
         (!holders.contains(node)).then_some(Obstacle::Volumes(name))
     }
@@ -290,6 +303,7 @@ impl ClusterState {
                 node_key: *node,
                 since: held.since,
                 state,
+                is_missing: self.reports.is_missing(node, &held.id),
             })
         };
         let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
@@ -298,7 +312,7 @@ impl ClusterState {
                 false => VolumeState::Deleted,
             };
             let (id, since) = (held.id.clone(), held.since);
-            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state })
+            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state, is_missing: false })
         };
         let mut views: Vec<VolumeView> = self.reports.volumes().filter_map(view).collect();
         views.extend(self.reports.deleted_volumes().filter_map(deleted));
@@ -471,6 +485,24 @@ mod tests {
     }
 
     #[test]
+    fn an_instance_waits_for_a_node_that_may_have_created_its_volume() {
+        let (mut a, mut b) = two_nodes();
+        let other = b.engine.cluster.me;
+        a.deploy(&DB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
+        let mut disk = BTreeSet::new();
+        obey(&mut a, &mut disk);
+        b.take(|_| Some(()));
+        a.input(Input::Network(NetworkEvent::Broken(other)));
+        a.wait(Duration::from_secs(100));
+        for request in [Request::Stop { service: db() }, Request::Start { service: db() }] {
+            a.request(request).unwrap();
+            obey(&mut a, &mut disk);
+        }
+        assert_eq!(disk.len(), 1);
+        assert!(a.engine.view().problems.iter().any(|it| it.code.words().0 == "volume-unreachable"));
+    }
+
+    #[test]
     fn a_volume_stays_until_its_deletion_is_durable() {
         let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
         node.deploy(DB).unwrap();
@@ -552,6 +584,18 @@ mod tests {
             "{refusal:?}"
         );
         a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+    }
+
+    #[test]
+    fn a_volume_is_not_declared_again_on_a_node_that_lacks_its_data() {
+        let (mut a, mut b) = two_nodes();
+        let on = |node: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{{name: {node}}}]"));
+        a.deploy(&on("n1")).unwrap();
+        obey(&mut a, &mut BTreeSet::new());
+        a.deploy("{name: db, tag: v2, nodes: [{name: n2}]}").unwrap();
+        exchange(&mut a, &mut b);
+        assert_eq!(a.deploy(&on("n2")).unwrap_err().code, RefusalCode::Conflict);
+        a.deploy(&on("n1")).unwrap();
     }
 
     #[test]

@@ -135,7 +135,8 @@ impl ClusterState {
         let is_alone = service.current.spec.shares_volumes() && self.owner_for(service).is_none();
         let hold = (is_alone && !service.current.revision.stopped).then(|| self.shared_hold(service, &self.me))??;
         let Withheld::OwnerDeleted(owner) = &hold else { return None };
-        let hint = format!("`narun service restore {owner}` restores them; `narun up --empty-volumes` starts anew");
+        let hint =
+            format!("`narun service restore {owner}` restores them; `narun up --empty-volumes` starts without them");
         let (subject, message) = (format!("{}-0", service.name), format!("does not run: {hold}"));
         Some(Problem { subject, code: ProblemCode::VolumesOutOfReach, message, hint })
     }
@@ -146,7 +147,7 @@ impl ClusterState {
         let home = service.home_name().filter(|name| is_wanted && self.nodes.by_name(name).is_none())?;
         let subject = format!("{}-0", service.name);
         let hint = format!(
-            "`narun volume restore {subject}` restores their snapshots; `narun up --empty-volumes` starts anew"
+            "`narun volume restore {subject}` restores their snapshots; `narun up --empty-volumes` starts without them"
         );
         let message = format!("its volumes were on `{home}`, which was removed");
         Some(Problem { subject, code: ProblemCode::VolumesOutOfReach, message, hint })

@@ -97,7 +97,15 @@ impl Resealing {
         };
         let readers = cluster.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
         self.sealing.insert(name.clone(), (id, before.clone()));
-        out.act(Effect::Seal(Box::new(Sealing { name, id: 0, version: 1, new_version: 1, sealed, readers })));
+        out.act(Effect::Seal(Box::new(Sealing {
+            name,
+            id: 0,
+            version: 1,
+            new_version: 1,
+            sealed,
+            readers,
+            recovery_keys: Vec::new(),
+        })));
     }
 
     pub(crate) fn plan_resealed(&mut self, event: SecretEvent, out: &mut Out) {

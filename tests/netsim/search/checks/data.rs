@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::plan::GivenVolume;
 use narun_crdt::notification::{Format, State};
-use narun_engine::view::VolumeView;
+use narun_engine::view::{InstanceView, VolumeState, VolumeView};
 use narun_spec::Placement;
 
 use super::{Verdicts, verdict};
@@ -19,8 +19,6 @@ use crate::search::operations::Kind;
 use crate::search::runs::{Run, Runs};
 use crate::volumes::Rows;
 use crate::world::World;
-
-const NOT_HEARD: &str = ", because a node has not heard of its volume elsewhere";
 
 /// The role, the index and the path, and the host if several hosts have an instance with that index.
 type StoreKey = (String, u32, String, Option<usize>);
@@ -33,7 +31,7 @@ struct Store {
     copies: Vec<(usize, u64)>,
     /// A host that created the volume at about the same time, unknown to the host that these rows were written on.
     rival: Option<usize>,
-    /// The hosts that have listed the last copy.
+    /// The hosts that have listed the last copy, or the instance on its host.
     known_to: BTreeSet<usize>,
 }
 
@@ -43,6 +41,8 @@ pub(in crate::search) struct Data {
     next_row: u64,
     /// The services of which a failover has dropped rows, each with whether that was reported.
     dropped: BTreeMap<ServiceName, bool>,
+    /// The volumes that two hosts have created unknown to each other, each with whether that was reported.
+    split: BTreeMap<VolumeId, ([usize; 2], bool)>,
 }
 
 fn key(run: &Run, release: &Release, GivenVolume { id, path, is_shared, .. }: &GivenVolume) -> StoreKey {
@@ -69,9 +69,17 @@ impl Data {
             let Some((rows, installation)) = found else { continue };
             let (key, copy) = (key(run, release, given), (run.host, installation));
             let (before, mut copies) = (self.stores.remove(&key), Vec::new());
-            let rival = before.as_ref().and_then(|store| store.rival.or_else(|| rival_of(run, store)));
-            if let Some(store) = before.filter(|store| !store.rows.is_empty()) {
-                if rows.is_empty() && installation == 0 {
+            let is_new = rows.is_empty() && installation == 0;
+            let unknown =
+                before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
+            self.split.extend(unknown.map(|other| (given.id.clone(), ([other, run.host], false))));
+            let is_split = unknown.is_some() || before.as_ref().is_some_and(|store| store.rival == Some(run.host));
+            let rival = match &before {
+                Some(store) if is_split => store.copies.last().map(|(host, _)| *host),
+                before => before.as_ref().and_then(|store| store.rival),
+            };
+            if let Some(store) = before.filter(|store| !store.rows.is_empty() && !is_split) {
+                if is_new {
                     world
                         .trace
                         .verdict(Check::NoEmptyVolume, judge_empty(world, history, run, release, &store, &given.id));
@@ -121,7 +129,15 @@ impl Data {
         for Store { volume, copies, known_to, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
-            known_to.extend(world.up().into_iter().filter(|host| world.view(*host).volumes.iter().any(is_last)));
+            let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
+            known_to.extend(world.up().into_iter().filter(|host| {
+                let view = world.view(*host);
+
+                view.volumes.iter().any(is_last) || view.instances_of(&volume.instance.service).iter().any(is_there)
+            }));
+        }
+        for (id, (hosts, is_reported)) in &mut self.split {
+            *is_reported |= world.up().into_iter().any(|host| is_split_reported(world, host, id, *hosts));
         }
         for host in &world.hosts {
             for id in host.keeper.with_volumes(|volumes| std::mem::take(&mut volumes.destroyed)) {
@@ -139,7 +155,12 @@ impl Data {
             let what = || format!("a failover has dropped rows of {service}");
             verdict(Check::LossesAreReported, *is_reported || history.has(service, &[Kind::Delete]), what)
         };
-        self.dropped.iter().map(judge).collect()
+        let split = self.split.iter().map(|(id, (hosts, is_reported))| {
+            let was_changed = history.has(&id.instance.service, &[Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes]);
+            let what = || format!("the hosts {hosts:?} have each created {id}");
+            verdict(Check::LossesAreReported, *is_reported || was_changed || history.had_departure(), what)
+        });
+        self.dropped.iter().map(judge).chain(split).collect()
     }
 }
 
@@ -174,9 +195,6 @@ fn judge_empty(
     let cause = match () {
         () if id.instance.service != store.volume.instance.service => format!(", after {} was renamed", services[1]),
         () if id.name != store.volume.name => format!(", in place of the volume `{}`", store.volume.name),
-        () if (is_new_here || (was_left && !has_vanished)) && !store.known_to.contains(&run.host) => {
-            NOT_HEARD.to_owned()
-        }
         () if was_left && !has_vanished => ", although it has a snapshot of the node that left".to_owned(),
         () if is_new_here && !has_vanished && was_dropped => ", after a revision without it has moved".to_owned(),
         () => cause(history, run, store),
@@ -184,10 +202,27 @@ fn judge_empty(
     Err(format!("{id} on n{} is empty{cause}", run.host))
 }
 
-/// The other host of a store that has no rows yet, if the host of `run` has not heard of that copy.
+/// The other host of a store, if neither a report nor a revision has shown the host of `run` that copy. Only a deploy
+/// that waited for a majority could prevent a second one.
 fn rival_of(run: &Run, store: &Store) -> Option<usize> {
-    let is_unknown = store.rows.is_empty() && !store.known_to.contains(&run.host);
+    let is_unknown = store.copies.len() == 1 && !store.known_to.contains(&run.host);
     store.copies.last().map(|(host, _)| *host).filter(|host| *host != run.host && is_unknown)
+}
+
+/// Whether a host has a problem for the two copies of a volume, unless one was set aside or neither is declared.
+fn is_split_reported(world: &World, host: usize, id: &VolumeId, hosts: [usize; 2]) -> bool {
+    let view = world.view(host);
+    let is_problem = view.problems.iter().any(|it| it.code.words().0 == "volume-split" && it.subject == id.to_string());
+    let is_declared =
+        |it: &narun_engine::view::ServiceView| it.current.spec.volumes.iter().any(|it| it.name == id.name);
+    let is_given_up = |it: &VolumeView| {
+        it.id == *id
+            && it.state == VolumeState::Deleted
+            && hosts.iter().any(|host| world.hosts[*host].key == it.node_key)
+    };
+    is_problem
+        || view.volumes.iter().any(is_given_up)
+        || !view.service(id.instance.service.as_str()).is_some_and(is_declared)
 }
 
 /// What has happened to the hosts of a store.
@@ -195,7 +230,7 @@ fn cause(history: &History, run: &Run, store: &Store) -> String {
     let hosts: BTreeSet<usize> = store.copies.iter().map(|(host, _)| *host).collect();
     match history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(host) if hosts.contains(host))) {
         true => ", after its directory has vanished".to_owned(),
-        false if store.rival == Some(run.host) => NOT_HEARD.to_owned(),
+
         false if hosts.contains(&run.host) && hosts.len() == 1 => String::new(),
         false => format!(", and was on the hosts {hosts:?} before"),
     }

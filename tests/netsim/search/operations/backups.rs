@@ -38,7 +38,9 @@ pub(in crate::search) async fn add_bucket(mut user: User) -> Option<()> {
     let bucket = user.careful.map_or_else(|| user.pick(&BUCKETS), |number| BUCKETS[number]);
     let (name, location) =
         (TargetName::new(bucket).unwrap(), Location::parse(&format!("s3://{bucket}"), None, None).ok()?);
-    let sealed = Some(Box::new((location, bucket.to_owned(), seal(&user, secret_of(&name), "keys").await?)));
+    let recovery = Some(narun_crdt::target::RecoveryKey { recipient: bucket.to_owned(), locked: Vec::new() });
+    let sealed = seal(&user, secret_of(&name), "keys").await?;
+    let sealed = Some(Box::new(backups::NewTarget { location, key_name: bucket.to_owned(), recovery, sealed }));
     user.ask(Request::BackupTargets(Box::new(backups::Request::Put { name, may_replace: true, sealed }))).await
 }
 

@@ -71,6 +71,7 @@ pub(super) async fn apply(user: User) -> Option<()> {
         lock: Some(id.clone()),
         force: false,
         is_from_tool: false,
+        written_at: None,
         by: id.clone(),
     };
     if let Ok(StateResponse::Written { .. }) = ask(&user, StateRequest::Write(name(), write)).await {

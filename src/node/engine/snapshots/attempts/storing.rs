@@ -86,6 +86,8 @@ impl SnapshotRun {
             content,
             paused_ms: u64::try_from(self.paused.as_millis()).unwrap_or(u64::MAX),
             is_unpaused: self.consistency == Consistency::None,
+            cluster: self.owner,
+            spared: cluster.spared_snapshots(volume),
         };
         let snapshots: Vec<Snapshot> = self.volumes.iter().zip(contents).map(snapshot).collect();
         let needed: BTreeSet<_> = snapshots.iter().flat_map(|it| &it.content.blobs).map(|blob| blob.hash).collect();
