@@ -282,6 +282,30 @@ fn an_instance_waits_for_a_disk_that_is_mounted_at_its_volume() {
 }
 
 #[test]
+fn a_dropped_volume_keeps_its_data_while_the_instance_moves_away_and_back() {
+    let cluster = Cluster::start(2);
+    let deploy = |volumes: &str| {
+        let spec =
+            format!("{{name: db, tag: v1, nodes: [{{name: n1}}], volumes: [{{name: data, path: data}}, {volumes}]}}");
+        cluster[0].ok(&["deploy", "--config", &cluster.file("db.yaml", spec), &cluster.sleeper(), "--wait"]);
+    };
+    deploy("{name: old, path: old}");
+    let rows = cluster[0].layout.volumes().join("db-0/old/rows");
+    fs::write(&rows, "rows").unwrap();
+    deploy("");
+    let move_to = |node| {
+        eventually("the move", || {
+            (cluster[0].run(&["volume", "move", "db-0", "--node", node]).code == 0).then_some(())
+        });
+    };
+    move_to("n2");
+    eventually("the revision for n2", || cluster[0].instances("db").iter().all(|it| it.node == "n2").then_some(()));
+    assert_eq!(cluster[0].run(&["service", "rollback", "db", "1"]).code, 1, "`old` would be empty");
+    move_to("n1");
+    assert_eq!(fs::read_to_string(rows).unwrap(), "rows");
+}
+
+#[test]
 fn a_stop_takes_a_last_snapshot_for_the_failover() {
     let cluster = Cluster::start(3);
     deploy(&cluster, "auto", "singleton: true\nfailover: {afterSeconds: 1}");

@@ -74,7 +74,7 @@ impl ClusterState {
         let current = moved.or_else(|| known?.home_name());
         let home = match (current, holders.first()) {
             (Some(name), _) if self.nodes.by_name(name).is_none() && !up.allows_empty_volumes => {
-                return Err(Refusal::conflict(format!("the shared volumes were on `{name}`, which is no member"))
+                return Err(Refusal::conflict(format!("the shared volumes were on `{name}`, which is not a member"))
                     .hint(format!(
                         "`narun volume restore {owner}-0` restores their snapshots; `--empty-volumes` starts without them"
                     )));

@@ -27,8 +27,8 @@ const AGAIN_AFTER: Duration = Duration::from_secs(900);
 /// How often all packs are looked for, and a share of them is read. Each byte is read once in 32 days.
 pub(super) const READ_EVERY: Duration = Duration::from_secs(6 * 3_600);
 
-/// How many checks in a row must fail for a problem. A restart of the server causes none.
-const FAILURES_SHOWN: u32 = 5;
+/// How long checks must fail for a problem. A restart of the server causes none.
+const FAILURES_SHOWN_AFTER: Duration = Duration::from_secs(240);
 
 /// Maximum damaged snapshots in the findings about a target. More of them share their cause.
 const DAMAGED_MAX: usize = 100;
@@ -38,8 +38,8 @@ pub(super) struct Checks {
     /// The findings in this node's record.
     pub(super) findings: BTreeMap<TargetName, Findings>,
     progress: BTreeMap<TargetName, Progress>,
-    /// How many checks in a row could not read each target.
-    failures: BTreeMap<TargetName, u32>,
+    /// Since when the checks cannot read each target.
+    failures: BTreeMap<TargetName, Mono>,
 }
 
 #[derive(Debug)]
@@ -85,12 +85,12 @@ impl Snapshots {
     ) {
         let Some(Progress::Running { thorough, reads_since }) = self.checks.progress.remove(name) else { return };
         self.is_dirty = true;
-        let failures = self.checks.failures.remove(name).unwrap_or(0).saturating_add(1);
+        let since = self.checks.failures.remove(name).unwrap_or(cluster.now.mono);
         let damaged = match result {
             Ok(damaged) => damaged,
             Err(error) => {
-                self.checks.failures.insert(name.clone(), failures);
-                if failures >= FAILURES_SHOWN {
+                self.checks.failures.insert(name.clone(), since);
+                if cluster.now.mono.since(since) >= FAILURES_SHOWN_AFTER {
                     self.record_findings(cluster, name, |findings| findings.error = Some(one_line(&error.to_string())));
                 }
                 return;

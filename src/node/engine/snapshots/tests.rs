@@ -385,7 +385,7 @@ fn a_target_that_stays_unreadable_is_a_problem() {
         node.input(Input::Snapshots(Event::Checked("s3".parse().unwrap(), result)));
         codes(&node) == [ProblemCode::BackupTargetUnreadable]
     };
-    assert_eq!([(); 5].map(|()| check(Err("refused".to_owned().into()))), [false, false, false, false, true]);
+    assert_eq!([(); 5].map(|()| check(Err("refused".to_owned().into()))), [false, false, false, true, true]);
     assert!(!check(Ok(BTreeMap::new())));
 }
 

@@ -200,7 +200,7 @@ impl ClusterState {
         let mut series = self.series(&self.me, volume);
         let mut spared: BTreeSet<SnapshotId> = series.iter().flat_map(|it| it.spared.iter().copied()).collect();
         series.retain(|it| matches!(it.cause, Cause::Slot(_)) && !self.is_of_lost_data(it));
-        // If the clock was set back, every new snapshot seems older than the volume.
+        // After a backward step of the clock, every new snapshot seems older than the volume.
         let mut here = self.reports.volumes_on(&self.me).iter().filter(|held| held.id == *volume);
         if here.all(|held| held.since <= self.now.wall) {
             spared.extend(series.iter().rfind(|it| self.is_of_lost_volume(it)).map(|it| it.id));

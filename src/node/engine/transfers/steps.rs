@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, VolumeId};
 use narun_core::time::Mono;
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::HeldVolume;
 use narun_crdt::snapshot::{Cause, Order, SnapshotId, State};
 use narun_crdt::transfer::{Custody, Kind, Replaced, Source, Stage, Transfer};
@@ -169,7 +170,10 @@ impl Transfers {
             Stage::Loading if is_destination => {
                 (self.has_staged(cluster, instance, open, out)? && is_idle).then(|| {
                     let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
-                    displaced.retain(|held| !is_source || ids(instance, open).any(|id| id == held.id));
+                    displaced.retain(|held| {
+                        ids(instance, open).any(|id| id == held.id)
+                            || !(is_source || cluster.is_dropped(&held.id, open))
+                    });
                     Transfer { displaced, ..next(Stage::Loaded) }
                 })
             }
@@ -361,6 +365,12 @@ impl ClusterState {
     /// Whether a node is known to be down, or is not a member.
     pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
         self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down
+    }
+
+    /// Whether the service has dropped a volume of which a transfer's source has no later copy. Such a volume stays.
+    fn is_dropped(&self, id: &VolumeId, transfer: &Transfer) -> bool {
+        let is_on = |node: &NodeKey| self.reports.volumes_on(node).iter().any(|held| held.id == *id);
+        !self.services.declares(&VolumeKey::of(&self.current_id(id))) && !transfer.from.as_ref().is_some_and(is_on)
     }
 
     fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {

@@ -147,6 +147,10 @@ pub(super) fn judge_listed(scene: &Scene, verdicts: &mut Verdicts) {
     for snapshot in scene.view.snapshots.all.iter().map(|it| &it.source.snapshot) {
         let is_on_nodes = snapshot.on_nodes && (0..world.hosts.len()).any(|host| is_whole_on(world, host, snapshot));
         let exists = is_on_nodes || snapshot.buckets.iter().any(|bucket| world.buckets.has(bucket, snapshot));
+        // An outage hides the loss, and is itself a problem only after longer than a world lasts.
+        if snapshot.buckets.iter().any(|bucket| world.buckets.reach(bucket).is_err()) {
+            continue;
+        }
         let what = || {
             format!("{} of {} is in none of {:?}; {}", snapshot.id, snapshot.volume, snapshot.buckets, scene.status())
         };

@@ -69,6 +69,8 @@ impl Data {
             let Some((rows, installation)) = found else { continue };
             let (key, copy) = (key(run, release, given), (run.host, installation));
             let (before, mut copies) = (self.stores.remove(&key), Vec::new());
+            let same = before.as_ref().filter(|store| store.copies.last() == Some(&copy));
+            let known_to = same.map(|store| store.known_to.clone()).unwrap_or_default();
             let is_new = rows.is_empty() && installation == 0;
             let unknown =
                 before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
@@ -90,7 +92,7 @@ impl Data {
                 }
             }
             copies.push(copy);
-            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, known_to: BTreeSet::new() });
+            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, known_to });
         }
     }
 
@@ -205,7 +207,7 @@ fn judge_empty(
 /// The other host of a store, if neither a report nor a revision has shown the host of `run` that copy. Only a deploy
 /// that waited for a majority could prevent a second one.
 fn rival_of(run: &Run, store: &Store) -> Option<usize> {
-    let is_unknown = store.copies.len() == 1 && !store.known_to.contains(&run.host);
+    let is_unknown = store.copies.iter().all(|copy| *copy == store.copies[0]) && !store.known_to.contains(&run.host);
     store.copies.last().map(|(host, _)| *host).filter(|host| *host != run.host && is_unknown)
 }
 
