@@ -94,7 +94,7 @@ function scale(service) {
         line(wish, "replicas", { type: "number", min: 0, max: 10_000, required: true, autofocus: true }),
       ),
       /^volumes:/m.test(service.revision.spec) &&
-        h("p", null, mark("warn", "Warning"), "Each new instance gets its own, empty volumes. Instances share no data."),
+        h("p", null, mark("warn", "Warning"), "Each new instance gets its own, empty volumes."),
       isNamed &&
         field(
           "On node",

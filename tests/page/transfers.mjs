@@ -11,6 +11,11 @@ const dialog = page.getByRole("dialog");
 /** @param {string | RegExp} name @param {import("playwright-core").Page | import("playwright-core").Locator} within */
 const button = (name, within = page) => within.getByRole("button", { name });
 
+await go(page, "services/db");
+await button("Scale").click();
+await dialog.getByText(/its own, empty volumes/).waitFor();
+await page.keyboard.press("Escape");
+
 await go(page, "files");
 const [download] = await Promise.all([page.waitForEvent("download"), button(/^Download snapshot/).click()]);
 assert.match(download.suggestedFilename(), /^db-0-data-[0-9a-f]{12}\.tar$/);

@@ -96,4 +96,5 @@ def check_schedule(world: World) -> None:
         scheduled = [entry for entry in listed(world) if entry["cause"] == "schedule"]
         return any(parse_time(entry["taken_at"]) > world.step.healed_at for entry in scheduled)
 
-    world.check("backups", None if wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS) else "scheduled snapshots have stopped")
+    is_running = wait_until(has_snapshot, 4 * SNAPSHOT_SECONDS)
+    world.check("backups", None if is_running else "scheduled snapshots have stopped")
