@@ -83,9 +83,10 @@ impl BackupTasks {
             Work::Prune { expired, kept } => {
                 blocking(move || {
                     expired.iter().try_for_each(|id| series.forget(&id.to_string()))?;
-                    match series.prune(|| kept.iter().map(ToString::to_string).collect()) {
-                        // The checks report the damaged backup. The new one is intact.
-                        Err(Error::NotPruned { .. }) => Ok(()),
+                    let kept = || kept.iter().map(ToString::to_string);
+                    match series.prune(|| kept().collect()) {
+                        // The checks report a damaged backup that the catalog lists. The new one is intact.
+                        Err(Error::NotPruned { id, .. }) if kept().any(|listed| listed == id) => Ok(()),
                         pruned => pruned.map(drop),
                     }
                 })

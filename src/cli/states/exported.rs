@@ -7,6 +7,7 @@ use narun_client::wire::terraform::{StateRestore, StateWrite, TerraformState};
 use narun_export::contents::states;
 use narun_export::format::{ExportedState, StateFiles};
 
+use crate::console::output::note;
 use crate::backups::import::Change;
 use crate::console::failure::Failure;
 
@@ -54,7 +55,9 @@ pub(crate) async fn import(
     if let Some(written_at) = written_at {
         match client.restore_state(name, file.expose().into(), &StateRestore { written_at }).await {
             // A node of 0.13.0 lacks the route.
-            Err(error) if error.is_not_found() => {}
+            Err(error) if error.is_not_found() => note(format!(
+                "warning: this node is too old to mark the state `{name}` as restored; it lacks any later apply"
+            )),
             restored => return Ok(restored.map(drop)?),
         }
     }

@@ -292,3 +292,21 @@ fn a_shared_volume_that_left_the_file_can_be_deleted_while_the_others_are_in_use
     hosts.0[0].node.request(Request::DeleteVolumes { which, now: true }).unwrap();
     assert_eq!((hosts.run(), hosts.volumes()), (vec![], vec!["shop-shared-0/uploads".to_owned()]));
 }
+
+#[test]
+fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "nodes: [{name: n1}],", "data")).unwrap();
+    let other = 1 - hosts.home();
+    hosts.0[other].disk = hosts.0[1 - other].disk.clone();
+    hosts.0[other].scan();
+    for is_stopped in [false, true] {
+        if is_stopped {
+ hosts.0[0].node.request(Request::Stop { service: name("shop-db") }).unwrap();
+}
+        hosts.run();
+        let problems = hosts.0[0].node.problems();
+        let split = problems.iter().find(|it| it.code == crate::view::ProblemCode::VolumeSplit).unwrap();
+        assert!(split.hint.contains("--node n2"), "{is_stopped}: {split:?}");
+    }
+}

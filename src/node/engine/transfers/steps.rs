@@ -172,7 +172,7 @@ impl Transfers {
                     let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
                     displaced.retain(|held| {
                         ids(instance, open).any(|id| id == held.id)
-                            || !(is_source || cluster.is_dropped(&held.id, open))
+                            || !(is_source || cluster.is_dropped(held, open))
                     });
                     Transfer { displaced, ..next(Stage::Loaded) }
                 })
@@ -368,9 +368,11 @@ impl ClusterState {
     }
 
     /// Whether the service has dropped a volume of which a transfer's source has no later copy. Such a volume stays.
-    fn is_dropped(&self, id: &VolumeId, transfer: &Transfer) -> bool {
-        let is_on = |node: &NodeKey| self.reports.volumes_on(node).iter().any(|held| held.id == *id);
-        !self.services.declares(&VolumeKey::of(&self.current_id(id))) && !transfer.from.as_ref().is_some_and(is_on)
+    fn is_dropped(&self, held: &HeldVolume, transfer: &Transfer) -> bool {
+        let is_later = |other: &HeldVolume| other.id == held.id && other.since > held.since;
+        let has_later = |node: &NodeKey| self.reports.volumes_on(node).iter().any(is_later);
+        !self.services.declares(&VolumeKey::of(&self.current_id(&held.id)))
+            && !transfer.from.as_ref().is_some_and(has_later)
     }
 
     fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {

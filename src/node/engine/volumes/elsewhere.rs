@@ -103,8 +103,11 @@ impl ClusterState {
         let mut problems: Vec<_> =
             homes.iter().filter_map(|(index, home)| self.left_behind_problem(service, *index, home)).collect();
         if self.revisions_with_volumes(service).all(|rev| !is_per_node(&rev.spec)) {
+            // An instance uses the copy on the node that `nodes` names, whichever is newer.
+            let named = service.current.spec.placement.only_node().and_then(|name| self.nodes.by_name(name));
             let others = self.volumes_of(service).filter_map(|(node, held)| {
-                Some((node, held, homes.get(&held.id.instance.index).filter(|home| *home != node)?))
+                let home = named.map(|member| &member.key).or_else(|| homes.get(&held.id.instance.index));
+                Some((node, held, home.filter(|home| *home != node)?))
             });
             problems.extend(others.filter_map(|(node, held, home)| self.split_problem(node, held, home)));
         }
