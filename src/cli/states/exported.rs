@@ -7,9 +7,9 @@ use narun_client::wire::terraform::{StateRestore, StateWrite, TerraformState};
 use narun_export::contents::states;
 use narun_export::format::{ExportedState, StateFiles};
 
-use crate::console::output::note;
 use crate::backups::import::Change;
 use crate::console::failure::Failure;
+use crate::console::output::note;
 
 /// Describes what an export leaves out of the cluster's states.
 pub(crate) async fn omitted(client: &Client, exported: &[ExportedState]) -> Vec<String> {

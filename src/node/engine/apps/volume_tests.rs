@@ -302,8 +302,8 @@ fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() 
     hosts.0[other].scan();
     for is_stopped in [false, true] {
         if is_stopped {
- hosts.0[0].node.request(Request::Stop { service: name("shop-db") }).unwrap();
-}
+            hosts.0[0].node.request(Request::Stop { service: name("shop-db") }).unwrap();
+        }
         hosts.run();
         let problems = hosts.0[0].node.problems();
         let split = problems.iter().find(|it| it.code == crate::view::ProblemCode::VolumeSplit).unwrap();

@@ -171,8 +171,7 @@ impl Transfers {
                 (self.has_staged(cluster, instance, open, out)? && is_idle).then(|| {
                     let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
                     displaced.retain(|held| {
-                        ids(instance, open).any(|id| id == held.id)
-                            || !(is_source || cluster.is_dropped(held, open))
+                        ids(instance, open).any(|id| id == held.id) || !(is_source || cluster.is_dropped(held, open))
                     });
                     Transfer { displaced, ..next(Stage::Loaded) }
                 })
