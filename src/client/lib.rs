@@ -16,7 +16,6 @@ mod containers;
 mod cron;
 mod events;
 mod export;
-mod following;
 mod forward;
 mod jobs;
 mod operations;
@@ -150,7 +149,6 @@ pub struct Client {
     place: Place,
     timeout: Duration,
     teller: Option<Teller>,
-    following: Option<Arc<following::Following>>,
 }
 
 /// The node's endpoint.
@@ -262,27 +260,22 @@ methods! {
 impl Client {
     /// A client for the API at `socket`. `timeout` applies to each response, but not to streams.
     pub fn new(socket: impl Into<PathBuf>, timeout: Duration) -> Self {
-        Self { place: Place::Socket(socket.into()), timeout, teller: None, following: None }
+        Self { place: Place::Socket(socket.into()), timeout, teller: None }
     }
 
     /// A client for a workflow's `deploy` step.
     pub fn of_step(socket: impl Into<PathBuf>, token: String, timeout: Duration) -> Self {
-        Self { place: Place::Step(socket.into(), token), timeout, teller: None, following: None }
+        Self { place: Place::Step(socket.into(), token), timeout, teller: None }
     }
 
     /// A client for a remote node.
     pub fn remote(remote: Remote, timeout: Duration) -> Self {
-        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None, following: None }
+        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None }
     }
 
-    /// Sets another timeout, and disables reporting of slow responses and the repetition of reads.
+    /// Sets another timeout, and disables reporting of slow responses.
     pub fn within(self, timeout: Duration) -> Self {
-        Self { timeout, teller: None, following: None, ..self }
-    }
-
-    /// Sets another timeout, and nothing else.
-    pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
+        Self { timeout, teller: None, ..self }
     }
 
     /// Calls `tell` once, with what the client is waiting for, if a response takes longer than a second.

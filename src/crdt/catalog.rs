@@ -844,9 +844,6 @@ mod tests {
             places: None,
             app: None,
             renames: Vec::new(),
-            secrets: Default::default(),
-            built_with: Default::default(),
-            chooses_order: false,
         };
         revision.encode()
     }

@@ -1,5 +1,4 @@
 import os
-from urllib.parse import unquote, urlsplit
 
 SECRET_KEY = os.environ["SECRET_KEY"]
 ALLOWED_HOSTS = ["shop.localhost"]
@@ -8,14 +7,12 @@ ROOT_URLCONF = "shop.urls"
 TIME_ZONE = "UTC"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
-database = urlsplit(os.environ["DATABASE_URL"])
+# The driver reads the user and the password from PGUSER and PGPASSWORD.
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
-        "NAME": database.path.lstrip("/"),
-        "USER": unquote(database.username or ""),
-        "PASSWORD": unquote(database.password or ""),
-        "HOST": database.hostname,
-        "PORT": database.port,
+        "NAME": os.environ["PGDATABASE"],
+        "HOST": os.environ["NARUN_CONNECT_DB_HOST"],
+        "PORT": os.environ["NARUN_CONNECT_DB_PORT"],
     }
 }

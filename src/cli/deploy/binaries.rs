@@ -40,7 +40,6 @@ impl Binary {
             size: self.size,
             has_links: false,
             private: Vec::new(),
-            left_out: Default::default(),
         }
     }
 }

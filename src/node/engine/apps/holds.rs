@@ -31,9 +31,6 @@ impl Apps {
 
 impl ClusterState {
     pub(super) fn find_hold(&self, app: Option<&App>, service: &Service) -> Option<Reason> {
-        if app.is_some_and(|app| app.current.revision.retiring.contains(&service.name)) {
-            return None;
-        }
         let part = app.and_then(|app| app.current.revision.part(&service.name));
         let hold = match app.zip(part.filter(|part| self.in_line(part).is_some())) {
             Some((app, _)) if app.current.is_completed => return None,

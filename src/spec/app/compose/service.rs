@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
+use narun_core::ids::SecretName;
+use narun_core::secret_value::SecretValue;
+
 use super::document::scalar;
 use super::keys::Keys;
 use super::{EXTENSION, Entry, Project, network, process, secrets, storage, valid_name};
@@ -47,7 +50,7 @@ pub(super) fn convert_all(
     all: Map<String, Value>,
     enabled: &BTreeSet<String>,
     project: &Project<'_>,
-) -> (Map<String, Value>, secrets::Secrets) {
+) -> (Map<String, Value>, Vec<(SecretName, SecretValue)>) {
     let known: BTreeSet<String> = all.keys().cloned().collect();
     let (mut storage, mut secrets) = (storage::Storage::default(), secrets::Secrets::default());
     let mut services = Vec::new();
@@ -68,7 +71,7 @@ pub(super) fn convert_all(
         secrets.convert(&mut service, project);
         services.push(service);
     }
-    storage.check(project.report);
+    storage.check(secrets.files(), project.report);
     dependencies(&mut services, &known, enabled);
     network::connect(&mut services, project.report);
     let mut parts = Map::new();
@@ -92,7 +95,7 @@ pub(super) fn convert_all(
         }
         keys.finish();
     }
-    (parts, secrets)
+    (parts, secrets.into_values())
 }
 
 fn image(service: &mut Service<'_>, project: &Project<'_>) {
