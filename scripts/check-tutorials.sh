@@ -2,11 +2,12 @@
 # Runs both parts of the tutorial as an ordinary user without cgroups, and the second part, which differs for root, as
 # root too. Needs root, and the programs that the tutorial names.
 #
-#   scripts/check-tutorials.sh NARUN [--update]
+#   scripts/check-tutorials.sh NARUN [--update | --bad-releases]
 #
 # Each run has a network with only loopback, so that its servers and fixed ports cannot meet those of this machine. The
 # shop's dependencies are downloaded first, and reach its builds through the settings of pip and npm that the tutorial
-# passes on. `--update` replaces the sample output with that of root.
+# passes on. `--update` replaces the sample output with that of root. `--bad-releases` runs check-bad-releases.py
+# instead of the tutorial.
 
 set -euo pipefail
 repository=$(cd "$(dirname "$0")/.." && pwd)
@@ -37,7 +38,10 @@ as_nobody() {
         scripts/check-tutorial.py "$@" narun
 }
 
-if [[ ${2-} == --update ]]; then
+if [[ ${2-} == --bad-releases ]]; then
+    isolated "$repository/scripts/check-bad-releases.py" "$1"
+    exit
+elif [[ ${2-} == --update ]]; then
     as_root --part 1 "$@"
 else
     as_nobody --part 1

@@ -62,6 +62,7 @@ long() {
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
+    scripts/check-tutorials.sh "${CARGO_TARGET_DIR:-target}/debug/narun" --bad-releases
     scripts/vm.sh setup systemd
     NARUN_BIN=${CARGO_TARGET_DIR:-target}/debug/narun DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/package.sh
     scripts/package-tests.sh

@@ -1,30 +1,32 @@
 //! Apps: reading, deploying, rolling back, deleting, waiting. Wiring.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::Path;
 use axum::{Extension, Json};
 
-use narun_client::wire::apps::{self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait};
-use narun_client::wire::{DeployOptions, Hidden, NewSecret, states};
-use narun_core::ids::{AppName, SecretName, ServiceName};
+use narun_client::wire::apps::{
+    self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait, RollbackOptions, UpOptions,
+};
+use narun_client::wire::states;
+use narun_core::ids::{AppName, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
-use narun_crdt::access::Action;
+use narun_crdt::app::Stamp;
 use narun_describe::words::nearest;
-use narun_engine::access::{Affected, authorize};
+
 use narun_engine::apps::view::{AppOutcome, AppView};
 use narun_engine::apps::{AppRevised, AppRollback, NewPart, PartChange, PartRevised, Up};
 use narun_engine::view::View;
-use narun_spec::app::is_secret_of;
+
+use narun_spec::ServiceSpec;
 use narun_spec::inherit::Given;
-use narun_spec::{ENV_MAX, ServiceSpec};
 
 use crate::access::caller::{Detail, Subject};
 use crate::explain::apps::{app_of, revision_of};
 use crate::names::{WAIT_MAX, parse_name, service_name};
-use crate::secrets;
+use crate::secrets::sent::SentSecrets;
 use crate::server::error::{ApiError, Body, Params};
 use crate::services::images::expect_image;
 use crate::services::{given_of, program_of};
@@ -84,7 +86,7 @@ pub(crate) async fn wait(
 #[tracing::instrument(name = "deploy", skip_all, fields(app = ?asked.app, tag = ?asked.tag))]
 pub(crate) async fn up(
     State(state): State<ApiState>,
-    Params(options): Params<DeployOptions>,
+    Params(options): Params<UpOptions>,
     Body(asked): Body<wire::Up>,
 ) -> Result<Revised, ApiError> {
     let app = parse_name::<AppName>(&asked.app)?;
@@ -93,12 +95,16 @@ pub(crate) async fn up(
         let sent = std::mem::take(&mut part.images);
         part.images = crate::blobs::containers::with_container(&state, &part.spec, sent).await?;
     }
+    let mut secrets = SentSecrets::compare(&state, &app, &asked.secrets, options.checkout).await?;
+    secrets.include_kept(parts.iter().map(|part| &part.spec));
+    let (replaced, set_elsewhere) = (secrets.replaced(), secrets.set_elsewhere());
     let check = Up {
         parts,
-        secrets: compared(&state, &app, &asked.secrets).await?,
+        secrets: secrets.found.clone(),
+        stamp: options.request.map(Stamp),
         remove: names(&asked.remove)?,
         allows_empty_volumes: options.empty_volumes,
-        app,
+        app: app.clone(),
         tag: asked.tag.clone(),
         commit: asked.commit.clone(),
         dry_run: true,
@@ -110,27 +116,37 @@ pub(crate) async fn up(
         let blobs: BTreeSet<_> =
             images.flat_map(Image::blobs).map(|blob| (blob.hash, blob.size)).chain(files).collect();
         state.blobs.check_limit(blobs.into_iter().collect()).await?;
-    } else {
+    } else if revised.id.is_none() {
         for image in images.collect::<Vec<_>>() {
             expect_image(&state, image).await?;
         }
-        store_secrets(&state, &check, &asked.secrets).await?;
-        let up = Up { secrets: BTreeMap::new(), dry_run: false, ..check.clone() };
+        secrets.store(check.parts.iter().map(|part| part.spec.name.clone())).await?;
+        let up = Up { secrets: secrets.found, dry_run: false, ..check.clone() };
         revised = state.node.up(up).await?;
     }
-    let secrets = check.secrets.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.to_string());
-    Ok(respond(&check.app, revised, secrets.collect()))
+    let (subject, detail, Json(revised)) = respond(&app, revised);
+    // The current revision already has the staged values.
+    let (secrets, set_elsewhere) = if revised.changed { (replaced, set_elsewhere) } else { Default::default() };
+    Ok((subject, detail, Json(wire::AppRevised { secrets, set_elsewhere, ..revised })))
 }
 
 /// `POST /v1/apps/{name}/rollback`
 pub(crate) async fn roll_back(
     State(state): State<ApiState>,
     Path(name): Path<String>,
+    Params(RollbackOptions { with_secrets, request }): Params<RollbackOptions>,
     Body(wire::AppRollback { revision, remove, dry_run }): Body<wire::AppRollback>,
 ) -> Result<Revised, ApiError> {
     let app = parse_name::<AppName>(&name)?;
-    let rollback = AppRollback { app: app.clone(), revision, remove: names(&remove)?, dry_run };
-    Ok(respond(&app, state.node.roll_back_app(rollback).await?, Vec::new()))
+    let rollback = AppRollback {
+        app: app.clone(),
+        revision,
+        remove: names(&remove)?,
+        with_secrets,
+        stamp: request.map(Stamp),
+        dry_run,
+    };
+    Ok(respond(&app, state.node.roll_back_app(rollback).await?))
 }
 
 /// `DELETE /v1/apps/{name}`
@@ -176,52 +192,9 @@ fn new_part(asked: &wire::NewPart) -> Result<NewPart, Refusal> {
     })
 }
 
-fn new_secret(name: &str, value: Option<&Hidden>, services: Option<Vec<String>>) -> NewSecret {
-    let (name, value) = (name.to_owned(), value.cloned());
-    NewSecret { name, value, value_base64: None, description: None, services, nodes: None }
-}
-
-/// The secrets of a request, and whether each would get a new value.
-async fn compared(
-    state: &ApiState,
-    app: &AppName,
-    values: &BTreeMap<String, Hidden>,
-) -> Result<BTreeMap<SecretName, bool>, Refusal> {
-    if values.len() > ENV_MAX {
-        return Err(Refusal::limit(format!("too many secrets: the limit is {ENV_MAX}")));
-    }
-    if let Some(grant) = state.access.grant().filter(|_| !values.is_empty()) {
-        authorize(grant, [Affected::Action(Action::SecretWrite)])?;
-    }
-    let mut compared = BTreeMap::new();
-    for (name, value) in values {
-        let secret = SecretName::new(name).map_err(Refusal::invalid)?;
-        if !is_secret_of(app, &secret) {
-            return Err(Refusal::invalid(format!("the name of the secret `{name}` must start with `{app}.`")));
-        }
-        compared.insert(secret, !secrets::has_value(state, &new_secret(name, Some(value), None)).await?);
-    }
-    Ok(compared)
-}
-
-/// Stores the secrets for the parts of an app, including those that a rollback could bring back.
-async fn store_secrets(state: &ApiState, up: &Up, values: &BTreeMap<String, Hidden>) -> Result<(), Refusal> {
-    let view = state.node.view();
-    let owned = view.apps.owners.iter().filter(|(_, of)| of.app == up.app).map(|(service, _)| service);
-    let parts: BTreeSet<ServiceName> = owned.chain(up.parts.iter().map(|part| &part.spec.name)).cloned().collect();
-    for (name, is_new) in &up.secrets {
-        if *is_new || !view.secrets.iter().any(|known| known.name == *name && known.services == parts) {
-            let value = values.get(name.as_str()).filter(|_| *is_new);
-            let services = parts.iter().map(ToString::to_string).collect();
-            secrets::store(state, &new_secret(name.as_str(), value, Some(services))).await?;
-            state.note("set-secret", name.to_string(), format!("with the app `{}`", up.app)).await;
-        }
-    }
-    Ok(())
-}
-
-fn respond(app: &AppName, revised: AppRevised, secrets: Vec<String>) -> Revised {
-    let AppRevised { revision, id, changed, parts } = revised;
+fn respond(app: &AppName, revised: AppRevised) -> Revised {
+    let AppRevised { revision, id, changed, parts, secrets } = revised;
+    let secrets = secrets.iter().map(ToString::to_string).collect();
     let touched = parts.iter().filter(|part| part.change != PartChange::Unchanged);
     // The audit log is searched by the names in the subject.
     let subject: Vec<&str> = std::iter::once(app.as_str()).chain(touched.map(|part| part.service.as_str())).collect();
@@ -239,6 +212,7 @@ fn respond(app: &AppName, revised: AppRevised, secrets: Vec<String>) -> Revised 
         notes,
     };
     let (id, parts) = (id.map(|id| id.to_string()), parts.into_iter().map(part).collect());
-    let revised = wire::AppRevised { app: app.to_string(), revision, id, changed, parts, secrets };
+    let revised =
+        wire::AppRevised { app: app.to_string(), revision, id, changed, parts, secrets, set_elsewhere: Vec::new() };
     (Extension(subject), Extension(Detail(format!("revision {revision}"))), Json(revised))
 }

@@ -23,6 +23,12 @@ use crate::local::home;
 /// The default request timeout. Even a busy node on a slow disk responds within about a second.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 
+/// How long a waiting command tries to reach its node again: enough for a restart of the node or a short reboot.
+const RECONNECT_DEFAULT: Duration = Duration::from_secs(60);
+
+/// How long a node may take to fetch what a deploy names: a gigabyte at 15 Mbit/s.
+const FETCH_DEFAULT: Duration = Duration::from_secs(600);
+
 /// The output format.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Form {
@@ -105,7 +111,7 @@ impl Connection {
     fn client_with(&self, remote: impl FnOnce(&str) -> Result<Remote, Failure>) -> Result<Client, Failure> {
         let timeout = self.timeout.unwrap_or(TIMEOUT_DEFAULT);
         if let Some((socket, token)) = step() {
-            return Ok(Client::of_step(socket, token, timeout).telling(|text| note(text)));
+            return Ok(self.for_user(Client::of_step(socket, token, timeout)));
         }
         let exported = from_env("NARUN_API").filter(|api| !self.is_data_dir_option || self.is_own_socket(api));
         let api = self.api.clone().or(exported);
@@ -114,7 +120,16 @@ impl Connection {
             Some(text) => Client::new(socket_of(&text)?, timeout),
             None => Client::new(Layout::new(self.data_dir()?).api_socket(), timeout),
         };
-        Ok(client.telling(|text| note(text)))
+        Ok(self.for_user(client))
+    }
+
+    fn for_user(&self, client: Client) -> Client {
+        client.telling(|text| note(text)).following(self.timeout.unwrap_or(RECONNECT_DEFAULT), |text| note(text))
+    }
+
+    /// A client for the request that stores a revision, before which the node may have to fetch a build.
+    pub(crate) fn patient(&self, client: &Client) -> Client {
+        client.clone().with_timeout(self.timeout.unwrap_or(FETCH_DEFAULT))
     }
 
     /// `NARUN_API`, if it selects the node and may be another node than that of the data directory.

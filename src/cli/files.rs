@@ -24,6 +24,7 @@ use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
 use crate::console::table::table;
 use crate::console::{impact, words};
+use crate::deploy::selection::Exclusions;
 use crate::deploy::send::check_size;
 use crate::deploy::upload::{Content, pieces};
 use crate::local::output_file::OutputFile;
@@ -147,7 +148,7 @@ impl Add {
                 services: None,
             }
         } else {
-            let mut content = Content::look_at(&self.path)?;
+            let mut content = Content::look_at(&self.path, &Exclusions::default())?;
             content.prepare(client).await?;
             content.upload(client).await?;
             named(self.name, &content)

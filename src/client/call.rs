@@ -128,6 +128,28 @@ impl Client {
 
     /// Sends a request and reads the whole response, within the timeout.
     pub(crate) async fn send<Q, B, R>(&self, call: Call<Q, B, R>) -> Result<(HeaderMap, Bytes), ClientError> {
+        // Boxed, because every command's future would otherwise hold three of these.
+        let send_once = |call| Box::pin(self.send_once::<Q, B, R>(call));
+        match &self.following {
+            Some(following) if call.method == Method::GET => {
+                let Call { method, path, timeout, awaits, types, .. } = call;
+                let copy = || Call {
+                    method: method.clone(),
+                    path: path.clone(),
+                    body: Ok(full(Vec::new())),
+                    timeout,
+                    awaits,
+                    types,
+                };
+                following.read(matches!(timeout, Timeout::Exactly(_)), || send_once(copy())).await
+            }
+            // An upload changes nothing that a user can see.
+            Some(following) if !matches!(call.timeout, Timeout::Unlimited) => following.change(send_once(call)).await,
+            _ => send_once(call).await,
+        }
+    }
+
+    async fn send_once<Q, B, R>(&self, call: Call<Q, B, R>) -> Result<(HeaderMap, Bytes), ClientError> {
         let (timeout, awaits) = (call.timeout, call.awaits);
         let read = async {
             let mut response = self.respond(call).await?;

@@ -153,18 +153,22 @@ endpoints! {
     TEST_NOTIFICATION_TARGET "test-notification-target" POST "/v1/notification-targets/{name}/test"
         gives<NotificationTested>;
     LIST_APPS "list-apps" GET "/v1/apps" gives<Vec<App>>;
-    DEPLOY_APP "deploy-app" POST "/v1/apps" query<DeployOptions> takes<Up> gives<AppRevised>;
+    DEPLOY_APP "deploy-app" POST "/v1/apps" query<UpOptions> takes<Up> gives<AppRevised>;
     SHOW_APP "show-app" GET "/v1/apps/{name}" gives<App>;
     DELETE_APP "delete-app" DELETE "/v1/apps/{name}" query<AppDeletion> gives<AppDeleted>;
     LIST_APP_REVISIONS "list-app-revisions" GET "/v1/apps/{name}/history" gives<Vec<AppRevision>>;
     WAIT_FOR_APP "wait-for-app" GET "/v1/apps/{name}/wait" query<AppWait> gives<App>;
-    ROLL_BACK_APP "roll-back-app" POST "/v1/apps/{name}/rollback" takes<AppRollback> gives<AppRevised>;
+    ROLL_BACK_APP "roll-back-app" POST "/v1/apps/{name}/rollback" query<RollbackOptions> takes<AppRollback>
+        gives<AppRevised>;
+    START_PART_BUILDS "start-part-builds" POST "/v1/apps/{name}/builds" query<BuildOptions> takes<NewPartBuild>
+        gives<Vec<Build>>;
     LIST_SERVICES "list-services" GET "/v1/services" query<Part> gives<Vec<Service>>;
     DEPLOY "deploy" POST "/v1/services" query<DeployOptions> takes<Deploy> gives<Revised>;
     SHOW_SERVICE "show-service" GET "/v1/services/{name}" gives<Service>;
     DELETE_SERVICE "delete-service" DELETE "/v1/services/{name}" query<Deletion> gives<Deleted>;
     LIST_REVISIONS "list-revisions" GET "/v1/services/{name}/history" gives<Vec<Revision>>;
     WAIT_FOR_SERVICE "wait-for-service" GET "/v1/services/{name}/wait" query<WaitFor> gives<Waited>;
+    SHOW_PRE_DEPLOY "show-pre-deploy" GET "/v1/services/{name}/pre-deploy" gives<PreDeployRun>;
     SHOW_USAGE "show-usage" GET "/v1/services/{name}/usage" gives<ServiceUsage>;
     SCALE_SERVICE "scale-service" POST "/v1/services/{name}/scale" takes<Scale> gives<Revised>;
     STOP_SERVICE "stop-service" POST "/v1/services/{name}/stop" query<ServiceStop> gives<Revised>;
@@ -176,7 +180,7 @@ endpoints! {
     ROLL_BACK_SERVICE "roll-back-service" POST "/v1/services/{name}/rollback" takes<Rollback> gives<Revised>;
     LIST_REVISION_FILES "list-revision-files" GET "/v1/services/{name}/files"
         query<FilesWanted> gives<Vec<RevisionFile>>;
-    START_BUILDS "start-builds" POST "/v1/builds" takes<NewBuild> gives<Vec<Build>>;
+    START_BUILDS "start-builds" POST "/v1/builds" query<BuildOptions> takes<NewBuild> gives<Vec<Build>>;
     SHOW_BUILD "show-build" GET "/v1/builds/{id}" gives<Build>;
     WATCH_BUILD "watch-build" GET "/v1/builds/{id}/output" query<JobEvents> [WebSocket];
     CANCEL_BUILD "cancel-build" POST "/v1/builds/{id}/cancel" gives<Job>;

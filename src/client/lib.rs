@@ -16,6 +16,7 @@ mod containers;
 mod cron;
 mod events;
 mod export;
+mod following;
 mod forward;
 mod jobs;
 mod operations;
@@ -149,6 +150,7 @@ pub struct Client {
     place: Place,
     timeout: Duration,
     teller: Option<Teller>,
+    following: Option<Arc<following::Following>>,
 }
 
 /// The node's endpoint.
@@ -260,22 +262,27 @@ methods! {
 impl Client {
     /// A client for the API at `socket`. `timeout` applies to each response, but not to streams.
     pub fn new(socket: impl Into<PathBuf>, timeout: Duration) -> Self {
-        Self { place: Place::Socket(socket.into()), timeout, teller: None }
+        Self { place: Place::Socket(socket.into()), timeout, teller: None, following: None }
     }
 
     /// A client for a workflow's `deploy` step.
     pub fn of_step(socket: impl Into<PathBuf>, token: String, timeout: Duration) -> Self {
-        Self { place: Place::Step(socket.into(), token), timeout, teller: None }
+        Self { place: Place::Step(socket.into(), token), timeout, teller: None, following: None }
     }
 
     /// A client for a remote node.
     pub fn remote(remote: Remote, timeout: Duration) -> Self {
-        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None }
+        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None, following: None }
     }
 
-    /// Sets another timeout, and disables reporting of slow responses.
+    /// Sets another timeout, and disables reporting of slow responses and the repetition of reads.
     pub fn within(self, timeout: Duration) -> Self {
-        Self { timeout, teller: None, ..self }
+        Self { timeout, teller: None, following: None, ..self }
+    }
+
+    /// Sets another timeout, and nothing else.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Calls `tell` once, with what the client is waiting for, if a response takes longer than a second.

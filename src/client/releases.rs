@@ -3,7 +3,7 @@
 use crate::endpoints::*;
 use crate::sessions::Line;
 use crate::wire::jobs::Job;
-use crate::wire::releases::{Build, NewBuild, RevisionFile};
+use crate::wire::releases::{Build, BuildOptions, NewBuild, RevisionFile};
 use crate::wire::sessions::JobEvents;
 use crate::{Client, ClientError};
 
@@ -12,6 +12,9 @@ methods! {
     revision_files(service: &str) -> Vec<RevisionFile> = LIST_REVISION_FILES.at([service]);
     /// Starts the builds that a deploy of a folder needs.
     start_builds(new: &NewBuild) -> Vec<Build> = START_BUILDS.at([]).body(new);
+    /// Like [`start_builds`](Self::start_builds), with options.
+    start_builds_with(new: &NewBuild, options: BuildOptions) -> Vec<Build> =
+        START_BUILDS.at([]).query(&options).body(new);
     /// A build, by the ID of its job.
     build(id: &str) -> Build = SHOW_BUILD.at([id]);
     cancel_build(id: &str) -> Job = CANCEL_BUILD.at([id]);

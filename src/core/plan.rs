@@ -378,6 +378,10 @@ pub struct PortProbe {
     pub path: Option<String>,
     /// Request headers, which replace the default headers of the same name.
     pub headers: Vec<(String, String)>,
+    /// The `Host` of a second request, if the program refuses the first.
+    pub other_host: Option<String>,
+    /// Whether the check also passes if the program listens on another port.
+    pub accepts_any_port: bool,
     /// The timeout.
     pub within: Duration,
 }

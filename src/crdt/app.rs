@@ -10,6 +10,7 @@ use narun_core::ids::{AppName, NodeKey, SecretName, ServiceName};
 use narun_core::time::Wall;
 
 use crate::document::RevisionId;
+use crate::secret::SecretPins;
 
 /// A random number that identifies an app's revision. Its ID cannot serve, because that is a hash over the parts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -71,6 +72,18 @@ pub struct AppRevision {
     /// For `down`, whether the parts' working directories and logs are kept permanently.
     #[n(13)]
     pub keep_data: bool,
+    /// The services that have left the app, and are deleted once this revision is healthy.
+    #[cbor(n(14), default, skip_if = "Vec::is_empty")]
+    pub retiring: Vec<ServiceName>,
+    /// The staged values that become current once this revision is healthy.
+    #[cbor(n(15), default, skip_if = "BTreeMap::is_empty")]
+    pub secrets: SecretPins,
+    /// How the parent had failed, if it was not rolled back.
+    #[n(16)]
+    pub follows_failure: Option<Failure>,
+    /// For an automatic rollback, what it has not undone.
+    #[cbor(n(17), default, skip_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// A service or schedule in an app's revision.

@@ -844,6 +844,9 @@ mod tests {
             places: None,
             app: None,
             renames: Vec::new(),
+            secrets: Default::default(),
+            built_with: Default::default(),
+            chooses_order: false,
         };
         revision.encode()
     }

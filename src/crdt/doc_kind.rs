@@ -62,6 +62,8 @@ pub enum SecretKind<'a> {
     CertificateKey,
     SnapshotKey,
     StateKey,
+    /// A value of a user's secret that is not current yet.
+    Staged,
     /// An internal secret of a later version.
     Unknown,
 }
@@ -76,6 +78,7 @@ impl<'a> SecretKind<'a> {
             (certificate::KEY_AREA, _) => Self::CertificateKey,
             (target::KEY_AREA, _) => Self::SnapshotKey,
             (state::KEY_AREA, _) => Self::StateKey,
+            (crate::secret::STAGED_AREA, _) => Self::Staged,
             _ => Self::Unknown,
         }
     }

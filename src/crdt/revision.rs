@@ -1,6 +1,8 @@
 //! The body of a service revision: the complete, immutable result of one deploy, scale or stop. Pure.
 
-use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName, VolumeId, VolumeName};
+use std::collections::BTreeMap;
+
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
@@ -9,6 +11,7 @@ use crate::app::PartOf;
 use crate::document::{REVISION_LEN_MAX, RevisionId};
 use crate::failure::Failure;
 use crate::places::Places;
+use crate::secret::SecretPins;
 use crate::shared_file::Pinned;
 
 /// The size limit of a deploy's user-provided data, in bytes. It leaves space for the fields that narun adds.
@@ -89,6 +92,16 @@ pub struct Revision {
     /// The renames that connect its volumes with their other names, including those of earlier revisions.
     #[cbor(n(20), default, skip_if = "Vec::is_empty")]
     pub renames: Vec<Rename>,
+    /// The values of secrets that `narun up` has sent with this revision, or with an earlier one.
+    #[cbor(n(21), default, skip_if = "BTreeMap::is_empty")]
+    pub secrets: SecretPins,
+    /// The versions that its secrets had when the result of its build was deployed.
+    #[cbor(n(22), default, skip_if = "BTreeMap::is_empty")]
+    pub built_with: BTreeMap<SecretName, u32>,
+    /// Whether the nodes choose the `order` if the specification has none. False if an earlier release has created the
+    /// service.
+    #[cbor(n(23), default, skip_if = "std::ops::Not::not")]
+    pub chooses_order: bool,
 }
 
 /// A volume of a specification. Each instance has its own data under it.
@@ -196,15 +209,16 @@ impl Revision {
     /// this revision. Replica counts and placement are excluded, so that scaling replaces no instance. `files` are the
     /// instance's files, and `secrets` the secret versions that it must start with.
     pub fn launch_hash(&self, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32]) -> BlobHash {
-        self.hash(self.generation, spec, files, secrets)
+        self.hash(self.generation, spec, files, secrets, !spec.reloads_secrets())
     }
 
-    /// The launch hash without restarts and secrets. It identifies the program, the specification and the files.
+    /// The launch hash without restarts and later changes of secrets. It identifies the program, the specification, the
+    /// files and the pinned values.
     pub fn content_hash(&self, spec: &ServiceSpec, files: &[Pinned]) -> BlobHash {
-        self.hash(0, spec, files, &[])
+        self.hash(0, spec, files, &[], true)
     }
 
-    fn hash(&self, generation: u32, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32]) -> BlobHash {
+    fn hash(&self, generation: u32, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32], has_pins: bool) -> BlobHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&generation.to_be_bytes());
         for image in &self.images {
@@ -220,6 +234,9 @@ impl Revision {
         }
         for version in secrets {
             hasher.update(&version.to_be_bytes());
+        }
+        for pin in self.secrets.values().filter(|_| has_pins) {
+            hasher.update(&pin.id.to_be_bytes());
         }
         if self.origin != 0 {
             hasher.update(b"origin");

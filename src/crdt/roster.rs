@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 use narun_core::capacity::Capacity;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
+use narun_core::inspection::Collision;
 use narun_core::plan::Ended;
 use narun_core::platform::Platform;
 use narun_core::ports::GivenPort;
@@ -494,6 +495,9 @@ pub struct InstanceReport {
     /// With `start-first`, the other run of this index if it is draining or was asked to stop, and has not exited.
     #[n(22)]
     pub retiring: Option<RunId>,
+    /// Why no second instance could run beside this one, as last observed.
+    #[n(23)]
+    pub collision: Option<Collision>,
 }
 
 /// A revision that will replace an instance. The instance keeps running until the revision can start.
@@ -793,6 +797,7 @@ mod tests {
             revision_before: None,
             is_unstable: false,
             retiring: None,
+            collision: None,
         }
     }
 

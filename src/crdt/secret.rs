@@ -8,7 +8,7 @@
 //! Two nodes can also store different values under the same version. Instances know their value only by its version, so
 //! the winner of such a conflict is stored again under the next version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, NodeKey, SecretName, ServiceName};
 use narun_core::time::Wall;
@@ -93,6 +93,9 @@ pub struct Secret {
     /// The [recovery keys](crate::target::RecoveryKey) that can decrypt it.
     #[cbor(n(16), default, skip_if = "Vec::is_empty")]
     pub recovery_keys: Vec<String>,
+    /// The checkout from which `narun up` has sent the value. `None` if it was set in another way.
+    #[n(17)]
+    pub checkout: Option<String>,
 }
 
 impl Secret {
@@ -132,6 +135,13 @@ impl Secret {
         all.map(|secret| secret.version).max().unwrap_or_default()
     }
 
+    /// The newest encryption of an earlier value, if the document still has it and the secret was not deleted since.
+    pub fn earlier(&self, document: &Content, version: u32) -> Option<Self> {
+        let all = document.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
+        let of_version = all.filter(|secret| (secret.version, secret.created) == (version, self.created));
+        of_version.max_by(|one, other| one.order().cmp(&other.order()))
+    }
+
     /// The time of the settings that prevail in a document, even if the secret is deleted. New ones must be later.
     pub fn last_settings_at(document: &Content) -> Option<Wall> {
         let all = document.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
@@ -148,6 +158,50 @@ impl Secret {
     pub fn is_for(&self, service: &ServiceName) -> bool {
         self.services.is_empty() || self.services.contains(service)
     }
+}
+
+/// The area of the internal secrets that hold staged values.
+pub const STAGED_AREA: &str = "staged";
+
+/// Refers to a *staged* value of a secret, which only the revisions that pin it get. The pin has no effect once the
+/// secret itself has reached this version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct SecretPin {
+    #[n(0)]
+    pub version: u32,
+    /// Distinguishes the values that two nodes have staged with one version.
+    #[n(1)]
+    pub id: u64,
+}
+
+pub type SecretPins = BTreeMap<SecretName, SecretPin>;
+
+impl SecretPin {
+    /// The pin that gives a value this version.
+    pub fn new(version: u32, value: &Secret) -> Self {
+        let BlobHash(hash) = BlobHash::of(&value.encode());
+        Self { version, id: u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer")) }
+    }
+
+    /// The internal secret that holds the value.
+    pub fn holder(self, secret: &SecretName) -> SecretName {
+        SecretName::internal(STAGED_AREA, &format!("{secret}/{}-{:016x}", self.version, self.id))
+    }
+
+    /// The reverse of [`holder`](Self::holder).
+    pub fn of_holder(holder: &SecretName) -> Option<(SecretName, Self)> {
+        let (secret, pin) = holder.as_str().strip_prefix(STAGED_AREA)?.strip_prefix('/')?.split_once('/')?;
+        let (version, id) = pin.split_once('-')?;
+        let pin = Self { version: version.parse().ok()?, id: u64::from_str_radix(id, 16).ok()? };
+        Some((SecretName::new(secret).ok()?, pin))
+    }
+}
+
+/// The name in a secret's plaintext. A staged value has that of its secret, so that it needs no new encryption to
+/// become current.
+pub fn sealed_name(name: &SecretName) -> SecretName {
+    SecretPin::of_holder(name).map_or_else(|| name.clone(), |(secret, _)| secret)
 }
 
 /// A request to re-encrypt a secret for a set of readers.
@@ -193,6 +247,7 @@ mod tests {
             asked_by: BTreeSet::new(),
             resolves_conflicts: true,
             recovery_keys: Vec::new(),
+            checkout: None,
         }
     }
 

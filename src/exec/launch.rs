@@ -27,6 +27,7 @@ use nix::sys::stat::{Mode, fstat, umask};
 use nix::unistd::{self, Gid, Pid, Uid};
 
 use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Modes, PathRule, Reach};
+
 use narun_core::plan::{Identity, LaunchPlan, Probe};
 use narun_core::reason::{self, Reason};
 use narun_core::root::{OWN_DIR, WORK_DIR, default_capabilities};
@@ -269,6 +270,11 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     // Without root, the user namespace maps the keeper's user to the user of an image.
     let is_mapped = plan.root.is_some() && (start.user.is_some() || !unistd::geteuid().is_root());
     let user = if is_mapped { None } else { identity::asked(confinement, plan.identity.as_ref())? };
+    let private = plan.release.as_ref().and_then(|release| narun_folders::release::private_group(&release.folder));
+    let member = user
+        .zip(private)
+        .map(|(user, group)| Identity { groups: [&user.groups[..], &[group]].concat(), ..user.clone() });
+    let user = member.as_ref().or(user);
     let kept = capabilities_to_keep(start, &mut enforced)?;
     if !start.is_settled {
         settle(start)?;

@@ -48,6 +48,7 @@ pub mod usage;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub(crate) mod wrapper;
 
+pub mod inspect;
 pub mod keeper;
 pub mod logs;
 

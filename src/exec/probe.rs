@@ -43,10 +43,25 @@ fn failed(probe: &PortProbe, detail: String) -> String {
 }
 
 async fn try_run(probe: &PortProbe) -> Result<(), ShellError> {
-    let stream = connect(probe).await?;
+    let stream = match connect(probe).await {
+        Ok(stream) => stream,
+        Err(refused) => {
+            let pid = probe.pid;
+            let ports = narun_sys::blocking(move || crate::inspect::listening_ports(pid)).await;
+            return match ports.first().filter(|_| !ports.contains(&probe.port)) {
+                Some(_) if probe.accepts_any_port => Ok(()),
+                Some(port) => Err(temporary!("{refused}; the program listens on port {port}")),
+                None => Err(refused),
+            };
+        }
+    };
     let Some(path) = &probe.path else { return Ok(()) };
-    let status =
-        get(probe, stream, path).await.map_err(|error| ShellError::Temporary(failed(probe, format!(": {error}"))))?;
+    let broken = |error| ShellError::Temporary(failed(probe, format!(": {error}")));
+    let mut status = get(probe, stream, path, &format!("localhost:{}", probe.port)).await.map_err(broken)?;
+    // Frameworks refuse an unknown host with 400, 403, 404 or 421.
+    if let Some(host) = probe.other_host.as_ref().filter(|_| status.is_client_error()) {
+        status = get(probe, connect(probe).await?, path, host).await.map_err(broken)?;
+    }
     match status.as_u16() {
         200..400 => Ok(()),
         _ => Err(ShellError::Temporary(failed(probe, format!(" returned {status}")))),
@@ -71,6 +86,7 @@ async fn get(
     probe: &PortProbe,
     stream: TcpStream,
     path: &str,
+    host: &str,
 ) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
     // Only the status matters, so no header may fail the check.
     let (mut sender, connection) = http1::Builder::new()
@@ -80,7 +96,7 @@ async fn get(
         .handshake(TokioIo::new(stream))
         .await?;
     let mut request = Request::get(escaped(path).parse::<Uri>()?)
-        .header(HOST, format!("localhost:{}", probe.port))
+        .header(HOST, host)
         .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")))
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())?;
@@ -150,6 +166,8 @@ mod tests {
             port,
             path: path.map(str::to_owned),
             headers: Vec::new(),
+            other_host: None,
+            accepts_any_port: false,
             within,
         }
     }
@@ -167,6 +185,22 @@ mod tests {
             }
         });
         port
+    }
+
+    #[tokio::test]
+    async fn a_refused_host_is_followed_by_that_of_the_route() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let probe = probe(listener.local_addr().unwrap().port(), Some("/"));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = [0; 1024];
+                let _ = stream.read(&mut request).await;
+                let status = if String::from_utf8_lossy(&request).contains("shop.test") { 200 } else { 400 };
+                let _ = stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n").as_bytes()).await;
+            }
+        });
+        assert!(run(&probe).await.is_some());
+        assert_eq!(run(&PortProbe { other_host: Some("shop.test".to_owned()), ..probe }).await, None);
     }
 
     #[tokio::test]
@@ -198,6 +232,11 @@ mod tests {
         let port = server("").await;
         assert_eq!(run(&probe(port, None)).await, None);
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-        assert_eq!(run(&probe(closed, None)).await, Some(format!("port {closed}: connection refused")));
+        let refused = run(&probe(closed, None)).await.unwrap();
+        assert!(
+            refused.starts_with(&format!("port {closed}: connection refused; the program listens on")),
+            "{refused}"
+        );
+        assert_eq!(run(&PortProbe { accepts_any_port: true, ..probe(closed, None) }).await, None);
     }
 }

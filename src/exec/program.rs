@@ -20,6 +20,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use narun_core::plan::LaunchPlan;
 use narun_core::reason;
+use narun_core::references::with_secrets;
 use narun_sys::cause::Cause;
 
 use crate::checks;
@@ -439,10 +440,15 @@ fn check_secrets(plan: &LaunchPlan) -> Result<(), LaunchError> {
 }
 
 fn environment(plan: &LaunchPlan) -> Result<Vec<CString>, LaunchError> {
-    let open = plan
-        .env
-        .iter()
-        .map(|(name, value)| text(format!("{name}={value}").as_bytes(), || format!("the variable `{name}`")));
+    // The variables of a step can contain the text of an event, which must not be able to name a secret.
+    let value_of = |name: &str| {
+        let secret = plan.secrets.iter().find(|it| !plan.is_step() && it.variables.iter().any(|own| own == name))?;
+        Some(secret.value.as_ref()?.expose())
+    };
+    let open = plan.env.iter().map(|(name, value)| {
+        let variable = Zeroizing::new([name.as_bytes(), b"=", &with_secrets(value, value_of)].concat());
+        text(&variable, || format!("the variable `{name}`"))
+    });
     let secret =
         plan.secrets.iter().filter_map(|secret| Some((secret, secret.value.as_ref()?))).flat_map(|(secret, value)| {
             secret.variables.iter().map(move |name| {

@@ -129,7 +129,7 @@ pub type StateFiles = BTreeMap<String, Hidden>;
 
 impl From<App> for ExportedApp {
     /// Leaves out the parts whose services do not exist.
-    fn from(App { app, revision, mut parts }: App) -> Self {
+    fn from(App { app, revision, mut parts, .. }: App) -> Self {
         parts.retain(|part| part.revision.is_some());
         let names: Vec<String> = parts.iter().map(|part| part.name.clone()).collect();
         let part = |AppPart { name, service, mut depends_on, pre_deploy, .. }| {

@@ -4,7 +4,7 @@
 //! so equal directories give equal archives. Packing follows all other links. Reading accepts nothing else, so no entry
 //! can point outside the destination.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -35,26 +35,31 @@ pub struct Survey {
     /// The total size of the files, in bytes.
     pub content_len: u64,
     pub has_links: bool,
-    /// The entries that are [rarely meant to be shared](is_private), without what is below them.
-    pub private: Vec<PathBuf>,
+    /// The files, each with its mode.
+    pub files: Vec<(PathBuf, u32)>,
 }
 
-/// Whether an entry with this name usually holds credentials or history: `.env*` and `.git`.
-pub fn is_private(name: &OsStr) -> bool {
-    name == ".git" || name.as_encoded_bytes().starts_with(b".env")
-}
+/// Decides by its path below the directory, and by whether it is a directory itself, if an entry is stored.
+pub type Filter<'a> = &'a mut dyn FnMut(&Path, bool) -> bool;
 
 /// Writes a directory's archive to `sink`. An error names the path that could not be stored.
 pub fn pack(root: &Path, links: Links, sink: impl Write) -> io::Result<()> {
-    Packer::run(root, links, Some(Builder::new(sink)))?.builder.map_or(Ok(()), |builder| builder.into_inner()?.flush())
+    pack_only(root, links, &mut |_, _| true, sink)
 }
 
-/// Visits what [`pack`] would store. Reads no file.
-pub fn survey(root: &Path, links: Links) -> io::Result<Survey> {
-    Ok(Packer::<io::Sink>::run(root, links, None)?.survey)
+/// Like [`pack`], for the entries that `is_kept` selects.
+pub fn pack_only(root: &Path, links: Links, is_kept: Filter<'_>, sink: impl Write) -> io::Result<()> {
+    let builder = Packer::run(root, links, is_kept, Some(Builder::new(sink)))?.builder;
+    builder.map_or(Ok(()), |builder| builder.into_inner()?.flush())
 }
 
-struct Packer<W: Write> {
+/// Visits what [`pack_only`] would store. Reads no file.
+pub fn survey(root: &Path, links: Links, is_kept: Filter<'_>) -> io::Result<Survey> {
+    Ok(Packer::<io::Sink>::run(root, links, is_kept, None)?.survey)
+}
+
+struct Packer<'a, W: Write> {
+    is_kept: Filter<'a>,
     /// `None` if the directory is only surveyed.
     builder: Option<Builder<W>>,
     /// The directory's path without links, if links are kept.
@@ -65,10 +70,10 @@ struct Packer<W: Write> {
     above: Vec<(u64, u64)>,
 }
 
-impl<W: Write> Packer<W> {
-    fn run(path: &Path, links: Links, builder: Option<Builder<W>>) -> io::Result<Self> {
+impl<'a, W: Write> Packer<'a, W> {
+    fn run(path: &Path, links: Links, is_kept: Filter<'a>, builder: Option<Builder<W>>) -> io::Result<Self> {
         let root = Some(fs::canonicalize(path).map_err(|error| told(path, &error))?).filter(|_| links == Links::Kept);
-        let mut packer = Self { builder, root, survey: Survey::default(), count: 0, above: Vec::new() };
+        let mut packer = Self { is_kept, builder, root, survey: Survey::default(), count: 0, above: Vec::new() };
         packer.folder(path, Path::new(""))?;
         Ok(packer)
     }
@@ -106,13 +111,12 @@ impl<W: Write> Packer<W> {
     }
 
     fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        if !(self.is_kept)(to, from.is_dir()) {
+            return Ok(());
+        }
         self.count += 1;
         if self.count > ENTRIES_MAX {
             return Err(io::Error::other(format!("it contains more than {ENTRIES_MAX} files and directories")));
-        }
-        let private = &mut self.survey.private;
-        if to.file_name().is_some_and(is_private) && private.last().is_none_or(|last| !to.starts_with(last)) {
-            private.push(to.to_owned());
         }
         let mut header = Header::new_gnu();
         header.set_mtime(0);
@@ -140,7 +144,10 @@ impl<W: Write> Packer<W> {
             return Err(wrong(from, "is neither a file nor a directory"));
         }
         self.survey.content_len = self.survey.content_len.saturating_add(metadata.len());
-        let Some(builder) = &mut self.builder else { return Ok(()) };
+        let Some(builder) = &mut self.builder else {
+            self.survey.files.push((to.to_owned(), metadata.mode() & 0o777));
+            return Ok(());
+        };
         let file = File::open(from).map_err(|error| told(from, &error))?;
         header.set_mode(if metadata.mode() & 0o111 == 0 { 0o644 } else { 0o755 });
         header.set_size(metadata.len());
@@ -331,21 +338,19 @@ mod tests {
         let hashed = hashed_items(&packed(&root)[..]).unwrap();
         let (item, hash) = hashed.last().unwrap();
         assert_eq!((item.path.as_path(), hash), (Path::new("tool/cli"), blake3::hash(b"cli").as_bytes()));
-        assert!(survey(&root, Links::Kept).unwrap().has_links);
-        assert!(!survey(&dir.path().join("shared"), Links::Followed).unwrap().has_links);
+        assert!(survey(&root, Links::Kept, &mut |_, _| true).unwrap().has_links);
+        assert!(!survey(&dir.path().join("shared"), Links::Followed, &mut |_, _| true).unwrap().has_links);
     }
 
     #[test]
-    fn a_survey_names_credentials_and_history() {
+    fn a_filter_leaves_out_entries_with_what_is_below_them() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("api/.git/.env")).unwrap();
         for name in [".env", ".gitignore", "api/.env.local"] {
             fs::write(dir.path().join(name), "").unwrap();
         }
-        assert_eq!(
-            survey(dir.path(), Links::Kept).unwrap().private,
-            [".env", "api/.env.local", "api/.git"].map(Path::new)
-        );
+        let found = survey(dir.path(), Links::Kept, &mut |path, is_folder| !is_folder && path != ".env").unwrap();
+        assert_eq!(found.files.iter().map(|(path, _)| path).collect::<Vec<_>>(), [Path::new(".gitignore")]);
     }
 
     #[test]

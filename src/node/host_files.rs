@@ -13,6 +13,7 @@ use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::mpsc;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId, attempt_digits, workflow_run_digits};
+use narun_core::inspection::Inspection;
 use narun_core::layout::{Layout, owner_of};
 use narun_core::plan::{JOB_PREFIX, given_dir};
 use narun_crdt::secret::Sealing;
@@ -82,6 +83,15 @@ impl Files for HostFiles {
         self.begin(move |_| FilesEvent::Programs(programs.into_iter().map(look).collect()));
     }
 
+    fn inspect(&mut self, inspection: Inspection) {
+        let inputs = self.inputs.clone();
+        tokio::task::spawn_blocking(move || {
+            let found = narun_exec::inspect::collision(&inspection);
+            // Fails only if the runtime has stopped.
+            let _ = inputs.blocking_send(Input::Files(FilesEvent::Inspected { run: inspection.run, found }));
+        });
+    }
+
     fn read_last_lines(&mut self, log: InstanceId, run: RunId) {
         let (dir, inputs) = (self.layout.log_dir(&log), self.inputs.clone());
         tokio::spawn(async move {
@@ -147,10 +157,11 @@ impl Files for HostFiles {
 
 fn reseal(vault: &Vault, sealing: Sealing) -> SecretEvent {
     let Sealing { name, id, version, new_version, sealed, readers, recovery_keys } = sealing;
-    let value = vault.open(name.as_str(), version, &sealed).map_err(|error| error.to_string());
+    let inner = narun_crdt::secret::sealed_name(&name);
+    let value = vault.open(inner.as_str(), version, &sealed).map_err(|error| error.to_string());
     let keys = readers.iter().map(|(_, key)| key).chain(&recovery_keys).map(String::as_str);
     match value
-        .and_then(|value| vault::seal(name.as_str(), new_version, &value, keys).map_err(|error| error.to_string()))
+        .and_then(|value| vault::seal(inner.as_str(), new_version, &value, keys).map_err(|error| error.to_string()))
     {
         Ok(sealed) => {
             let readers = readers.into_iter().map(|(reader, _)| reader).collect();

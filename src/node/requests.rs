@@ -26,6 +26,7 @@ use narun_crdt::configuration::Item;
 use narun_crdt::notification::{Delivery, Target};
 use narun_crdt::roster::AuditEntry;
 use narun_crdt::secret::Reader;
+use narun_crdt::secret::SecretPin;
 use narun_crdt::snapshot::{Snapshot, SnapshotId};
 use narun_crdt::state::Version;
 use narun_crdt::target::Backup;
@@ -46,6 +47,7 @@ use narun_engine::input::{
 };
 use narun_engine::services::rebalance::Rebalanced;
 use narun_engine::services::releases::Build;
+use narun_engine::services::releases::NewBuilds;
 use narun_engine::settings::{self, Setting};
 use narun_engine::snapshots::{self, Ordered, Take};
 use narun_engine::states::{StateRequest, StateResponse, StateView, Which, Write};
@@ -84,6 +86,7 @@ pub struct ToSeal {
     pub version: u32,
     pub readers: Vec<(Reader, String)>,
     pub current: Option<(u32, Vec<u8>)>,
+    pub staged: Vec<(SecretPin, Vec<u8>)>,
 }
 
 impl ToSeal {
@@ -218,7 +221,7 @@ requests! {
         delete_app(app: AppName, keep_data: Option<bool>) = Request::DeleteApp { app, keep_data };
     }
     Vec<Build>: Response::Builds(builds) => builds; {
-        prepare_builds(submission: Submission) = Request::PrepareBuilds(Box::new(submission));
+        prepare_builds(builds: NewBuilds) = Request::PrepareBuilds(Box::new(builds));
     }
     Vec<Rebalanced>: Response::Rebalanced(moves) => moves; {
         rebalance(services: BTreeSet<ServiceName>, dry_run: bool) = Request::Rebalance { services, dry_run };
@@ -278,14 +281,20 @@ requests! {
 
 // Secrets, blobs and images.
 requests! {
-    ToSeal: Response::ToSeal { version, readers, current } => ToSeal { version, readers, current }; {
+    ToSeal: Response::ToSeal { version, readers, current, staged } => ToSeal { version, readers, current, staged }; {
         seal_for(new: NewSecret) = Request::SealFor(Box::new(new));
+    }
+    /// Returns `None` if the value has become current.
+    Option<SecretPin>: Response::SecretStaged(pin) => pin; {
+        stage_secret(sealed: SealedSecret, checkout: Option<String>) =
+            Request::StageSecret { sealed: Box::new(sealed), checkout };
     }
     /// Returns the version of the secret.
     u32: Response::SecretStored { version } => version; {
         put_secret(sealed: SealedSecret) = Request::PutSecret(Box::new(sealed));
         change_secret(new: NewSecret) = Request::ChangeSecret(Box::new(new));
-        ask_for_secret(name: SecretName) = Request::AskForSecret { name };
+        ask_for_secret(name: SecretName) = Request::AskForSecret { name, only_compares: false };
+        ask_to_compare_secret(name: SecretName) = Request::AskForSecret { name, only_compares: true };
         put_secret_setting(sealed: SealedSecret) = Request::Settings(Box::new(settings::Request::PutSecret(sealed)));
         put_notification_target(name: TargetName, target: Target, sealed: Box<SealedSecret>, may_replace: bool) =
             Request::Notify(Box::new(notifications::Request::Put { name, target, sealed, may_replace }));
@@ -366,7 +375,7 @@ requests! {
     }
     StateKey: Response::States(StateResponse::Key(sealed)) => StateKey::Existing(sealed),
         Response::States(StateResponse::NewKey { name, version, readers })
-        => StateKey::Missing(name, ToSeal { version, readers, current: None }); {
+        => StateKey::Missing(name, ToSeal { version, readers, current: None, staged: Vec::new() }); {
         state_key(name: StateName) = state(StateRequest::Key(name));
     }
     /// Returns the version's number and whether it is new, or the lock that prevents the write.

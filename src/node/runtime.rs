@@ -227,6 +227,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
             Effect::StoreBuild(attempt, folder) => blobs.store_build(attempt, folder),
             Effect::StoreArchive(attempt, work_dir, path) => blobs.store_archive(attempt, work_dir, path),
             Effect::LookFor(programs) => files.look_for(programs),
+            Effect::Inspect(inspection) => files.inspect(inspection),
             Effect::ReadLastLines { log, run } => files.read_last_lines(log, run),
             Effect::ListData => files.list_data(),
             Effect::RemoveData(service, data) => files.remove_data(service, data),

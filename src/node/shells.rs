@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, VolumeId};
+use narun_core::inspection::Inspection;
 use narun_core::time::{Mono, Now};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::certificate::task::Task;
@@ -91,6 +92,8 @@ pub trait Files {
     fn seal(&mut self, sealing: Sealing);
     /// Checks which of these program paths exist on the host.
     fn look_for(&mut self, programs: BTreeSet<String>);
+    /// Finds out what the processes of a run occupy.
+    fn inspect(&mut self, inspection: Inspection);
     /// Reads the last lines of a run from an instance's log.
     fn read_last_lines(&mut self, log: InstanceId, run: RunId);
     /// Lists the services that have data on this node.

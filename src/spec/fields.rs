@@ -190,6 +190,8 @@ pub(crate) const FIELDS: &[Field] = &[
         "what runs in a folder or an image, a program of the hosts, or the interpreter of a binary",
     ),
     ordinary("build", Text(&words::TEXT), Empty, "a command line that prepares a folder once").since(0, 13),
+    ordinary("buildSecrets", List(&Text(&words::TEXT), ENV_MAX), Unlike, "the secret variables that `build` gets")
+        .since(0, 14),
     ordinary("writable", Flag, Absent::Flag(false), "give each instance a writable copy of the folder").since(0, 13),
     ordinary("args", List(&Text(&words::TEXT), ARGS_MAX), Empty, "arguments after the binary"),
     ordinary("preDeploy", List(&Text(&words::TEXT), ENTRIES_MAX), Empty, "a command to run once before each update")
@@ -384,6 +386,7 @@ pub(crate) const FIELDS: &[Field] = &[
     .since(0, 7),
     ordinary("order", Choice(&["stop-first", "start-first"]), Word(&["stop-first"]), "how instances are replaced")
         .since(0, 7),
+    ordinary("awaitPort", Flag, Absent::Flag(false), "an instance is ready only once it listens").since(0, 14),
     field("sockets", List(&Map(SOCKET), SOCKETS_MAX), Empty, "listening sockets to pass to the program")
         .since(0, 7)
         .class(Privileged("`sockets` below port 1024", privileges::has_low_socket)),

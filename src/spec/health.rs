@@ -76,18 +76,34 @@ pub struct Updates {
     pub max_unavailable: u32,
     /// Whether a failed update is rolled back. `None` means only if there is a health check.
     pub rollback: Option<bool>,
-    /// Whether a new instance starts before the old one is stopped.
-    pub start_first: bool,
+    /// `None` leaves the choice to the nodes.
+    pub order: Option<Order>,
+    /// Whether an instance is ready only once it listens, even without a route.
+    pub awaits_port: bool,
+}
+
+/// Whether a new instance starts before the old one is stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    StopFirst,
+    StartFirst,
+}
+
+impl Updates {
+    /// Whether the specification asks for `start-first`.
+    pub fn starts_first(&self) -> bool {
+        self.order == Some(Order::StartFirst)
+    }
 }
 
 impl Default for Updates {
     fn default() -> Self {
-        Self { max_unavailable: 1, rollback: None, start_first: false }
+        Self { max_unavailable: 1, rollback: None, order: None, awaits_port: false }
     }
 }
 
-/// The value of `order` that starts the new instance first.
-const START_FIRST: &str = "start-first";
+/// The values of `order`.
+const ORDERS: [(&str, Order); 2] = [("stop-first", Order::StopFirst), ("start-first", Order::StartFirst)];
 
 /// Minimum uptime before a program that passes its health check is ready, so that an immediate crash is noticed.
 const SOUND_AFTER: Duration = Duration::from_millis(500);
@@ -132,7 +148,7 @@ impl ServiceSpec {
             Some(Probe::Http { port, .. } | Probe::Tcp { port }) => {
                 let is_held = self.sockets.iter().any(|socket| socket.address.port() == *port);
                 // An automatically assigned port belongs to one instance only.
-                *port != 0 && (is_held || self.updates.start_first && !self.wants_own_network())
+                *port != 0 && (is_held || self.updates.starts_first() && !self.wants_own_network())
             }
             Some(Probe::Exec { .. } | Probe::Notify { .. }) | None => false,
         }
@@ -196,9 +212,13 @@ pub(crate) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
 pub(crate) fn updates(top: &Fields) -> Updates {
     let word = tree::field(top, "rollback").and_then(Node::text);
     let max_unavailable = whole(top, "maxUnavailable").and_then(|number| u32::try_from(number).ok());
+    let order = ORDERS.into_iter().find(|(known, _)| Some(*known) == tree::field(top, "order").and_then(Node::text));
+    // Without routes, `stop-first` is the default, which is not stored.
+    let has_routes = matches!(tree::field(top, "routes"), Some(Node::List(routes)) if !routes.is_empty());
     Updates {
         max_unavailable: max_unavailable.unwrap_or(Updates::default().max_unavailable),
-        start_first: tree::field(top, "order").and_then(Node::text) == Some(START_FIRST),
+        order: order.map(|(_, order)| order).filter(|order| has_routes || *order == Order::StartFirst),
+        awaits_port: tree::flag(top, "awaitPort") == Some(true),
         rollback: ROLLBACK.into_iter().find(|(known, _)| Some(*known) == word).map(|(_, is_auto)| is_auto),
     }
 }
@@ -240,8 +260,11 @@ pub(crate) fn write(health: Option<&Health>, updates: &Updates) -> Map<String, V
     if let Some((word, _)) = ROLLBACK.into_iter().find(|(_, is_auto)| Some(*is_auto) == updates.rollback) {
         fields.insert("rollback".to_owned(), json!(word));
     }
-    if updates.start_first {
-        fields.insert("order".to_owned(), json!(START_FIRST));
+    if let Some((word, _)) = ORDERS.into_iter().find(|(_, order)| Some(*order) == updates.order) {
+        fields.insert("order".to_owned(), json!(word));
+    }
+    if updates.awaits_port {
+        fields.insert("awaitPort".to_owned(), json!(true));
     }
     fields
 }

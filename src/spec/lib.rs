@@ -51,6 +51,7 @@ mod mistake;
 mod mounts;
 mod node_file;
 pub mod object;
+mod overlap;
 mod ports;
 mod privileges;
 mod release;
@@ -82,7 +83,7 @@ pub use fields::{
 };
 pub use file_kind::FileKind;
 pub use flags::Flags;
-pub use health::{Health, Probe, Timing, Updates};
+pub use health::{Health, Order, Probe, Timing, Updates};
 pub use http_check::HttpRequest;
 pub use job::{JobSpec, PRIORITY_MAX, QUEUE_DEFAULT};
 pub use logs::Logs;

@@ -35,6 +35,11 @@ pub enum Source {
 }
 
 impl ServiceSpec {
+    /// Whether running instances get the values that `narun up` sends. Those that must pass `preDeploy` replace them.
+    pub fn reloads_secrets(&self) -> bool {
+        self.on_change.is_live() && self.pre_deploy.is_empty()
+    }
+
     /// The mounted shared files, in mount order.
     pub fn files(&self) -> impl Iterator<Item = &FileName> {
         self.mounts.iter().filter_map(|mount| match &mount.source {
@@ -64,12 +69,17 @@ impl ServiceSpec {
 
     /// Mounts an additional shared file. Fails if the path is invalid or already mounted.
     pub fn mount(&mut self, path: &str, file: FileName) -> Result<(), String> {
+        self.mount_as(path, Source::File(file), None)
+    }
+
+    /// Like [`mount`](Self::mount), for any source.
+    pub fn mount_as(&mut self, path: &str, source: Source, mode: Option<u32>) -> Result<(), String> {
         (words::TARGET.check)(path)?;
         let path = cleaned(path).ok_or("the path does not name a file or folder")?;
         if self.mounts.iter().any(|other| other.path == path) {
             return Err(format!("`{path}` is already mounted"));
         }
-        self.mounts.push(Mount { path, source: Source::File(file), mode: None, owner: None });
+        self.mounts.push(Mount { path, source, mode, owner: None });
         Ok(())
     }
 }

@@ -24,6 +24,8 @@ pub struct ReleaseSpec {
     pub command_args: Option<Vec<String>>,
     /// The command line whose result becomes the release.
     pub build: Option<String>,
+    /// The variables with secrets that the build gets. `None` means all.
+    pub build_secrets: Option<Vec<String>>,
     /// Whether each instance gets a writable copy of the release.
     pub is_writable: bool,
 }
@@ -41,12 +43,16 @@ pub(crate) fn read(top: &Fields, mistakes: &mut Vec<Mistake>) -> (Option<String>
         node => (node.and_then(text), None),
     };
     let is_writable = matches!(tree::field(top, "writable"), Some(Node::Flag(true, _)));
-    (command, ReleaseSpec { command_args, build: tree::field(top, "build").and_then(text), is_writable })
+    let build_secrets = match tree::field(top, "buildSecrets") {
+        Some(Node::List(names)) => Some(names.iter().filter_map(text).collect()),
+        _ => None,
+    };
+    (command, ReleaseSpec { command_args, build: tree::field(top, "build").and_then(text), build_secrets, is_writable })
 }
 
 /// The fields that differ from their defaults.
 pub(crate) fn write(command: Option<&String>, release: &ReleaseSpec) -> Map<String, Value> {
-    let ReleaseSpec { command_args, build, is_writable } = release;
+    let ReleaseSpec { command_args, build, build_secrets, is_writable } = release;
     let command = command.map(|first| match command_args {
         Some(rest) => std::iter::once(first).chain(rest).map(|word| json!(word)).collect(),
         None => json!(first),
@@ -54,6 +60,7 @@ pub(crate) fn write(command: Option<&String>, release: &ReleaseSpec) -> Map<Stri
     let fields = [
         ("command", command),
         ("build", build.as_ref().map(|it| json!(it))),
+        ("buildSecrets", build_secrets.as_ref().map(|it| json!(it))),
         ("writable", is_writable.then_some(json!(true))),
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
@@ -122,6 +129,19 @@ impl ServiceSpec {
         matches!(self.mode, RunMode::Job(_)) && self.release.build.is_some()
     }
 
+    /// The variables that a `build` gets. It has no ports and no `connect`, so those that refer to them are left out, like
+    /// the secrets that `buildSecrets` lacks and the variables that refer to these.
+    pub fn build_variables(&self) -> impl Iterator<Item = &EnvVar> {
+        let is_withheld = |variable: &&EnvVar| {
+            variable.secret.is_some()
+                && self.release.build_secrets.as_ref().is_some_and(|it| !it.contains(&variable.name))
+        };
+        let withheld = self.env.iter().filter(is_withheld).map(|variable| format!("${{{}}}", variable.name));
+        let unknown: Vec<String> = withheld.chain(["${NARUN_PORT_", "${NARUN_CONNECT_"].map(str::to_owned)).collect();
+        let has_value = move |variable: &&EnvVar| !unknown.iter().any(|reference| variable.value.contains(reference));
+        self.env.iter().filter(move |it| self.release.build.is_some() && !is_withheld(it)).filter(has_value)
+    }
+
     /// The job that runs `build` on a platform. It has the name, image, variables, user and sandbox of the service, but
     /// not the limits that were chosen for the running program. `placement` selects its node.
     pub fn build_job(&self, platform: &Platform, placement: Placement) -> Option<Self> {
@@ -131,13 +151,12 @@ impl ServiceSpec {
         job.release = ReleaseSpec {
             command_args: Some(vec!["-e".to_owned(), "-c".to_owned(), build.clone()]),
             build: Some(build),
+            build_secrets: None,
             is_writable: true,
         };
         let Container { image, network, extra_hosts, .. } = self.container.clone();
         job.container = Container { image, network, extra_hosts, ..Container::default() };
-        // A build has no ports and no `connect`, so variables that refer to them have no value.
-        let needs_address = |value: &str| ["${NARUN_PORT_", "${NARUN_CONNECT_"].iter().any(|it| value.contains(it));
-        job.env = self.env.iter().filter(|variable| !needs_address(&variable.value)).cloned().collect();
+        job.env = self.build_variables().cloned().collect();
         // Python then validates its compiled files by content, because a release does not keep modification times.
         if !job.env.iter().any(|variable| variable.name == "SOURCE_DATE_EPOCH") {
             job.env.push(EnvVar { name: "SOURCE_DATE_EPOCH".to_owned(), value: "315532800".to_owned(), secret: None });

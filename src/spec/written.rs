@@ -460,7 +460,7 @@ impl<'a> Rules<'a> {
         if self.asked("singleton").is_some() && self.list("nodes").iter().any(is_all) {
             self.wrong("singleton", "allows one instance in the cluster; `name: all` requests one on each node");
         }
-        for name in ["health", "rollback", "maxUnavailable", "order", "sockets", "preDeploy"] {
+        for name in ["health", "rollback", "maxUnavailable", "order", "awaitPort", "sockets", "preDeploy"] {
             if self.asked(name).is_some() && self.runs_once() {
                 self.wrong(name, "applies only to services; a cron run or job fails if it exits with a non-zero code");
             }

@@ -80,6 +80,7 @@ class App:
         }
         if self.settings.has_staging:
             files["staging.env"] = f"API_KEY={STAGING_KEY}\n"
+            files["narun.staging.yaml"] = json.dumps({"name": f"{APP}-staging", "secretsFile": "staging.env"})
         (folder / "config").mkdir()
         for name, text in files.items():
             (folder / name).write_text(text)
@@ -134,10 +135,11 @@ class App:
     def database(self, revision: Revision) -> dict[str, Any]:
         # A snapshot contains the PID file of a server that may still be running on another host.
         prepare = f"test -d data/db || {{ cp -aT {self.empty_database} data/new && mv -T data/new data/db; }}"
-        record = '''printf '{"time": %s, "key": "%s"}\\n' "$(date +%s.%N)" "$API_KEY" >>"$EVIDENCE/database"'''
+        record = '''printf '{"time": %s}\\n' "$(date +%s.%N)" >>"$EVIDENCE/database"'''
         backup = {"schedule": f"*/{SNAPSHOT_SECONDS} * * * * *", "keep": 4, "to": list(self.settings.backup_to)}
         part: dict[str, Any] = {
             "source": "none",
+            "sharedSecrets": [],
             "command": str(self.postgres),
             "env": {"PGDATA": "data/db", "PGPORT": "${NARUN_PORT_SQL}"},
             "ports": [{"name": "sql"}],

@@ -38,7 +38,7 @@ class Result:
 
     @property
     def is_uncertain(self) -> bool:
-        return self.code is None or (self.code != 0 and UNKNOWN_OUTCOME.search(self.error) is not None)
+        return self.code is None or (self.code != 0 and UNKNOWN_OUTCOME.search(self.stderr) is not None)
 
     @property
     def error(self) -> str:

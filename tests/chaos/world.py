@@ -53,7 +53,6 @@ class Step:
     may_fail_requests: bool = False
     is_maintenance: bool = False
     has_deployed: bool = False
-    has_stored_secrets: bool = False
     # The hosts that the operator adds or takes out of service.
     changed_hosts: list[Host] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)

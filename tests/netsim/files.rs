@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
+use narun_core::inspection::Inspection;
 use narun_crdt::secret::{Reader, Sealing};
 use narun_engine::effect::VolumeChange;
 use narun_engine::input::{Data, FilesEvent, Input, SecretEvent};
@@ -45,6 +46,11 @@ impl Files for SimFiles {
         let sealed = sealed_for(&readers, &value_of(&sealed));
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         self.outbox.put(Input::Secret(SecretEvent::Sealed { name, id, version, readers, sealed }));
+    }
+
+    /// Simulated programs use only what they declare.
+    fn inspect(&mut self, Inspection { run, .. }: Inspection) {
+        self.outbox.put(Input::Files(FilesEvent::Inspected { run, found: None }));
     }
 
     fn look_for(&mut self, programs: BTreeSet<String>) {

@@ -240,7 +240,11 @@ impl Deployment {
             singleton: self.failover.is_some(),
             confinement,
             health: self.health.map(|timing| Health { probe: Probe::Tcp { port: 80 }, timing }),
-            updates: Updates { max_unavailable: self.max_unavailable, rollback: None, start_first: self.start_first },
+            updates: Updates {
+                max_unavailable: self.max_unavailable,
+                order: self.start_first.then_some(narun_spec::Order::StartFirst),
+                ..Updates::default()
+            },
             supervision: Supervision { restart: self.restart, ..Supervision::default() },
             mode: self.cron.clone().map_or(RunMode::Service, RunMode::Cron),
             release: narun_spec::ReleaseSpec { command_args: is_release.then(Vec::new), ..Default::default() },
@@ -269,7 +273,7 @@ impl Deployment {
         let secret =
             self.secret.clone().map(|name| EnvVar { name: "SECRET".into(), value: String::new(), secret: Some(name) });
         let starts_first = || EnvVar { name: STARTS_FIRST.into(), value: "1".into(), secret: None };
-        let starts_first = self.start_first.then(starts_first);
+        let starts_first = (self.start_first || self.route.is_some()).then(starts_first);
         let Some(cron) = &self.cron else {
             return self.long_env().into_iter().chain(secret).chain(starts_first).collect();
         };

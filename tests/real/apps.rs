@@ -1,6 +1,8 @@
 //! Apps: a folder and one file, deployed, updated and rolled back as a whole.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -102,7 +104,8 @@ fn up_reports_a_rollback_that_fails() {
 #[test]
 fn a_procfile_works_as_it_is() {
     let cluster = Cluster::start(1);
-    let file = cluster.file("My Blog/Procfile", "web: echo \"port $PORT, key ${#KEY}\"; exec sleep 600\r\n");
+    let web = "web: echo \"port $PORT, key ${#KEY}\"; exec python3 -m http.server -b 127.0.0.1 $PORT\r\n";
+    let file = cluster.file("My Blog/Procfile", web);
     fs::write(Path::new(&file).with_file_name(".env"), "export KEY='a secret value'\nPORT=1\n").unwrap();
     let (node, folder) = (&cluster[0], file.strip_suffix("/Procfile").unwrap());
     assert!(node.ok(&["up", folder, "--print"]).starts_with("name: my-blog\nsecretsFile: .env\n"));
@@ -110,4 +113,97 @@ fn a_procfile_works_as_it_is() {
     let info = node.json(&["service", "info", "my-blog-web"]);
     says(node, "my-blog-web", &format!("port {}, key 14", info["instances"][0]["ports"]["http"]));
     assert!(!info.to_string().contains("a secret value"));
+}
+
+/// The value of a variable in the first instance of a service, read with spaces so that it is not redacted.
+fn variable(node: &Node, service: &str, name: &str) -> String {
+    let line = format!("printenv {name} | sed 's/./& /g'");
+    node.ok(&["exec", &format!("{service}-0"), "--", "sh", "-c", &line]).split_whitespace().collect()
+}
+
+#[test]
+fn secrets_follow_the_revision_and_builds_follow_their_inputs() {
+    const APP: &str = "
+name: shop
+secretsFile: .env
+preDeploy: echo migrating; test $KEY != wrong-key
+env: {BANNER: one}
+services:
+  web:
+    build: echo $BANNER ${#TOKEN} ${#KEY} $NARUN_RUN_ID >built
+    buildSecrets: [TOKEN]
+    command: exec sleep 600
+    env: {URL: 'db://app:${KEY}@host/'}
+  db: {source: none, command: /bin/sleep, args: ['600'], sharedSecrets: [], sharedEnv: []}
+";
+    let cluster = Cluster::start(1);
+    let (node, file) = (&cluster[0], cluster.file("shop/narun.yaml", APP));
+    let write = |name: &str, text: &str| fs::write(Path::new(&file).with_file_name(name), text).unwrap();
+    let built = || node.ok(&["exec", "shop-web-0", "--", "cat", "built"]);
+    write(".env", "KEY=first/key\nTOKEN=1234567\n");
+    let answer = node.run(&["up", &file]);
+    assert!(answer.stderr.contains("preDeploy | migrating"), "{}", answer.stderr);
+    let (first, db) = (built(), node.running("shop-db", 1)[0].pid());
+    assert!(first.starts_with("one 7 0 "), "{first}");
+    assert_eq!(variable(node, "shop-web", "URL"), "db://app:first%2Fkey@host/");
+
+    write(".env", "KEY=wrong-key\nTOKEN=12345678\n");
+    node.run(&["up", &file]).refused(1, &["`shop.KEY`", "rolled back to revision 1", "shop-web: 1 ready"]);
+    node.ok(&["service", "restart", "shop-web", "--wait"]);
+    assert_eq!((variable(node, "shop-web", "KEY"), built()), ("first/key".to_owned(), first.clone()));
+
+    // The build of the failed revision is reused.
+    write(".env", "KEY=second-key\nTOKEN=12345678\n");
+    let answer = node.run(&["up", &file]);
+    assert!(!answer.stderr.contains("building") && built().starts_with("one 8 0 "), "{}", answer.stderr);
+    node.ok(&["secret", "set", "shop.KEY", "rotated-key"]);
+    assert!(node.run(&["up", &file]).stderr.contains("warning: this replaces values"));
+
+    fs::remove_file(Path::new(&file).with_file_name(".env")).unwrap();
+    assert_eq!(node.json(&["up", &file])["changed"], false);
+    write("narun.yaml", &APP.replace("BANNER: one", "BANNER: two"));
+    node.ok(&["up", &file]);
+    let second = built();
+    node.ok(&["up", &file, "--rebuild"]);
+    assert!(second.starts_with("two 8 0 ") && built() != second, "{second}");
+
+    node.ok(&["app", "rollback", "shop", "1", "--with-secrets"]);
+    assert_eq!((variable(node, "shop-web", "KEY"), built()), ("first/key".to_owned(), first));
+    assert_eq!(node.running("shop-db", 1)[0].pid(), db);
+}
+
+#[test]
+fn up_follows_its_revision_through_a_crash_of_the_node() {
+    let mut cluster = Cluster::start(1);
+    let gate = cluster.dir().join("gate");
+    let migration = format!("echo waiting; until [ -e {} ]; do sleep 0.1; done", gate.display());
+    let app = json!({"name": "shop", "preDeploy": migration, "services": {"web": {"command": "exec sleep 600"}}});
+    let file = cluster.file("shop/narun.yaml", app.to_string());
+    let node = cluster.named("n1");
+    let mut up = node.command(&["up", &file]).spawn().unwrap();
+    eventually("the migration to start", || node.run(&["logs", "shop-web"]).stdout.contains("waiting").then_some(()));
+    node.crash();
+    node.start();
+    fs::write(gate, "").unwrap();
+    assert_eq!(up.wait().unwrap().code(), Some(0));
+    assert_eq!(column(&node.json(&["app", "info", "shop"])["history"], "outcome"), json!(["healthy"]));
+}
+
+#[test]
+fn only_the_instances_of_a_release_can_read_its_private_files() {
+    if !nix::unistd::geteuid().is_root() {
+        return crate::skip::skip("private files", "it needs root");
+    }
+    let cluster = Cluster::start(1);
+    let app = "{name: shop, user: nobody, build: test -r master.key, services: {web: {command: exec sleep 600}}}";
+    let (node, file) = (&cluster[0], cluster.file("shop/narun.yaml", app));
+    let key = Path::new(&file).with_file_name("master.key");
+    fs::write(&key, "private").unwrap();
+    fs::set_permissions(key, fs::Permissions::from_mode(0o600)).unwrap();
+    assert!(node.run(&["up", &file]).stderr.contains("seem private: `master.key`"));
+    assert_eq!(node.ok(&["exec", "shop-web-0", "--", "cat", "master.key"]).trim(), "private");
+    let release = node.ok(&["exec", "shop-web-0", "--", "pwd"]);
+    let mut outsider = std::process::Command::new("head");
+    outsider.args(["master.key"]).current_dir(release.trim()).uid(65_534).gid(65_534);
+    assert!(!outsider.output().unwrap().status.success());
 }

@@ -88,15 +88,16 @@ fn a_change_of_one_setting_after_a_rollback_keeps_the_old_files() {
 }
 
 #[test]
-fn an_update_keeps_links_and_unchanged_files_and_names_private_ones() {
+fn an_update_keeps_links_and_unchanged_files_and_leaves_out_private_ones() {
     let cluster = Cluster::start(1);
     write(&cluster, "app/tool/lib", "works");
     write(&cluster, "app/.env", "PASSWORD=example");
     symlink("tool/lib", cluster.dir().join("app/link")).unwrap();
     let first = deploy(&cluster, "one", "");
-    assert!(first.stderr.contains("warning: the upload includes") && first.stderr.contains("app/.env`"), "{first:?}");
+    assert!(first.stderr.contains("left out `.env`"), "{first:?}");
     first.done();
     let placed = cluster[0].layout.instances().join("web-0/app");
+    assert!(!placed.join(".env").exists());
     let state = || fs::metadata(placed.join("link")).map(|file| (file.ino(), file.modified().unwrap())).unwrap();
     let before = state();
     deploy(&cluster, "two", "").done();

@@ -1,4 +1,5 @@
 import os
+from urllib.parse import unquote, urlsplit
 
 SECRET_KEY = os.environ["SECRET_KEY"]
 ALLOWED_HOSTS = ["shop.localhost"]
@@ -7,12 +8,14 @@ ROOT_URLCONF = "shop.urls"
 TIME_ZONE = "UTC"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
-# The driver reads the user and the password from PGUSER and PGPASSWORD.
+database = urlsplit(os.environ["DATABASE_URL"])
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
-        "NAME": os.environ["PGDATABASE"],
-        "HOST": os.environ["NARUN_CONNECT_DB_HOST"],
-        "PORT": os.environ["NARUN_CONNECT_DB_PORT"],
+        "NAME": database.path.lstrip("/"),
+        "USER": unquote(database.username or ""),
+        "PASSWORD": unquote(database.password or ""),
+        "HOST": database.hostname,
+        "PORT": database.port,
     }
 }

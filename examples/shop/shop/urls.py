@@ -16,4 +16,8 @@ def place_order(request: HttpRequest) -> HttpResponse:
     return JsonResponse({"order": order.id}, status=201)
 
 
-urlpatterns = [path("", home), path("orders", require_POST(place_order))]
+def health(request: HttpRequest) -> HttpResponse:
+    return HttpResponse("ok")
+
+
+urlpatterns = [path("", home), path("healthz", health), path("orders", require_POST(place_order))]

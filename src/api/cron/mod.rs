@@ -19,6 +19,7 @@ use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
+use narun_client::wire::apps::PreDeployRun;
 use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
 use narun_client::wire::{Part, Revised};
 use narun_core::ids::{NodeKey, NodeName, ServiceName, WorkflowName};
@@ -96,6 +97,20 @@ pub(crate) async fn history_of_workflow(
     let mut history = history_of(&view, &name.to_service_name(), None, &[account])?;
     history.rows.truncate(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
     Ok(Json(history))
+}
+
+/// `GET /v1/services/{name}/pre-deploy`. The ledger has the command as a cron job without slots.
+pub(crate) async fn pre_deploy(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<PreDeployRun>, ApiError> {
+    let name = service_name(&name)?;
+    let account = match account(&state, CronKey { is_workflow: false, name: name.clone(), node: None }).await {
+        Ok((_, account)) => account,
+        Err(answer) => return Err(refused(&state, &answer, &format!("cannot read the runs of `{name}`")).await.into()),
+    };
+    let last = account.as_ref().and_then(|account| account.runs.first());
+    Ok(Json(PreDeployRun { run_id: last.map(|run| run.id.to_string()) }))
 }
 
 /// Maximum number of runs per cron spec in the list. More would not fit on a screen.

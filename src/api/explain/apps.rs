@@ -12,7 +12,7 @@ use crate::explain::words::mode_word;
 /// An app with its current parts, and one of its revisions.
 pub(crate) fn app_of(view: &View, app: &AppView, revision: &AppRevisionView) -> App {
     let parts = app.current.revision.parts.iter().map(|part| part_of(view, app, part)).collect();
-    App { app: app.name.to_string(), revision: revision_of(app, revision), parts }
+    App { app: app.name.to_string(), revision: revision_of(app, revision), parts, warnings: app.warnings.clone() }
 }
 
 pub(crate) fn revision_of(app: &AppView, view: &AppRevisionView) -> AppRevision {
@@ -42,6 +42,7 @@ pub(crate) fn revision_of(app: &AppView, view: &AppRevisionView) -> AppRevision 
         outcome,
         failure: failure.cloned().map(failure_of),
         changed: changed.map(|part| (part.service.to_string(), part.revision)).collect(),
+        notes: revision.notes.clone(),
     }
 }
 

@@ -96,14 +96,18 @@ pub(crate) async fn submit(
 /// The response to a submission, with what the audit log records of it.
 pub(crate) type Accepted = (Extension<Subject>, Extension<Detail>, Json<Submitted>);
 
-pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted, ApiError> {
+/// Returns the ID of the job, or of an earlier one with the same `request`.
+pub(crate) async fn submit_once(state: &ApiState, job: NewJob) -> Result<RunId, ApiError> {
     let submitter = is_upgraded(state).await.then(|| state.access.person());
-    let (own, body, job) = (job.id, job.body.clone(), NewJob { submitter, ..job });
-    let spec = spec_of(&body)?;
-    let id = match state.feature::<Submits>().submit(&*state.ledger, job).await {
-        Ok(id) => id,
-        Err(answer) => return Err(refused(state, &answer, "the job was not submitted").await.into()),
-    };
+    match state.feature::<Submits>().submit(&*state.ledger, NewJob { submitter, ..job }).await {
+        Ok(id) => Ok(id),
+        Err(answer) => Err(refused(state, &answer, "the job was not submitted").await.into()),
+    }
+}
+
+pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted, ApiError> {
+    let (own, body) = (job.id, job.body.clone());
+    let (spec, id) = (spec_of(&body)?, submit_once(state, job).await?);
     if id != own {
         let existing = find(state, &id.to_string()).await?;
         check_resubmission(id, &spec_of(&existing.new.body)?, &spec)?;

@@ -3,6 +3,7 @@
 //! Values are encrypted here as soon as they arrive, so the engine and the database never see them.
 
 pub(crate) mod export;
+pub(crate) mod sent;
 
 use std::sync::Arc;
 
@@ -39,14 +40,6 @@ pub(crate) async fn set(
     Body(asked): Body<NewSecret>,
 ) -> Result<(Extension<Subject>, Json<SecretStored>), ApiError> {
     Ok((Extension(Subject(Some(asked.name.clone()))), Json(store(&state, &asked).await?)))
-}
-
-/// Whether a secret is known to have the value in a request. False if this node cannot decrypt it.
-pub(crate) async fn has_value(state: &ApiState, asked: &NewSecret) -> Result<bool, Refusal> {
-    let (new, value) = (new_secret(asked)?, value_of(asked)?);
-    let current = state.node.seal_for(new).await?.current;
-    let there = current.and_then(|(version, sealed)| state.vault.open(&asked.name, version, &sealed).ok());
-    Ok(there.is_some() && there == value)
 }
 
 pub(crate) async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretStored, Refusal> {

@@ -12,7 +12,13 @@ fn name(text: &str) -> ServiceName {
 
 /// The app `web` with these revisions, of which the first is current.
 pub fn app(history: Vec<AppRevisionView>) -> AppView {
-    AppView { name: "web".parse().unwrap(), current: history[0].clone(), history, holds: Default::default() }
+    AppView {
+        warnings: Vec::new(),
+        name: "web".parse().unwrap(),
+        current: history[0].clone(),
+        history,
+        holds: Default::default(),
+    }
 }
 
 /// A revision of the app `web` that changes its only part.
@@ -42,6 +48,10 @@ pub fn app_revision(number: u32, outcome: AppOutcome) -> AppRevisionView {
         like: None,
         undoes: None,
         keep_data: false,
+        retiring: Vec::new(),
+        secrets: Default::default(),
+        follows_failure: None,
+        notes: Vec::new(),
     };
     AppRevisionView { id: RevisionId { number, hash: [0; 4] }, revision: revision.into(), outcome }
 }

@@ -8,8 +8,9 @@ use narun_spec::{FileKind, Mistakes};
 use super::compose::ComposeArgs;
 use crate::console::failure::Failure;
 use crate::console::output::note;
+use crate::deploy::selection::Exclusions;
 use crate::deploy::spec::{indented, text_of};
-use crate::local::input_file::shown;
+use crate::local::input_file::{self, shown};
 use crate::local::{env_files, home};
 
 /// The files that describe the app in a folder, in order of preference. A Compose file comes after them, because a
@@ -26,6 +27,11 @@ pub(super) struct AppFile {
     /// The file in narun's form.
     pub(super) text: String,
     pub(super) app: App,
+    /// Whether the app lacks the variables of its `secretsFile`, and keeps the stored ones.
+    pub(super) keeps_secrets: bool,
+    pub(super) is_procfile: bool,
+    /// The files of Compose secrets, as written.
+    compose_secrets: Vec<String>,
 }
 
 /// Why a file cannot be deployed.
@@ -42,8 +48,8 @@ impl From<Failure> for Unusable {
 }
 
 impl AppFile {
-    /// Reads a file, or the app file in a folder.
-    pub(super) fn read(given: &Path, options: &ComposeArgs) -> Result<Self, Unusable> {
+    /// Reads a file, or the app file in a folder. With `keeps_secrets`, it does not read the `secretsFile`.
+    pub(super) fn read(given: &Path, options: &ComposeArgs, keeps_secrets: bool) -> Result<Self, Unusable> {
         let mut path = home::expanded(options.files.first().map_or(given, PathBuf::as_path).to_owned());
         if path.is_dir() {
             let find = |names: &[&str]| names.iter().map(|name| path.join(name)).find(|file| file.exists());
@@ -68,7 +74,7 @@ impl AppFile {
             let message = format!("{} is not a Compose file, so the Compose options do not apply", shown(&path));
             return Err(Failure::usage(message).hint("name the file without `-f`, as in `narun up FILE`").into());
         }
-        Ok(Self::of_text(path, text)?)
+        Ok(Self::of_text(path, text, keeps_secrets)?)
     }
 
     /// Converts a Compose project. Without a text, it selects the files in the folder of `path` as Compose does.
@@ -76,7 +82,7 @@ impl AppFile {
         let folder = folder_of(&path);
         let failed = |what: &str, it: &Mistakes| Failure::failed(format!("{what} {}:\n{}", shown(&path), indented(it)));
         let converted = options.convert(&folder, text.map(|text| (path.as_path(), text)));
-        let compose::Converted { name, yaml, secrets, notes, refused, has_unsupported } =
+        let compose::Converted { name, yaml, secrets, secret_files, notes, refused, has_unsupported } =
             converted.map_err(|mistakes| failed("invalid Compose file", &mistakes))?;
         notes.iter().for_each(|text| note(format!("note: {text}")));
         let app = match refused {
@@ -89,14 +95,24 @@ impl AppFile {
         };
         let mut app = app.map_err(|failure| Unusable { failure, converted: Some((name.to_string(), yaml.clone())) })?;
         app.secrets.extend(secrets);
-        Ok(Self { path, folder, text: yaml, app })
+        Ok(Self {
+            path,
+            folder,
+            text: yaml,
+            app,
+            keeps_secrets: false,
+            is_procfile: false,
+            compose_secrets: secret_files,
+        })
     }
 
     /// Reads a `narun.yaml` or a Procfile.
-    fn of_text(path: PathBuf, mut text: String) -> Result<Self, Failure> {
+    fn of_text(path: PathBuf, mut text: String, keeps_secrets: bool) -> Result<Self, Failure> {
         let folder = folder_of(&path);
         let invalid = |it: Mistakes| Failure::failed(format!("invalid app file {}:\n{}", shown(&path), indented(&it)));
-        if path.file_stem().is_some_and(|stem| stem == PROCFILE) || FileKind::of(&text) == Some(FileKind::Procfile) {
+        let is_procfile =
+            path.file_stem().is_some_and(|stem| stem == PROCFILE) || FileKind::of(&text) == Some(FileKind::Procfile);
+        if is_procfile {
             let whole = folder.canonicalize().unwrap_or_default();
             let name =
                 whole.file_name().and_then(|name| app::name_of_folder(&name.to_string_lossy())).ok_or_else(|| {
@@ -105,20 +121,43 @@ impl AppFile {
                 })?;
             text = app::from_procfile(&name, &text, folder.join(".env").is_file()).map_err(invalid)?;
         }
-        let app = env_files::beside(&path, |files| App::parse_with(&text, files)).map_err(invalid)?;
-        Ok(Self { path, folder, text, app })
+        let is_absent = |file: &String| {
+            let found = folder.join(home::expanded(file.into())).symlink_metadata();
+            found.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+        };
+        let skipped = app::secrets_file_of(&text).filter(|file| keeps_secrets || is_absent(file));
+        let app = env_files::beside_without(&path, skipped.as_deref(), |files| App::parse_with(&text, files));
+        let app = app.map_err(invalid)?;
+        let keeps_secrets = skipped.is_some() || (is_procfile && app.secrets_file.is_none());
+        let file = Self { path, folder, text, app, keeps_secrets, is_procfile, compose_secrets: Vec::new() };
+        if !keeps_secrets {
+            file.check_variables()?;
+        }
+        Ok(file)
     }
 
-    /// The absolute paths of the files that are no part of a release: the secrets, and this file, so that a change of
-    /// one part's settings does not restart the others.
-    pub(super) fn own_files(&self) -> Vec<PathBuf> {
-        let secrets = self.app.secrets_file.as_deref().map(|path| self.resolve(path));
-        // A file that is a link is left out together with its target.
-        let both = |file: PathBuf| {
-            let beside = Path::new(".").join(file.parent().unwrap_or(Path::new(""))).canonicalize().ok();
-            [beside.zip(file.file_name()).map(|(folder, name)| folder.join(name)), file.canonicalize().ok()]
-        };
-        secrets.into_iter().chain([self.path.clone()]).flat_map(both).flatten().collect()
+    pub(super) fn check_variables(&self) -> Result<(), Failure> {
+        let invalid = |it| Failure::failed(format!("invalid app file {}:\n{}", shown(&self.path), indented(&it)));
+        self.app.check_variables().map_err(invalid)
+    }
+
+    /// The absolute paths of the files that this app declares as secret, or another app file in its folder.
+    pub(super) fn secret_files(&self) -> Vec<PathBuf> {
+        let is_yaml = |path: &PathBuf| path.is_file() && path.extension().is_some_and(|it| it == "yaml" || it == "yml");
+        let beside = std::fs::read_dir(&self.folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let texts = beside.filter(is_yaml).filter_map(|path| input_file::read(&path, env_files::FILE_LEN_MAX).ok());
+        let others = texts.filter(|text| text.contains("secretsFile")).filter_map(|text| app::secrets_file_of(&text));
+        let all = others.chain(self.app.secrets_file.clone()).chain(self.compose_secrets.clone());
+        all.flat_map(|path| with_target(&self.resolve(&path))).collect()
+    }
+
+    /// What releases and mounts leave out. A release also lacks this file, so that a change of one part's settings does
+    /// not restart the others.
+    pub(super) fn exclusions(&self) -> (Exclusions, Exclusions) {
+        let files = self.secret_files();
+        let of_releases =
+            Exclusions { files: files.iter().cloned().chain(with_target(&self.path)).collect(), project: None };
+        (of_releases, Exclusions { files, project: self.folder.canonicalize().ok() })
     }
 
     /// A path that the file contains.
@@ -129,4 +168,10 @@ impl AppFile {
 
 fn folder_of(file: &Path) -> PathBuf {
     Path::new(".").join(file.parent().unwrap_or(Path::new("")))
+}
+
+/// The absolute path of a file and, if it is a link, that of its target.
+fn with_target(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let beside = folder_of(file).canonicalize().ok().zip(file.file_name()).map(|(folder, name)| folder.join(name));
+    beside.into_iter().chain(file.canonicalize().ok())
 }

@@ -5,6 +5,8 @@
 mod builder;
 mod compose;
 mod file;
+mod report;
+mod secrets;
 mod text;
 pub(crate) mod up;
 mod wait;
@@ -15,9 +17,11 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use narun_client::Client;
+use narun_client::wire::apps::RollbackOptions;
 use narun_client::wire::apps::{AppDeleted, AppDeletion, AppRevised, AppRollback};
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::{Operation, PartChange};
+use narun_engine::compat::Feature;
 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -54,8 +58,9 @@ pub(crate) struct Info {
 
 /// Return all parts of an app to an earlier revision
 ///
-/// Parts that the revision does not have are deleted after a confirmation. Secrets and data are not rolled back. For a
-/// day after `narun down`, this command restores the app. Waits like `narun up`, and has the same JSON keys.
+/// Parts that the revision does not have are deleted after a confirmation. Data is not rolled back, and secrets
+/// only with --with-secrets. For a day after `narun down`, this command restores the app. Waits like `narun up`, and has
+/// the same JSON keys.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun app rollback shop\n  narun app rollback shop 12")]
 pub(crate) struct RollBack {
@@ -64,6 +69,9 @@ pub(crate) struct RollBack {
     app_name: String,
     /// Revision to return to [default: the last healthy one that differs]
     revision: Option<u32>,
+    /// Also restore the values that the app's secrets had in that revision
+    #[arg(long)]
+    with_secrets: bool,
     /// Do not ask before deleting parts
     #[arg(short, long)]
     yes: bool,
@@ -107,13 +115,23 @@ impl App {
                 let value = json!({ "app": app.app, "revision": app.revision, "parts": app.parts, "history": history });
                 output.answer(&value, || text::info(&app, &history))
             }
-            Self::RollBack(RollBack { app_name, revision, yes }) => {
+            Self::RollBack(RollBack { app_name, revision, with_secrets, yes }) => {
+                if with_secrets && !Feature::SafeDeploys.is_in(&client.version().await?.version) {
+                    let text = "the node runs a version of narun that cannot restore secrets";
+                    return Err(Failure::failed(text).hint("upgrade all nodes first"));
+                }
                 let check = AppRollback { revision, remove: Vec::new(), dry_run: true };
-                let checked = client.roll_back_app(&app_name, &check).await?;
+                let options = RollbackOptions { with_secrets, request: None };
+                let checked = client.clone().unfollowing().roll_back_app_with(&app_name, &check, options).await?;
                 print_notes(&checked);
                 let remove = confirm_removal(&client, &checked, yes).await?;
-                let revised = client.roll_back_app(&app_name, &AppRollback { remove, dry_run: false, ..check }).await?;
-                wait::finish(connection, &client, output, &revised, "rolled back").await
+                let request = AppRollback { remove, dry_run: false, ..check };
+                let send = async |client: &Client, number| {
+                    client
+                        .roll_back_app_with(&app_name, &request, RollbackOptions { request: Some(number), ..options })
+                        .await
+                };
+                Box::pin(wait::revise(connection, &client, output, (checked, "rolled back"), send)).await
             }
         }
     }

@@ -18,28 +18,40 @@ pub(super) struct Row {
     outcome: AppOutcome,
     parts: usize,
     ready: usize,
+    /// How many parts keep failing.
+    failing: usize,
     by: Option<String>,
     at: String,
 }
 
 impl Row {
-    pub(super) fn of(App { app, revision, parts }: App) -> Self {
+    pub(super) fn of(App { app, revision, parts, .. }: App) -> Self {
         let AppRevision { revision, tag, outcome, by, at, .. } = revision;
         let ready = parts.iter().filter(|part| part.state == PartState::Ready).count();
-        Self { app, revision, tag, outcome, parts: parts.len(), ready, by, at }
+        Self { app, revision, tag, outcome, parts: parts.len(), ready, failing: failing(&parts), by, at }
     }
 }
 
 pub(super) fn list(rows: &[Row]) -> String {
-    let row = |Row { app, revision, tag, outcome, parts, ready, by, at }: &Row| {
+    let row = |Row { app, revision, tag, outcome, parts, ready, failing, by, at }: &Row| {
         let [revision, parts, ready] = [revision.to_string(), parts.to_string(), ready.to_string()];
-        [app.clone(), revision, tag.clone(), outcome.to_string(), parts, ready, or_dash(by), words::seconds(at)]
+        [
+            app.clone(),
+            revision,
+            tag.clone(),
+            condition(outcome, *failing),
+            parts,
+            ready,
+            or_dash(by),
+            words::seconds(at),
+        ]
     };
     table(["APP", "REVISION", "TAG", "OUTCOME", "PARTS", "READY", "BY", "AT"], rows.iter().map(row))
 }
 
 pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
     let AppRevision { revision, tag, outcome, .. } = &app.revision;
+    let outcome = condition(outcome, failing(&app.parts));
     let mut out = format!("App {}: revision {revision} (tag {}), {outcome}\n\n", app.app, one_line(tag));
     let part = |part: &AppPart| {
         let ready = if part.desired > 0 { format!("{}/{}", part.ready, part.desired) } else { "-".to_owned() };
@@ -57,7 +69,17 @@ pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
     out += &table(["REVISION", "TAG", "COMMIT", "CAUSE", "BY", "AT", "OUTCOME"], history.iter().map(revision));
     let newest_failure = history.iter().find_map(|one| Some((one.revision, one.failure.as_ref()?)));
     out.extend(newest_failure.map(|(number, it)| format!("\nRevision {number} failed: {}\n", one_line(&it.reason))));
+    out.extend(app.warnings.iter().map(|warning| format!("\nWarning: {}\n", one_line(warning))));
     out
+}
+
+fn failing(parts: &[AppPart]) -> usize {
+    parts.iter().filter(|part| part.state == PartState::Failed).count()
+}
+
+/// The outcome of the current revision, unless its parts have failed since.
+fn condition(outcome: &AppOutcome, failing: usize) -> String {
+    if *outcome == AppOutcome::Healthy && failing > 0 { "failing".to_owned() } else { outcome.to_string() }
 }
 
 /// The start of a commit's hash, with its suffix if it has one.

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use narun_client::wire::apps::{self as wire, AppRevised, NewPart};
+use narun_client::wire::apps::{self as wire, AppRevised, NewPart, UpOptions};
 use narun_client::wire::states::PartChange;
-use narun_client::wire::{DeployOptions, Given, Hidden, ImageRef, Revision};
+use narun_client::wire::{Given, ImageRef, Revision};
 use narun_client::{Client, ClientError};
 use narun_core::confinement::Limits;
 use narun_core::ids::FileName;
@@ -25,14 +25,16 @@ use narun_spec::traffic::Tls;
 use super::builder::{Builder, Built};
 use super::compose::ComposeArgs;
 use super::file::{AppFile, Unusable};
-use super::{builder, confirm_removal, print_notes, wait};
+use super::{builder, confirm_removal, print_notes, secrets, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
+use crate::deploy::build::Inputs;
 use crate::deploy::changed_files::{self, changed_files};
 use crate::deploy::plan::Plan;
 use crate::deploy::program::Program;
-use crate::deploy::upload::Content;
+use crate::deploy::selection::Exclusions;
+use crate::deploy::upload::{Content, all_members_have};
 use crate::deploy::{container, given_files};
 use crate::files;
 
@@ -44,7 +46,7 @@ const UNTAGGED: &str = "latest";
 /// Reads `narun.yaml`, or else the `Procfile` or `compose.yaml`, and deploys its parts as one revision. Nothing changes
 /// unless all parts are valid. Parts that have not changed keep running, and parts that have left the file are deleted
 /// after a confirmation. The command waits until the changed parts are ready, or until --timeout (10m) expires. If a
-/// part fails, the cluster rolls all of them back, and the command exits with 1.
+/// part fails, every part returns to the code and the secrets that it was running, and the command exits with 1.
 ///
 /// JSON keys: app, revision, tag, changed, dry_run, secrets, parts (service, change). With --diff, each part also has
 /// changes (field, before, after), files (path, change) and replaces.
@@ -69,12 +71,18 @@ pub(crate) struct Up {
     /// Version label [default: the git commit of the app's folder]
     #[arg(long)]
     tag: Option<String>,
-    /// Do not ask before deleting parts
+    /// Do not ask before deleting parts, or before replacing secrets that were set elsewhere
     #[arg(short, long)]
     yes: bool,
     /// Deploy although a new volume seems to replace another without `renamedFrom`; it starts without that data
     #[arg(long)]
     empty_volumes: bool,
+    /// Keep the stored values of the `secretsFile`, as if it did not exist
+    #[arg(long)]
+    keep_secrets: bool,
+    /// Run every `build`, even if an earlier one had the same folder and variables
+    #[arg(long)]
+    rebuild: bool,
     /// Look up the tags of all images again, instead of keeping their digests
     #[arg(long)]
     pull: bool,
@@ -108,7 +116,7 @@ impl Up {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
         let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
-        let mut file = match AppFile::read(&self.from, &self.compose) {
+        let mut file = match AppFile::read(&self.from, &self.compose, self.keep_secrets) {
             Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
             Ok(file) => file,
             Err(Unusable { failure, converted }) => {
@@ -134,19 +142,25 @@ impl Up {
                 Failure::failed("the node runs a version of narun without apps").hint("upgrade all nodes first")
             );
         }
-        let (mut programs, mut parts) = (Programs::new(), Vec::new());
+        secrets::complete(&client, &mut file).await?;
+        if file.is_procfile && !all_members_have(&client, Feature::SafeDeploys).await? {
+            file.app.parts.iter_mut().for_each(|part| part.spec.updates.awaits_port = false);
+        }
+        let (mut programs, mut parts, exclusions) = (Programs::new(), Vec::new(), file.exclusions());
         let built = builder::build_all(&client, &file, self.builder).await?;
         for part in &file.app.parts {
-            let prepared = prepare(&client, &file, part, &mut programs, &built, self.pull).await;
+            let prepared = prepare(&client, (&file, &exclusions), part, &mut programs, &built, self.pull).await;
             parts.push(prepared.map_err(|failure| within(part, failure))?);
         }
         let mut request = self.request(&file, &programs, &mut parts);
-        let options = DeployOptions { empty_volumes: self.empty_volumes };
-        let checked = client.up_with(&request, options).await?;
+        let checkout = Some(secrets::checkout(&file));
+        let options = UpOptions { empty_volumes: self.empty_volumes, request: None, checkout };
+        let checked = client.clone().unfollowing().up_with(&request, &options).await?;
         print_notes(&checked);
         if self.diff {
             return diff(&client, output, (&request, &checked), &parts, &programs).await;
         }
+        secrets::confirm_replacement(&checked, self.yes)?;
         request.remove = confirm_removal(&client, &checked, self.yes).await?;
         for ((part, prepared), new) in file.app.parts.iter().zip(&parts).zip(&mut request.parts) {
             let program = programs.get_mut(&prepared.source).expect("it was inspected");
@@ -157,25 +171,45 @@ impl Up {
             let stays = |it: &wire::PartRevised| {
                 it.service == prepared.spec.name.as_str() && it.change == PartChange::Unchanged
             };
-            if client.has_token() && prepared.spec.release.build.is_some() && checked.parts.iter().any(stays) {
+            if client.has_token()
+                && !self.rebuild
+                && prepared.spec.release.build.is_some()
+                && checked.parts.iter().any(stays)
+            {
                 continue;
             }
-            // These secrets are stored with the revision, so that a failed build changes nothing.
-            let is_stored_later = |name: &_| file.app.secrets.iter().any(|(own, _)| own == name);
-            let mut built = prepared.spec.clone();
-            built.env.retain(|variable| !variable.secret.as_ref().is_some_and(is_stored_later));
-            // A token's scope covers a part only once it exists.
-            if prepared.history.is_empty() && client.has_token() && built.secrets().is_empty() {
-                built.name = file.app.name.to_service_name();
-            }
-            let images = program.provide(&client, &built, &prepared.history, &prepared.pulled).await;
+            let (built, inputs) = self.build_of(&client, &file, prepared, &options);
+            let images = program.provide(&client, &built, &prepared.history, &prepared.pulled, &inputs).await;
             new.images = images.map_err(|failure| within(part, failure))?;
         }
-        let revised = client.up_with(&wire::Up { dry_run: false, ..request }, options).await?;
-        if !revised.secrets.is_empty() {
-            note(format!("stored the secrets {}", super::text::quoted(&revised.secrets)));
+        let request = wire::Up { dry_run: false, ..request };
+        let send = async |client: &Client, number| {
+            client.up_with(&request, &UpOptions { request: Some(number), ..options.clone() }).await
+        };
+        Box::pin(wait::revise(connection, &client, output, (checked, "deployed"), send)).await
+    }
+
+    /// The specification and the other inputs of a part's build.
+    fn build_of(
+        &self,
+        client: &Client,
+        file: &AppFile,
+        prepared: &Prepared,
+        options: &UpOptions,
+    ) -> (ServiceSpec, Inputs) {
+        let (mut spec, mut inputs) = (prepared.spec.clone(), Inputs::new(self.rebuild));
+        if spec.release.build_secrets.is_some() {
+            let is_given = |name: &_| spec.build_variables().any(|variable| variable.secret.as_ref() == Some(name));
+            inputs.secrets = (secrets::values(file, is_given), options.checkout.clone());
+            inputs.app = Some(file.app.name.to_string());
+            return (spec, inputs);
         }
-        wait::finish(connection, &client, output, &revised, "deployed").await
+        spec.env.retain(|variable| !variable.secret.as_ref().is_some_and(|it| file.app.file_secrets.contains(it)));
+        // A token's scope covers a part only once it exists.
+        if prepared.history.is_empty() && client.has_token() && spec.secrets().is_empty() {
+            spec.name = file.app.name.to_service_name();
+        }
+        (spec, inputs)
     }
 
     /// The request for a dry run. Gives the parts their tag.
@@ -202,15 +236,12 @@ impl Up {
                 }),
             }
         };
-        let secrets = file.app.secrets.iter();
-        let secrets = secrets
-            .map(|(name, value)| (name.to_string(), Hidden::new(String::from_utf8_lossy(value.expose()).into_owned())));
         wire::Up {
             app: file.app.name.to_string(),
             parts: file.app.parts.iter().zip(parts).map(new_part).collect(),
             commit: folder.and_then(|folder| folder.commit()).map(str::to_owned),
             tag,
-            secrets: secrets.collect(),
+            secrets: secrets::values(file, |_| true),
             remove: Vec::new(),
             dry_run: true,
         }
@@ -220,7 +251,7 @@ impl Up {
 /// Inspects a part's program and files, pulls its image, and fetches its history.
 async fn prepare(
     client: &Client,
-    file: &AppFile,
+    (file, (of_releases, of_mounts)): (&AppFile, &(Exclusions, Exclusions)),
     part: &Part,
     programs: &mut Programs,
     built: &Built,
@@ -245,10 +276,10 @@ async fn prepare(
         note(format!("warning: service `{}`: {warning}", part.name));
     }
     if let Entry::Vacant(unknown) = programs.entry(source.clone()) {
-        unknown.insert(Program::look_at_without(&source, spec.command.is_some(), &file.own_files())?);
+        unknown.insert(Program::look_at_without(&source, spec.command.is_some(), of_releases)?);
     }
     let given: Vec<String> = part.files.iter().map(|path| file.resolve(path).display().to_string()).collect();
-    let mut files = given_files(&given, &mut spec)?;
+    let mut files = given_files(&given, &mut spec, of_mounts)?;
     for (_, content) in &mut files {
         content.prepare(client).await?;
     }

@@ -132,7 +132,7 @@ fn tell_if_slow(begun: Instant, has_told: &mut bool) {
 
 /// Waits until the node stops responding.
 pub(crate) async fn gone(client: &Client, deadline: Instant) -> Result<(), Failure> {
-    let (begun, mut has_told) = (Instant::now(), false);
+    let (client, begun, mut has_told) = (client.clone().unfollowing(), Instant::now(), false);
     loop {
         tell_if_slow(begun, &mut has_told);
         match client.version().await {

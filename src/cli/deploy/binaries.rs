@@ -40,6 +40,7 @@ impl Binary {
             size: self.size,
             has_links: false,
             private: Vec::new(),
+            left_out: Default::default(),
         }
     }
 }

@@ -5,9 +5,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use narun_client::Client;
-use narun_client::wire::ImageRef;
+use narun_client::wire::apps::NewPartBuild;
 use narun_client::wire::jobs::Job;
-use narun_client::wire::releases::{Build, NewBuild};
+use narun_client::wire::releases::{Build, BuildOptions, NewBuild};
+use narun_client::wire::{Hidden, ImageRef};
+use narun_engine::compat::Feature;
 use narun_spec::ServiceSpec;
 
 use crate::console::attach::{self, AttachOptions, End};
@@ -19,18 +21,42 @@ use crate::console::words;
 /// A build that is still queued after this long is waiting for something.
 const EXPLAINED_AFTER: Duration = Duration::from_secs(3);
 
+/// What a build gets besides its specification and its folder.
+#[derive(Default)]
+pub(crate) struct Inputs {
+    pub(crate) options: BuildOptions,
+    /// For a part with `buildSecrets`, the name of its app.
+    pub(crate) app: Option<String>,
+    /// The values of these secrets, and their checkout.
+    pub(crate) secrets: (BTreeMap<String, Hidden>, Option<String>),
+}
+
+impl Inputs {
+    pub(crate) fn new(rebuild: bool) -> Self {
+        Self { options: BuildOptions { rebuild }, ..Self::default() }
+    }
+}
+
 /// Returns the result for each platform. `known` has the results that other services share, by platform, and gets the
 /// new ones. If one build fails, the others are cancelled.
 pub(crate) async fn build(
     client: &Client,
     spec: &ServiceSpec,
     (source, containers): (ImageRef, &[ImageRef]),
+    Inputs { options, app, secrets }: &Inputs,
     known: &mut BTreeMap<String, ImageRef>,
 ) -> Result<Vec<ImageRef>, Failure> {
     let except = known.keys().cloned().collect();
-    let builds = client
-        .start_builds(&NewBuild { spec: spec.to_yaml(), source, containers: containers.to_vec(), except })
-        .await?;
+    if options.rebuild && !Feature::SafeDeploys.is_in(&client.version().await?.version) {
+        return Err(Failure::failed("the node runs a version of narun without `--rebuild`").hint("upgrade it first"));
+    }
+    let build = NewBuild { spec: spec.to_yaml(), source, containers: containers.to_vec(), except };
+    let builds = match (app, secrets.clone()) {
+        (Some(app), (secrets, checkout)) => {
+            client.start_part_builds(app, &NewPartBuild { build, secrets, checkout }, *options).await?
+        }
+        (None, _) => client.start_builds_with(&build, *options).await?,
+    };
     for (number, build) in builds.iter().enumerate() {
         if known.contains_key(&build.platform) {
             continue;

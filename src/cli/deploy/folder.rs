@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use narun_client::Client;
@@ -15,19 +15,12 @@ use narun_describe::images::image_ref;
 use narun_folders::beneath::Folder as OpenFolder;
 use narun_folders::release::{self, Index};
 
-use super::ignore::{self, Reason, Rules};
+use super::selection::{self, Exclusions, Selection, tell};
 use super::send::{Sending, Source, check_size};
-use crate::console::escape::one_line;
+
 use crate::console::failure::Failure;
-use crate::console::output::note;
+
 use crate::console::progress::Progress;
-use crate::local::input_file;
-
-/// The size limit of `.narunignore` in bytes.
-const IGNORE_LEN_MAX: u64 = 1 << 20;
-
-/// How many paths a note names.
-const NAMED_MAX: usize = 8;
 
 /// The number of digits of a commit or hash in a default tag.
 const TAG_DIGITS: usize = 10;
@@ -46,29 +39,22 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Reads and hashes all files, and reports what is left out. `left_out` are absolute paths of further files.
-    pub(crate) fn look_at(path: &Path, left_out: &[PathBuf]) -> Result<Self, Failure> {
+    /// Reads and hashes all files, and reports what is left out.
+    pub(crate) fn look_at(path: &Path, exclusions: &Exclusions) -> Result<Self, Failure> {
         let failed =
             |error: &dyn std::fmt::Display| Failure::failed(format!("cannot deploy {}: {error}", path.display()));
-        let whole = path.canonicalize().map_err(|error| failed(&error))?;
+        let mut selection = Selection::of(path, exclusions).map_err(|error| failed(&error))?;
+        let whole = selection.folder().to_owned();
         let root = OpenFolder::open(&whole).map_err(|error| failed(&error))?;
-        let listed = Some(whole.join(ignore::FILE)).filter(|file| file.exists());
-        let listed = listed.map(|file| input_file::read(&file, IGNORE_LEN_MAX)).transpose();
-        let listed = listed.map_err(|cause| failed(&format!("{}: {cause}", ignore::FILE)))?;
-        let rules = Rules::parse(&listed.unwrap_or_default()).map_err(|error| failed(&error.to_string()))?;
-        let mut by_default = Vec::new();
-        let mut is_kept = |path: &Path, is_folder| {
-            if left_out.iter().any(|file| file.strip_prefix(&whole) == Ok(path)) {
-                return false;
-            }
-            let reason = rules.excludes(path, is_folder);
-            by_default.extend((reason == Some(Reason::Default)).then(|| path.to_owned()));
-            reason.is_none()
-        };
-        let listing = release::list(&root, &whole, &mut is_kept).map_err(|error| failed(&error))?;
+        let mut is_kept = |path: &Path, is_folder| selection.keeps(path, is_folder);
+        let mut listing = release::list(&root, &whole, &mut is_kept).map_err(|error| failed(&error))?;
         check_size(listing.size())
             .map_err(|reason| failed(&reason).hint("list what to leave out in `.narunignore`"))?;
-        tell("note: left out", &by_default, "a line such as `!.env.example` in `.narunignore` includes a file");
+        selection.report();
+        let private = selection.private(listing.files());
+        listing.make_private(|path| private.contains(path));
+        let advice = "nodes store them unencrypted, for the instances alone; `.narunignore` leaves a file out";
+        tell("warning: the release has files that seem private:", &private, advice);
         tell("note: left out", &listing.special, "a release has only files, directories and links");
         let leaving: Vec<PathBuf> = listing.leaving_links().map(Path::to_owned).collect();
         tell("warning: these links lead out of the folder:", &leaving, "their targets are not uploaded");
@@ -135,19 +121,11 @@ impl Folder {
     }
 }
 
-fn tell(what: &str, paths: &[PathBuf], why: &str) {
-    let mut names: Vec<String> = paths.iter().take(NAMED_MAX).map(|path| format!("`{}`", path.display())).collect();
-    names.extend((paths.len() > NAMED_MAX).then(|| format!("and {} more", paths.len() - NAMED_MAX)));
-    if !names.is_empty() {
-        note(format!("{what} {}; {why}", one_line(&names.join(", "))));
-    }
-}
-
 /// The commit that is checked out in a folder, if git is installed and the folder is in a repository.
 fn commit_of(folder: &Path) -> Option<String> {
     let git = |args: &[&str]| {
-        let mut git = Command::new("git");
-        git.args(["--no-optional-locks", "-c", "core.fsmonitor=false"]).args(args).current_dir(folder);
+        let mut git = selection::git(folder);
+        git.args(args);
         let output = git.stdin(Stdio::null()).output().ok().filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };

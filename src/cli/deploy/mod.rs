@@ -5,13 +5,14 @@
 //! fails before that request leaves the service unchanged.
 
 pub(crate) mod binaries;
-mod build;
+pub(crate) mod build;
 pub(crate) mod changed_files;
 pub(crate) mod container;
 pub(crate) mod folder;
 pub(crate) mod ignore;
 pub(crate) mod plan;
 pub(crate) mod program;
+pub(crate) mod selection;
 pub(crate) mod send;
 pub(crate) mod spec;
 pub(crate) mod upload;
@@ -41,6 +42,7 @@ use crate::{cron, files};
 use binaries::Binary;
 use plan::Plan;
 use program::Program;
+use selection::Exclusions;
 use spec::{indented, parsed_tagged, text_of};
 use upload::Content;
 use wait::WaitArgs;
@@ -148,6 +150,9 @@ pub(crate) struct Deploy {
     /// Deploy although a new volume seems to replace another without `renamedFrom`; it starts without that data
     #[arg(long)]
     empty_volumes: bool,
+    /// Run the `build` even if an earlier one had the same folder and variables
+    #[arg(long)]
+    rebuild: bool,
     /// Number of nodes that must have stored the revision before the command returns
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     acks: u32,
@@ -174,7 +179,7 @@ impl Deploy {
         if let Some(warning) = spec.port_warning(is_folder) {
             note(format!("warning: {warning}"));
         }
-        let mut given = given_files(&self.file, &mut spec)?;
+        let mut given = given_files(&self.file, &mut spec, &Exclusions::default())?;
         let mut program = Program::look_at(&self.binaries, spec.command.is_some())?;
         given.extend(program.resolve_command(&mut spec)?);
         let client = connection.client()?;
@@ -267,12 +272,15 @@ impl Deploy {
         if resumes(&spec, &history) && !confirmed_on_terminal(&question, self.yes)? {
             return Err(Failure::failed("nothing was deployed").hint("set `suspend: true` to keep the schedule paused"));
         }
-        let images = program.provide(&client, &spec, &history, &pulled).await?;
+        let images = program.provide(&client, &spec, &history, &pulled, &build::Inputs::new(self.rebuild)).await?;
         for (_, content) in given {
             content.upload(&client).await?;
         }
         let request = wire::Deploy { dry_run: false, images, ..request };
-        let revised = wire::Revised { obstacles: obstacles.clone(), ..client.deploy_with(&request, options).await? };
+        let revised = wire::Revised {
+            obstacles: obstacles.clone(),
+            ..connection.patient(&client).deploy_with(&request, options).await?
+        };
         if !obstacles.is_empty() {
             let (service, revision) = (&revised.service, revised.revision);
             note(format!("warning: revision {revision} of `{service}` cannot start yet:{}", listed(obstacles)));
@@ -419,11 +427,15 @@ fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {
 }
 
 /// Inspects each `--file`, chooses the name to store it under, and adds its mount to the specification.
-pub(crate) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<(FileName, Content)>, Failure> {
+pub(crate) fn given_files(
+    all: &[String],
+    spec: &mut ServiceSpec,
+    exclusions: &Exclusions,
+) -> Result<Vec<(FileName, Content)>, Failure> {
     let mut files = Vec::new();
     for given in all {
         let (path, target) = path_and_target(given);
-        let content = Content::look_at(Path::new(path))?;
+        let content = Content::look_at(Path::new(path), exclusions)?;
         let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("`--file {given}`: {why}"));
         let target = match target {
             // A trailing slash means a directory, as in `cp`.
@@ -445,7 +457,7 @@ pub(crate) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<
 }
 
 /// Splits `PATH:TARGET`. If the whole string is an existing path, there is no target.
-fn path_and_target(given: &str) -> (&str, Option<&str>) {
+pub(crate) fn path_and_target(given: &str) -> (&str, Option<&str>) {
     match given.rsplit_once(':') {
         Some((path, target)) if !target.is_empty() && !Path::new(given).exists() => (path, Some(target)),
         _ => (given, None),

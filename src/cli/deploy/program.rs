@@ -12,9 +12,10 @@ use narun_core::platform::Platform;
 use narun_spec::{Privileges, ServiceSpec};
 
 use super::binaries::{self, Binary};
-use super::build::build;
+use super::build::{Inputs, build};
 use super::folder::Folder;
 use super::images_of;
+use super::selection::Exclusions;
 use super::upload::Content;
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -25,10 +26,12 @@ pub(crate) struct Program {
     binaries: Vec<Binary>,
     pub(crate) folder: Option<Folder>,
     is_uploaded: bool,
-    /// The results of builds, by their command, privileges and container images, and then by platform. The services of
-    /// an app share them.
-    built: BTreeMap<(String, Privileges, Vec<String>), BTreeMap<String, ImageRef>>,
+    /// The results of builds, by their command, privileges, container images and secrets, and then by platform. The
+    /// services of an app share them.
+    built: BTreeMap<BuildKey, BTreeMap<String, ImageRef>>,
 }
+
+type BuildKey = (String, Privileges, Vec<String>, Option<Vec<String>>);
 
 impl Program {
     /// Whether these paths name a folder.
@@ -39,17 +42,17 @@ impl Program {
     /// Reads binaries or one folder. Without paths, the program is on the hosts. With `has_interpreter`, any file is
     /// accepted as a binary.
     pub(crate) fn look_at(paths: &[PathBuf], has_interpreter: bool) -> Result<Self, Failure> {
-        Self::look_at_without(paths, has_interpreter, &[])
+        Self::look_at_without(paths, has_interpreter, &Exclusions::default())
     }
 
-    /// Like [`look_at`](Self::look_at), but leaves these files out of a folder.
+    /// Like [`look_at`](Self::look_at), with an app's exclusions.
     pub(crate) fn look_at_without(
         paths: &[PathBuf],
         has_interpreter: bool,
-        left_out: &[PathBuf],
+        exclusions: &Exclusions,
     ) -> Result<Self, Failure> {
         match paths {
-            [path] if path.is_dir() => Ok(Self { folder: Some(Folder::look_at(path, left_out)?), ..Self::default() }),
+            [path] if path.is_dir() => Ok(Self { folder: Some(Folder::look_at(path, exclusions)?), ..Self::default() }),
             _ if Self::is_folder(paths) => {
                 Err(Failure::usage("a folder cannot be deployed together with other programs")
                     .hint("put them into the folder, or add them with `--file`"))
@@ -126,6 +129,7 @@ impl Program {
         spec: &ServiceSpec,
         history: &[Revision],
         pulled: &[ImageRef],
+        inputs: &Inputs,
     ) -> Result<Vec<ImageRef>, Failure> {
         if !std::mem::replace(&mut self.is_uploaded, true) {
             for binary in &self.binaries {
@@ -138,8 +142,13 @@ impl Program {
         let (Some(folder), Some(command)) = (&self.folder, &spec.release.build) else {
             return Ok(self.images(spec, history, pulled));
         };
-        let key = (command.clone(), spec.privileges(), pulled.iter().map(|image| image.hash.clone()).collect());
-        build(client, spec, (folder.image(), pulled), self.built.entry(key).or_default()).await
+        let key = (
+            command.clone(),
+            spec.privileges(),
+            pulled.iter().map(|image| image.hash.clone()).collect(),
+            spec.release.build_secrets.clone(),
+        );
+        build(client, spec, (folder.image(), pulled), inputs, self.built.entry(key).or_default()).await
     }
 }
 

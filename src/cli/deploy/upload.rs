@@ -1,5 +1,6 @@
 //! Uploads files and directories to a node. Shell.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,16 +16,13 @@ use narun_core::ids::BlobHash;
 use narun_engine::compat::Feature;
 use narun_folders::archive::{self, Links};
 
+use super::selection::{Exclusions, Selection, is_env_file, tell};
 use super::send::{Sending, Source, check_size};
-use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 
 /// The size of one read from a file.
 const PIECE_LEN: usize = 256 * 1024;
-
-/// How many entries a warning names.
-const NAMED_MAX: usize = 5;
 
 /// An inspected file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,30 +37,43 @@ pub(crate) struct Content {
     pub(crate) size: u64,
     /// Whether the directory's archive contains symbolic links.
     pub(crate) has_links: bool,
-    /// The entries that usually hold credentials or history.
+    /// The files that seem to hold credentials.
     pub(crate) private: Vec<PathBuf>,
+    /// The entries of the directory that are not uploaded.
+    pub(crate) left_out: BTreeSet<PathBuf>,
 }
 
 impl Content {
     /// Checks the size, then reads and hashes all the content, so that read errors are found before anything is sent.
-    pub(crate) fn look_at(path: &Path) -> Result<Self, Failure> {
-        Self::with_links(path, Links::Kept)
-    }
-
-    fn with_links(path: &Path, links: Links) -> Result<Self, Failure> {
+    pub(crate) fn look_at(path: &Path, exclusions: &Exclusions) -> Result<Self, Failure> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Failure::failed(format!("`{}` does not exist", path.display())),
             _ => Failure::failed(format!("cannot read `{}`: {error}", path.display())),
         };
         let found = std::fs::metadata(path).map_err(failed)?;
         let not_archived = |error: io::Error| Failure::failed(format!("cannot archive the directory: {error}"));
-        let survey = found.is_dir().then(|| archive::survey(path, links)).transpose().map_err(not_archived)?;
+        let refused = |error| Failure::failed(format!("cannot upload {}: {error}", path.display()));
+        let mut selection = found.is_dir().then(|| Selection::of(path, exclusions)).transpose().map_err(refused)?;
+        let mut left_out = BTreeSet::new();
+        let survey = selection.as_mut().map(|selection| {
+            let mut is_kept = |entry: &Path, is_folder| {
+                // An archive has the content of a link that leaves the directory.
+                let is_link_to_secret =
+                    || path.join(entry).canonicalize().is_ok_and(|it| exclusions.files.contains(&it));
+                let is_kept = selection.keeps(entry, is_folder) && !is_link_to_secret();
+                left_out.extend((!is_kept).then(|| entry.to_owned()));
+                is_kept
+            };
+            archive::survey(path, Links::Kept, &mut is_kept)
+        });
+        let survey = survey.transpose().map_err(not_archived)?;
+        selection.iter().for_each(Selection::report);
         let size = survey.as_ref().map_or(found.len(), |survey| survey.content_len);
         let survey = survey.unwrap_or_default();
         check_size(size).map_err(|reason| Failure::failed(format!("cannot upload {}: {reason}", path.display())))?;
         let mut hasher = blake3::Hasher::new();
         if found.is_dir() {
-            archive::pack(path, links, &mut hasher).map_err(not_archived)?;
+            pack(path, Links::Kept, &left_out, &mut hasher).map_err(not_archived)?;
         } else if found.is_file() {
             hasher.update_reader(std::fs::File::open(path).map_err(failed)?).map_err(failed)?;
         } else {
@@ -79,45 +90,41 @@ impl Content {
             hash: BlobHash(*hasher.finalize().as_bytes()),
             size: hasher.count(),
             has_links: survey.has_links,
-            private: match path.file_name().is_some_and(archive::is_private) {
-                true => vec![path.to_owned()],
-                false => survey.private.iter().map(|entry| path.join(entry)).collect(),
+            private: match selection {
+                Some(selection) => {
+                    let private = selection.private(survey.files.iter().map(|(path, mode)| (&**path, *mode)));
+                    private.iter().map(|entry| path.join(entry)).collect()
+                }
+                None => is_env_file(path).then(|| path.to_owned()).into_iter().collect(),
             },
+            left_out,
         })
     }
 
     /// Prepares the content to become a shared file: warns about private entries, and follows its links if a member
     /// cannot unpack them.
     pub(crate) async fn prepare(&mut self, client: &Client) -> Result<(), Failure> {
-        self.warning().into_iter().for_each(note);
-        if self.has_links && !unpacks_links(client).await? {
+        let advice = "nodes store shared files unencrypted; keep passwords in secrets (`narun secret import`)";
+        tell("warning: the upload includes", &self.private, advice);
+        if self.has_links && !all_members_have(client, Feature::FolderLinks).await? {
             let path = self.path.display();
             note(format!(
                 "note: the symbolic links in `{path}` become copies until every node runs narun 0.13 or later"
             ));
-            *self = Self::with_links(&self.path, Links::Followed)?;
+            let mut hasher = blake3::Hasher::new();
+            pack(&self.path, Links::Followed, &self.left_out, &mut hasher)
+                .map_err(|error| Failure::failed(format!("cannot archive the directory: {error}")))?;
+            (self.hash, self.size, self.has_links) = (BlobHash(*hasher.finalize().as_bytes()), hasher.count(), false);
         }
         Ok(())
-    }
-
-    fn warning(&self) -> Option<String> {
-        let named = self.private.iter().take(NAMED_MAX).map(|path| format!("`{}`", one_line(&path.to_string_lossy())));
-        let more = self.private.get(NAMED_MAX..).filter(|more| !more.is_empty());
-        let named: Vec<String> = named.chain(more.map(|more| format!("and {} more", more.len()))).collect();
-        (!named.is_empty()).then(|| {
-            format!(
-                "warning: the upload includes {}, and nodes store shared files unencrypted\nhint: keep passwords in \
-                 secrets (`narun secret import`); `narun deploy DIR` leaves `.env*` and `.git` out",
-                named.join(", ")
-            )
-        })
     }
 
     /// Writes the file, or the archive of the directory.
     pub(crate) fn source(&self) -> Source {
         let (path, links) = (self.path.clone(), if self.has_links { Links::Kept } else { Links::Followed });
+        let left_out = self.left_out.clone();
         match self.is_folder {
-            true => Arc::new(move |sink| archive::pack(&path, links, sink)),
+            true => Arc::new(move |sink| pack(&path, links, &left_out, sink)),
             false => Arc::new(move |sink| copy(std::fs::File::open(&path)?, sink)),
         }
     }
@@ -139,13 +146,17 @@ impl Content {
     }
 }
 
-/// Whether all members can unpack links. If the caller may not list the members, the node refuses the file instead.
-async fn unpacks_links(client: &Client) -> Result<bool, ClientError> {
+fn pack(path: &Path, links: Links, left_out: &BTreeSet<PathBuf>, sink: impl Write) -> io::Result<()> {
+    archive::pack_only(path, links, &mut |entry, _| !left_out.contains(entry), sink)
+}
+
+/// Whether all members have a feature. If the caller may not list the members, only this node counts.
+pub(crate) async fn all_members_have(client: &Client, feature: Feature) -> Result<bool, ClientError> {
     let versions = match client.nodes().await {
         Err(ClientError::Refused(_)) => vec![client.version().await?.version],
         nodes => nodes?.into_iter().filter_map(|node| node.version).collect(),
     };
-    Ok(versions.iter().all(|version| Feature::FolderLinks.is_in(version)))
+    Ok(versions.iter().all(|version| feature.is_in(version)))
 }
 
 /// Copies all of `reader` to `sink`.
@@ -170,6 +181,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mounted_directory_has_the_exclusions_of_a_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let node = narun_core::layout::Layout::new(root.join("config/node"));
+        let files = ["config/kept", "config/.env", "config/prod.env", "config/a.dump"].map(|name| root.join(name));
+        fs::create_dir_all(node.root()).unwrap();
+        files.iter().chain(&[node.identity(), node.database()]).for_each(|file| fs::write(file, "x").unwrap());
+        std::os::unix::fs::symlink(&files[2], root.join("config/link")).unwrap();
+        fs::write(root.join(".narunignore"), "*.dump").unwrap();
+        let exclusions = Exclusions { files: vec![files[2].clone()], project: Some(root.clone()) };
+        let content = Content::look_at(&root.join("config"), &exclusions).unwrap();
+        assert_eq!(content.left_out, [".env", "a.dump", "link", "node", "prod.env"].map(PathBuf::from).into());
+        assert!(Content::look_at(node.root(), &exclusions).is_err());
+    }
+
+    #[test]
     fn oversized_files_and_directories_are_refused_without_being_read() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
@@ -180,7 +207,7 @@ mod tests {
         File::create(at("half")).unwrap().set_len(9 << 29).unwrap();
         std::os::unix::fs::symlink("../half", at("site/link")).unwrap();
         for name in ["huge", "site"] {
-            let message = Content::look_at(&at(name)).unwrap_err().message();
+            let message = Content::look_at(&at(name), &Exclusions::default()).unwrap_err().message();
             assert!(message.contains(&format!("/{name}: its size is 9")), "{message}");
         }
     }

@@ -24,6 +24,7 @@ use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::console::own_terminal;
 use crate::deploy::binaries::{self, Binary};
+use crate::deploy::selection::Exclusions;
 use crate::deploy::spec::{indented, text_of};
 use crate::deploy::{container, given_files, images_of};
 use crate::files;
@@ -237,7 +238,7 @@ impl Options {
         let text = Value::Object(fields).to_string();
         let mut spec = ServiceSpec::parse(&text)
             .map_err(|mistakes| Failure::usage(format!("invalid job options:\n{}", indented(&mistakes))))?;
-        let mut given = given_files(&self.file, &mut spec)?;
+        let mut given = given_files(&self.file, &mut spec, &Exclusions::default())?;
         for (_, content) in &mut given {
             content.prepare(client).await?;
         }

@@ -17,6 +17,9 @@ pub struct App {
     pub revision: AppRevision,
     /// The parts of the current revision, in the order of the app's file.
     pub parts: Vec<AppPart>,
+    /// What is unusual about the running parts.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// One revision of an app. `GET /v1/apps/{name}/history` lists them, newest first.
@@ -49,6 +52,9 @@ pub struct AppRevision {
     pub failure: Option<AppFailure>,
     /// The services that the revision added or changed, each with the number of the revision that it wrote.
     pub changed: BTreeMap<String, u32>,
+    /// For an automatic rollback, what it has not undone.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 /// The failure of an app's revision.
@@ -102,7 +108,8 @@ pub struct Up {
     #[serde(default)]
     pub commit: Option<String>,
     pub parts: Vec<NewPart>,
-    /// Values to store as secrets that only the parts may use. Each name starts with the app's name and a dot.
+    /// Values to store as secrets that only the parts may use. Each name starts with the app's name and a dot. A
+    /// new value of an existing secret becomes current only when the revision is healthy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, Hidden>,
     /// The services that may be deleted because they are not among `parts`. If there is another, the request is
@@ -112,6 +119,44 @@ pub struct Up {
     /// Check everything and store nothing.
     #[serde(default)]
     pub dry_run: bool,
+}
+
+/// The query of `POST /v1/apps`.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(default)]
+pub struct UpOptions {
+    /// Accept a deploy that seems to rename a volume without `renamedFrom`. The new volume lacks the data.
+    pub empty_volumes: bool,
+    /// A random number. A request that repeats it changes nothing, and gets the revision of the first one.
+    pub request: Option<u64>,
+    /// Any text of at most 64 bytes that identifies where the values of the secrets come from.
+    pub checkout: Option<String>,
+}
+
+/// The query of `POST /v1/apps/{name}/rollback`.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(default)]
+pub struct RollbackOptions {
+    /// Also restore the values that the app's secrets had in that revision.
+    pub with_secrets: bool,
+    /// A random number. A request that repeats it changes nothing, and gets the revision of the first one.
+    pub request: Option<u64>,
+}
+
+/// `POST /v1/apps/{name}/builds`: builds a part with values that the app's next revision brings.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct NewPartBuild {
+    pub build: super::releases::NewBuild,
+    /// As in `POST /v1/apps`.
+    #[serde(default)]
+    pub secrets: BTreeMap<String, Hidden>,
+    /// As in `POST /v1/apps`.
+    #[serde(default)]
+    pub checkout: Option<String>,
 }
 
 /// A part to deploy.
@@ -171,6 +216,9 @@ pub struct AppRevised {
     pub parts: Vec<PartRevised>,
     /// The secrets that got a new value, or would get one.
     pub secrets: Vec<String>,
+    /// Those of them whose current value has not come from the same `checkout`.
+    #[serde(default)]
+    pub set_elsewhere: Vec<String>,
 }
 
 /// What a request does to one part.
@@ -219,4 +267,12 @@ pub struct AppDeleted {
     pub existed: bool,
     /// Whether the data is kept permanently, for the next revision of the app.
     pub kept_data: bool,
+}
+
+/// `GET /v1/services/{name}/pre-deploy`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct PreDeployRun {
+    /// The latest run of the service's `preDeploy`, which selects its lines in the logs. Null if it has never run.
+    pub run_id: Option<String>,
 }

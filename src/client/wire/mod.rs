@@ -696,7 +696,7 @@ pub struct Exit {
     pub oom_kills: u32,
 }
 
-/// The query of `POST /v1/services` and `POST /v1/apps`.
+/// The query of `POST /v1/services`.
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(default)]

@@ -68,13 +68,22 @@ pub struct NewBuild {
     pub except: Vec<String>,
 }
 
+/// The query of a request for builds.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(default)]
+pub struct BuildOptions {
+    /// Run the builds even if earlier ones had the same inputs.
+    pub rebuild: bool,
+}
+
 /// A build for one platform.
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Build {
     /// Such as `linux/amd64`.
     pub platform: String,
-    /// The job of the build. Null if a retained revision has the result.
+    /// The job of the build. Null if an earlier result is reused.
     pub job: Option<Job>,
     /// The result, for `images` of a deploy. Unless it is deployed, it is kept for six hours.
     pub image: Option<ImageRef>,

@@ -5,6 +5,7 @@
 
 mod copy;
 mod index;
+mod private;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -12,5 +13,6 @@ mod unpack;
 
 pub use copy::make_copy;
 pub use index::{ENTRIES_MAX, INDEX_LEN_MAX, Index, Item, Kind, MAGIC, Part};
+pub use private::private_group;
 pub use scan::{Listing, list, write_part};
 pub use unpack::{forget_unused, unpack};

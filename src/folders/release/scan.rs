@@ -73,6 +73,18 @@ impl Listing {
         Ok(())
     }
 
+    /// The files, each with its mode.
+    pub fn files(&self) -> impl Iterator<Item = (&Path, u32)> {
+        self.items.iter().filter(|item| matches!(item.kind, Kind::File(_))).map(|item| (item.path(), item.mode))
+    }
+
+    /// Marks the selected files as readable only by the release's instances, unless they are executable.
+    pub fn make_private(&mut self, is_selected: impl Fn(&Path) -> bool) {
+        for item in self.items.iter_mut().filter(|item| item.mode & 0o100 == 0 && is_selected(item.path())) {
+            item.mode = super::private::MODE;
+        }
+    }
+
     /// The total size of the files in bytes.
     pub fn size(&self) -> u64 {
         self.items.iter().fold(0, |sum, item| sum.saturating_add(item.size()))

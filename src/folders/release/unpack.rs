@@ -6,13 +6,14 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 
 use narun_core::ids::BlobHash;
 use narun_core::release::Blob;
 
 use super::index::{Index, Item, Kind};
+use super::private;
 use crate::remove::remove;
 
 /// Makes `target` match an index. `open` returns the file of a part.
@@ -25,6 +26,10 @@ pub fn unpack(
     DirBuilder::new().recursive(true).mode(0o700).create(pool)?;
     let is_root = nix::unistd::geteuid().is_root();
     make_folder(target)?;
+    let is_private = |item: &Item| matches!(item.kind, Kind::File(_)) && private::is_private(item.mode);
+    // In a user namespace, root may lack the group. Without root, the data directory is private as a whole.
+    let group = Some(private::group_for(target))
+        .filter(|group| is_root && index.items.iter().any(is_private) && chown(target, None, Some(*group)).is_ok());
     let with_content = index.parts.last().map_or(0, |part| part.end);
     let ranges = index.ranges().map(|(part, range)| (Some(part), range));
     for (part, range) in ranges.chain([(None, with_content..index.items.len())]) {
@@ -43,7 +48,10 @@ pub fn unpack(
             let placed = match &item.kind {
                 Kind::Folder => make_folder(&path),
                 Kind::Link(_) => make_link(item, &path),
-                Kind::File(blob) => make_file(blob, mode_of(item.mode, is_root), &path, pool, &mut content),
+                Kind::File(blob) if is_private(item) && (group.is_some() || !is_root) => {
+                    make_file(blob, private::MODE, &path, None, &mut content).and_then(|()| lchown(&path, None, group))
+                }
+                Kind::File(blob) => make_file(blob, mode_of(item.mode, is_root), &path, Some(pool), &mut content),
             };
             placed.map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", item.path().display())))?;
             offset += item.size();
@@ -80,12 +88,12 @@ fn make_file(
     blob: &Blob,
     mode: u32,
     path: &Path,
-    pool: &Path,
+    pool: Option<&Path>,
     content: &mut dyn FnMut(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let shared = pool.join(format!("{}-{mode:o}", blob.hash));
+    let shared = pool.map(|pool| pool.join(format!("{}-{mode:o}", blob.hash)));
     // The link fails if the path exists, if the pool lacks the file, or if the file has too many links.
-    let _ = fs::hard_link(&shared, path);
+    let _ = shared.as_ref().map(|shared| fs::hard_link(shared, path));
     if is_intact(path, blob, mode) {
         return Ok(());
     }
@@ -99,8 +107,10 @@ fn make_file(
         return Err(io::Error::new(io::ErrorKind::InvalidData, "its content does not match its hash"));
     }
     // If this fails, only later releases are affected: they get a copy of their own.
-    let _ = fs::remove_file(&shared);
-    let _ = fs::hard_link(path, &shared);
+    if let Some(shared) = shared {
+        let _ = fs::remove_file(&shared);
+        let _ = fs::hard_link(path, &shared);
+    }
     Ok(())
 }
 

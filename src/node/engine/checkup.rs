@@ -259,7 +259,7 @@ impl ClusterState {
     }
 
     fn order_problems(&self) -> impl Iterator<Item = Problem> {
-        self.services.iter().filter(|service| service.current.spec.updates.start_first).filter_map(|service| {
+        self.services.iter().filter(|service| service.current.spec.updates.starts_first()).filter_map(|service| {
             let hint = "run those nodes as root, or set `order: stop-first`";
             Some(problem(&service.name, ProblemCode::StopsFirst, self.why_stops_first(&service.current.spec)?, hint))
         })

@@ -113,6 +113,8 @@ pub enum Feature {
     OwnSeries,
     /// Earlier versions do not encrypt limited secrets to the recovery keys of backup targets.
     RecoveryKeys,
+    /// Earlier versions ignore staged secrets and retiring parts, and never choose `start-first` themselves.
+    SafeDeploys,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -169,6 +171,7 @@ impl Feature {
             | Self::Adoption
             | Self::OwnSeries
             | Self::RecoveryKeys
+            | Self::SafeDeploys
             | Self::SharedVolumes => (0, 14),
             Self::SpecField(since) => since,
         }

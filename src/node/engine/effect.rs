@@ -10,6 +10,7 @@ use std::sync::Arc;
 use narun_blobs_core::inventory::Inventory;
 use narun_blobs_core::plan::{Sweep, Urgency};
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName, VolumeId, WorkflowRunId};
+use narun_core::inspection::Inspection;
 use narun_core::network::Directory;
 use narun_core::plan::{LaunchPlan, PortProbe};
 use narun_core::time::{Mono, Wall};
@@ -18,6 +19,7 @@ use narun_crdt::access::Token;
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::certificate::Settings;
 use narun_crdt::certificate::task::Task;
+use narun_crdt::secret::SecretPin;
 use narun_crdt::secret::{Reader, Sealing};
 use narun_crdt::trust::Gone;
 use narun_ledger_core::job::NewJob;
@@ -67,6 +69,8 @@ pub enum Effect {
     Check(Box<LaunchPlan>),
     /// Probe the health of a running program.
     Probe(PortProbe),
+    /// Find out what a running program occupies.
+    Inspect(Inspection),
     /// Send a signal to the first process of a run.
     Signal {
         run: RunId,
@@ -254,7 +258,11 @@ pub enum Response {
         readers: Vec<(Reader, String)>,
         /// The current version and its encrypted value, if this node can decrypt it.
         current: Option<(u32, Vec<u8>)>,
+        /// The pending values that this node can decrypt.
+        staged: Vec<(SecretPin, Vec<u8>)>,
     },
+    /// The pin of the value, or `None` if it has become current.
+    SecretStaged(Option<SecretPin>),
     /// The secret is stored.
     SecretStored {
         version: u32,

@@ -12,6 +12,7 @@ use narun_core::ids::{
     WorkflowName,
 };
 use narun_core::image::Image;
+use narun_core::inspection::Collision;
 use narun_core::plan::{Limitation, ProcessEvent};
 use narun_core::terminal::Size;
 use narun_core::time::Wall;
@@ -104,6 +105,8 @@ impl From<NetworkEvent> for Input {
 /// The results of file system operations on this host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FilesEvent {
+    /// The result of an [`Effect::Inspect`](super::effect::Effect::Inspect).
+    Inspected { run: RunId, found: Option<Collision> },
     /// Whether each of the requested program paths can be run.
     Programs(BTreeMap<String, bool>),
     /// The last lines of a run of a service, oldest first.
@@ -187,7 +190,7 @@ pub enum Request {
     /// Execute a request, and name this user in the revisions that it creates.
     ByUser { name: String, request: Box<Request> },
     /// Return the builds that a deploy of a folder needs. The submission has the service's specification.
-    PrepareBuilds(Box<Submission>),
+    PrepareBuilds(Box<crate::services::releases::NewBuilds>),
     /// Do nothing. Within [`Request::ByToken`], this checks an operation that the API carries out.
     Authorize(Intent),
     /// Validate a job and return what the ledger needs to know about it.
@@ -228,12 +231,22 @@ pub enum Request {
     SealFor(Box<NewSecret>),
     /// Store an encrypted value.
     PutSecret(Box<SealedSecret>),
+    /// Stores a value for a revision of an app.
+    StageSecret {
+        sealed: Box<SealedSecret>,
+        /// Identifies the checkout that the value comes from.
+        checkout: Option<String>,
+    },
     /// Change the settings of a secret, but not its value.
     ChangeSecret(Box<NewSecret>),
     /// Re-encrypt a secret for the nodes that currently need it.
     RenewSecret { name: SecretName },
     /// Request a secret that this node cannot decrypt, if the node is allowed to have it.
-    AskForSecret { name: SecretName },
+    AskForSecret {
+        name: SecretName,
+        /// Whether the node only compares the value with a new one.
+        only_compares: bool,
+    },
     /// Change where and how the cluster orders certificates.
     ChangeAcme(Box<SettingsChange>),
     /// Order a new certificate for a host.
@@ -460,7 +473,9 @@ impl Request {
     pub(crate) fn secret(&self) -> Option<(&SecretName, Option<&BTreeSet<ServiceName>>)> {
         match self {
             Self::SealFor(new) | Self::ChangeSecret(new) => Some((&new.name, new.services.as_ref())),
-            Self::PutSecret(sealed) => Some((&sealed.new.name, sealed.new.services.as_ref())),
+            Self::PutSecret(sealed) | Self::StageSecret { sealed, .. } => {
+                Some((&sealed.new.name, sealed.new.services.as_ref()))
+            }
             Self::DeleteSecret { name, .. } => Some((name, None)),
             _ => None,
         }
@@ -468,7 +483,10 @@ impl Request {
 
     /// Whether the request may change what the programs that use a secret get.
     pub(crate) fn changes_secret(&self) -> bool {
-        matches!(self, Self::PutSecret(_) | Self::ChangeSecret(_) | Self::DeleteSecret { .. })
+        matches!(
+            self,
+            Self::PutSecret(_) | Self::StageSecret { .. } | Self::ChangeSecret(_) | Self::DeleteSecret { .. }
+        )
     }
 }
 

@@ -228,6 +228,9 @@ impl Engine {
                 self.archive_stored(attempt, stored, out);
             }
             Input::Blob(event) => self.apply_blob(event),
+            Input::Files(FilesEvent::Inspected { run, found }) => {
+                self.dirty.services.extend(self.cluster.instances.inspected(run, found));
+            }
             Input::Files(FilesEvent::Programs(found)) => {
                 let ClusterState { programs, reports, me, now, .. } = &mut self.cluster;
                 let runs = |service: &ServiceName| {

@@ -28,6 +28,7 @@ use crate::instances::exec::plan_exec;
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::runs::submission::prepare_submission;
+use crate::secrets::staged::stage_secret;
 use crate::secrets::{ask_for_secret, change_secret, delete_secret, put_secret, renew_secret};
 use crate::services::releases::prepare_builds;
 use crate::settings::settings_request;
@@ -118,13 +119,14 @@ impl Engine {
             Request::DeleteFile { name, force } => Editor::new(self).delete_file(&name, force, out),
             Request::SealFor(new) => self.cluster.seal_for(&new),
             Request::PutSecret(sealed) => put_secret(&self.cluster, *sealed, out),
+            Request::StageSecret { sealed, checkout } => stage_secret(&self.cluster, *sealed, checkout, out),
             Request::ChangeSecret(new) => change_secret(&self.cluster, *new, out),
             Request::RenewSecret { name } => renew_secret(&self.cluster, &name, out),
             Request::ChangeAcme(change) => change_acme(&self.cluster, *change, out),
             Request::Settings(request) => settings_request(&self.cluster, *request, out),
             Request::Notify(request) => self.components.notifications.notify_request(&self.cluster, *request, out),
             Request::RenewCertificate { host } => renew_certificate(&self.cluster, &host, out),
-            Request::AskForSecret { name } => ask_for_secret(&self.cluster, &name, out),
+            Request::AskForSecret { name, .. } => ask_for_secret(&self.cluster, &name, out),
             Request::DeleteSecret { name, force } => delete_secret(&self.cluster, &name, force, survey, out),
             Request::Delete { service, keep_data } => Ok(Editor::new(self).delete(&service, keep_data, out)),
             Request::Up(up) => Editor::new(self).up(&up, out),

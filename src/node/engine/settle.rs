@@ -139,6 +139,7 @@ impl Engine {
             if let Some(end) = self.components.rollouts.follow(&self.cluster, &name) {
                 has_written |= Editor::new(self).end_rollout(&name, end, out);
             }
+            has_written |= Editor::new(self).promote_values(&name, out);
             let view = self.cluster.view_of_app(&name);
             self.dirty.problems |= self.cluster.apps.set_view(name, view);
         }
@@ -420,6 +421,7 @@ impl Engine {
             (&self.cluster.renames, &self.cluster.services, &self.cluster.config.data_dir);
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
         let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
+        let starts_first = service.is_some_and(|service| self.cluster.starts_first_here(service));
         let around = SettleContext {
             now: self.cluster.now,
             me: self.cluster.me,
@@ -428,6 +430,7 @@ impl Engine {
             assignments: self.cluster.assignments.get(name).unwrap_or(&empty),
             is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
+            starts_first,
             lease: self.cluster.lease_of(name),
             drain: DrainRules {
                 within: self.cluster.drain_time(name),
@@ -439,7 +442,7 @@ impl Engine {
                 program.trouble(rev, resources).or_else(|| held(rev).map(ToString::to_string))
             },
             has_failed: pre_deploys.has_failed(name),
-            secrets: &|rev: &Rev| secrets.given(&rev.spec),
+            secrets: &|rev: &Rev| secrets.given(rev),
             follow_renames: &|plan| renames.follow(services, &Layout::new(data_dir), plan),
         };
         self.cluster.instances.settle(name, self.cluster.services.get(name), &around, &mut self.rng, out);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};
+use narun_core::ports::GivenPort;
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_ledger_core::command::{Command, CronKey, Stamped};
@@ -137,7 +138,11 @@ impl SoloCluster {
                 pid: 7,
                 at,
                 enforced,
-                ports: Vec::new(),
+                ports: plan
+                    .ports
+                    .iter()
+                    .map(|it| GivenPort { port: it.wanted.or(Some(20_000)), ..it.clone() })
+                    .collect(),
             }));
         }
         self.signals.extend(self.node.take(|effect| match effect {

@@ -470,6 +470,8 @@ pub struct SecretView {
     pub known_to: Vec<NodeName>,
     /// Number of completed `secret rotate` requests.
     pub sealing: u32,
+    /// The checkout from which `narun up` has sent the value.
+    pub checkout: Option<String>,
 }
 
 /// A volume on a node.

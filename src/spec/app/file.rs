@@ -26,10 +26,11 @@ const NO_SOURCE: &str = "none";
 const DEFAULTS: [&str; 6] = ["user", "group", "umask", "mode", "landlock", "constraints"];
 
 /// Top-level fields that are defaults for the parts that run the folder of the app file.
-const FOLDER_DEFAULTS: [&str; 2] = ["build", "writable"];
+const FOLDER_DEFAULTS: [&str; 3] = ["build", "buildSecrets", "writable"];
 
 /// The fields of a part that a specification does not have.
-const PART_FIELDS: [&str; 6] = ["dependsOn", "source", "files", "buildImage", "alwaysPull", "renamedFrom"];
+const PART_FIELDS: [&str; 8] =
+    ["dependsOn", "sharedEnv", "sharedSecrets", "source", "files", "buildImage", "alwaysPull", "renamedFrom"];
 
 /// A field that this module validates, or the specifications that get it.
 const fn own(name: &'static str, absent: Absent) -> Field {
@@ -99,19 +100,21 @@ impl Reader<'_, '_> {
         // As in a Compose file, `x-` fields hold the anchors that aliases refer to.
         let given: Fields = top.iter().filter(|(name, _)| !name.starts_with("x-")).cloned().collect();
         check::fields(&table, &given, "", &mut self.mistakes);
-        let mut env = self.shared(&["env", "envFile"]).map(|spec| spec.env).unwrap_or_default();
+        let env = self.shared(&["env", "envFile"]).map(|spec| spec.env).unwrap_or_default();
         let command = self.shared(&["preDeploy"]).map(|spec| spec.pre_deploy).unwrap_or_default();
         let name = AppName::new(tree::field(top, "name")?.text()?).ok()?;
         let secrets_file = tree::field(top, "secretsFile").and_then(Node::text).map(str::to_owned);
-        let secrets = secrets_file.as_ref().map(|path| self.secrets(&name, path, &mut env)).unwrap_or_default();
+        let mut of_file = Vec::new();
+        let secrets = secrets_file.as_ref().map(|path| self.secrets(&name, path, &mut of_file)).unwrap_or_default();
         let mut parts = self.parts(&name)?;
-        parts.iter_mut().for_each(|part| share(&env, &mut part.spec));
+        parts.iter_mut().for_each(|part| part.share(&env, &of_file));
         between::connect(&mut parts, &mut self.mistakes);
         between::check(&parts, &mut self.mistakes);
         let pre_deploy = if command.is_empty() { None } else { self.give_pre_deploy(&mut parts, command) };
         let owner = self.owner(&name, &parts);
         parts.extend(owner);
-        Some(App { name, secrets_file, parts, pre_deploy, secrets })
+        let file_secrets = secrets.iter().map(|(name, _)| name.clone()).collect();
+        Some(App { name, secrets_file, parts, pre_deploy, secrets, file_secrets })
     }
 
     /// The part that owns the `sharedVolumes`.
@@ -168,6 +171,12 @@ impl Reader<'_, '_> {
             self.files.variables(path).map_or_else(|errors| (Vec::new(), errors), |all| (all, Vec::new()));
         let mut secrets = Vec::new();
         for (name, value) in variables {
+            if value.contains("${NARUN_") {
+                self.files.notes.insert(format!(
+                    "`${{NARUN_…}}` stays as it is in the secret `{name}`\nhint: set `{name}` in `env`, where a value can \
+                     refer both to addresses and to secrets, as in `${{PASSWORD}}`"
+                ));
+            }
             // A secret cannot be empty.
             let secret =
                 (!value.is_empty()).then(|| secret_name(app, &name).map_err(|error| errors.push(error)).ok()).flatten();
@@ -289,10 +298,17 @@ impl Reader<'_, '_> {
                 "an app has only services and schedules; `preDeploy` runs a command once",
             );
         }
+        let written = given;
         let given = Given { place: has("nodes"), replicas: has("nodes") || has("replicas"), mode: true, by_file: true };
+        let shared_env = is_set("sharedEnv").then(|| self.texts(written, path, "sharedEnv"));
+        let shared_secrets = is_set("sharedSecrets").then(|| self.texts(written, path, "sharedSecrets"));
+        let own_env = spec.env.iter().map(|variable| variable.name.clone()).collect();
         Some(Part {
             name,
             spec,
+            shared_env,
+            shared_secrets,
+            own_env,
             depends_on,
             source,
             image_build,
@@ -344,16 +360,4 @@ impl Reader<'_, '_> {
 
 fn dependencies(parts: &[Part]) -> Dependencies<'_> {
     parts.iter().map(|part| (&part.name, &part.depends_on[..])).collect()
-}
-
-/// Puts the shared variables before those of a part. Of two with one name, the later one wins.
-fn share(shared: &[EnvVar], spec: &mut ServiceSpec) {
-    // A developer's `.env` often sets `PORT`, which must not hide the port that the instance is given.
-    let shared = shared.iter().filter(|variable| spec.ports.is_empty() || variable.name != "PORT").cloned();
-    for variable in shared.chain(std::mem::take(&mut spec.env)) {
-        match spec.env.iter_mut().find(|known| known.name == variable.name) {
-            Some(known) => *known = variable,
-            None => spec.env.push(variable),
-        }
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! `file` reads `narun.yaml`, and `procfile` and `compose` convert other files to that form. `order` has the rules for
 //! `dependsOn`, which the node repeats because clients are not trusted. `between` has the other rules between parts,
-//! and `volumes` those for shared and renamed volumes.
+//! `variables` those for shared variables, and `volumes` those for shared and renamed volumes.
 
 mod between;
 pub mod compose;
@@ -12,7 +12,10 @@ mod order;
 mod procfile;
 #[cfg(test)]
 mod tests;
+mod variables;
 mod volumes;
+
+use std::collections::BTreeSet;
 
 use narun_core::ids::{AppName, NameError, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
@@ -23,6 +26,7 @@ use crate::{ServiceSpec, TAG_LEN_MAX, words};
 pub use image_build::ImageBuild;
 pub use order::{Dependencies, check_order, needed_by};
 pub use procfile::{from_procfile, name_of_folder};
+pub use variables::secrets_file_of;
 pub use volumes::owner_name;
 
 /// The maximum number of services and schedules in an app. A node writes all their revisions in one turn.
@@ -43,6 +47,8 @@ pub struct App {
     pub pre_deploy: Option<ServiceName>,
     /// The secrets that `secrets_file` defines, with their values.
     pub secrets: Vec<(SecretName, SecretValue)>,
+    /// The secrets that are variables through `secrets_file`, including those that keep their stored values.
+    pub file_secrets: BTreeSet<SecretName>,
 }
 
 /// A service or schedule of an app.
@@ -62,6 +68,12 @@ pub struct Part {
     pub always_pulls: bool,
     /// Local files to mount, as `PATH` or `PATH:TARGET`.
     pub files: Vec<String>,
+    /// The variables of the app's `env` that it gets. `None` means all.
+    pub shared_env: Option<Vec<String>>,
+    /// Likewise, those of the app's `secretsFile`.
+    pub shared_secrets: Option<Vec<String>>,
+    /// The variables that it sets itself.
+    pub own_env: Vec<String>,
     pub given: Given,
 }
 

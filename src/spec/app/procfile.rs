@@ -32,7 +32,7 @@ pub fn from_procfile(app: &AppName, text: &str, has_dotenv: bool) -> Result<Stri
         mistakes.extend(added.err().map(|error| Mistake::new("", format!("line {}: {error}", at + 1))));
     }
     let service = |(name, command): (&String, &Value)| match name.as_str() {
-        "web" => (name.clone(), json!({ "command": command, "ports": [{ "name": "http" }] })),
+        "web" => (name.clone(), json!({ "command": command, "ports": [{ "name": "http" }], "awaitPort": true })),
         _ => (name.clone(), json!({ "command": command })),
     };
     let services: Map<String, Value> = processes.iter().filter(|(name, _)| *name != "release").map(service).collect();

@@ -67,6 +67,9 @@ pub(super) fn owner(spec: ServiceSpec) -> Part {
         image_build: None,
         always_pulls: false,
         files: Vec::new(),
+        shared_env: None,
+        shared_secrets: None,
+        own_env: Vec::new(),
         given: Given { place: false, replicas: false, mode: true, by_file: true },
     }
 }

@@ -247,7 +247,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
             };
             if spec.mode == RunMode::Service {
                 (spec.health, spec.updates) = health;
-                spec.updates.start_first &= !singleton && spec.ports.is_empty() && spec.volumes.is_empty();
+                spec.updates.order.take_if(|_| singleton || !spec.ports.is_empty() || !spec.volumes.is_empty());
                 let socket = |(name, protocol): (&str, Protocol)| ListenSocket {
                     name: name.into(),
                     address: "[::1]:80".parse().unwrap(),
@@ -376,7 +376,8 @@ fn updates() -> impl Strategy<Value = Updates> {
     (1_u32..5, rollback, any::<bool>()).prop_map(|(max_unavailable, rollback, start_first)| Updates {
         max_unavailable,
         rollback,
-        start_first,
+        order: start_first.then_some(crate::Order::StartFirst),
+        awaits_port: false,
     })
 }
 

@@ -98,6 +98,11 @@ pub enum Tls {
 }
 
 impl Route {
+    /// Whether both routes have the same host and path.
+    pub fn is_at(&self, other: &Self) -> bool {
+        (&self.host, &self.path) == (&other.host, &other.path)
+    }
+
     pub fn is_wildcard(&self) -> bool {
         self.host.starts_with("*.")
     }

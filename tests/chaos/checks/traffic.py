@@ -48,13 +48,7 @@ def check_restarts(world: World) -> bool:
     """Returns whether the database has restarted, which then explains the errors of queries."""
     starts = world.evidence("database")
     restarts = len([start for start in starts if start["time"] > world.step.start])
-    has_new_key = len({start["key"] for start in starts[-restarts - 1 :]}) > 1
-    symptom = "the database has restarted"
-    if has_new_key:
-        symptom += " with another API_KEY"
-    elif world.step.has_stored_secrets:
-        symptom += " after `up` has stored unchanged secrets"
-    world.check("restarts", symptom if restarts else None)
+    world.check("restarts", "the database has restarted" if restarts else None)
     return restarts > 0
 
 

@@ -52,7 +52,6 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
     expected.has_failed_deploy = not result.succeeded
     if not result.succeeded:
         world.step.deploy_errors.append(result.error)
-    world.step.has_stored_secrets |= "stored the secrets" in result.stderr
     if result.succeeded:
         expected.candidates = [served]
         expected.history[result.json()["revision"]] = served

@@ -266,13 +266,15 @@ impl SpecFile {
 }
 
 fn markers(spec: &ServiceSpec) -> Vec<(&'static str, &'static str)> {
+    let is_chosen = spec.updates.order.is_none() && spec.forwards_requests() && spec.overlap_obstacle().is_none();
+    let may_start_first = spec.updates.starts_first() || is_chosen;
     let (is_per_node, on_node_loss) = match &spec.mode {
         RunMode::Service => (false, OnNodeLoss::Fail),
         RunMode::Cron(cron) => (cron.scope == CronScope::Node, cron.policy.on_node_loss),
         RunMode::Job(job) => (false, job.on_node_loss),
     };
     let markers = [
-        spec.updates.start_first.then_some((STARTS_FIRST, "1")),
+        may_start_first.then_some((STARTS_FIRST, "1")),
         is_per_node.then_some(stamps::EACH_NODE),
         (on_node_loss == OnNodeLoss::Rerun).then_some(stamps::RERUNS),
     ];

@@ -26,20 +26,6 @@ impl Known {
 
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        name: "a failed deploy keeps its secrets",
-        checks: &[Check::FailedDeployChangesNothing],
-        symptoms: &["keeps the secrets"],
-        needs: &["apps::up"],
-        seed: 4061,
-    },
-    Known {
-        name: "a failed deploy undoes a release that ran but had not completed",
-        checks: &[Check::FailedDeployChangesNothing],
-        symptoms: &["whose revision had not completed"],
-        needs: &["apps::up"],
-        seed: 4029,
-    },
-    Known {
         name: "a user's certificate is dropped before the CA has issued its successor",
         checks: &[Check::CertificatesStay],
         symptoms: &[".cert`"],

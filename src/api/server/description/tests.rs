@@ -193,7 +193,13 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
         Request::Transfer(_) => Response::Transfers(Vec::new()),
         Request::Rebalance { .. } => Response::Rebalanced(Vec::new()),
         Request::Up(_) | Request::RollBackApp(_) => {
-            let revised = narun_engine::apps::AppRevised { revision: 1, id: None, changed: true, parts: Vec::new() };
+            let revised = narun_engine::apps::AppRevised {
+                secrets: Vec::new(),
+                revision: 1,
+                id: None,
+                changed: true,
+                parts: Vec::new(),
+            };
             Response::AppRevised(Box::new(revised))
         }
         Request::SetMaintenance { .. } | Request::SetApiRoute(_) => Response::TrafficSet { changed: true },

@@ -15,6 +15,7 @@ use narun_core::temporary;
 
 use crate::console::failure::Failure;
 use crate::console::output::note;
+use crate::deploy::selection::Exclusions;
 use crate::deploy::upload::Content;
 use crate::local::{home, input_file};
 
@@ -109,7 +110,7 @@ pub(super) async fn fetch(binary: &str, signature: Option<&str>, has_digest: boo
     if path.is_dir() {
         return Err(Failure::usage(format!("`{name}` is a directory: expected a binary of narun")));
     }
-    let content = Content::look_at(&path)?;
+    let content = Content::look_at(&path, &Exclusions::default())?;
     let signature = match signed {
         Some(signed) => Some(signed.text().await.map_err(|cause| {
             Failure::failed(format!("cannot read the signature {}: {cause}", signed.name()))

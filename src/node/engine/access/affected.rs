@@ -161,7 +161,7 @@ impl List<'_> {
             }
             Request::PrepareJob(submission) => self.new_program(&submission.spec, None, &submission.files),
             // A build writes to the cache of the service with its name and privileges.
-            Request::PrepareBuilds(submission) => self.new_program(&submission.spec, None, &[]),
+            Request::PrepareBuilds(builds) => self.new_program(&builds.spec, None, &[]),
             Request::Authorize(Intent::UseJob(spec)) => {
                 self.program(Object::new("job", &spec.name), None, spec);
                 self.new_program(spec, None, &[]);
@@ -178,7 +178,7 @@ impl List<'_> {
                 }
             }
             Request::SealFor(new) | Request::ChangeSecret(new) => self.new_secret(new),
-            Request::PutSecret(sealed) => self.new_secret(&sealed.new),
+            Request::PutSecret(sealed) | Request::StageSecret { sealed, .. } => self.new_secret(&sealed.new),
             Request::DeleteSecret { name, .. } => {
                 self.document(DocKind::Secret(name.clone()));
                 if cluster.secrets.all().contains_key(name) {
@@ -238,6 +238,10 @@ impl List<'_> {
             Request::Problems | Request::References | Request::WhyWaits(_) | Request::Prove => {}
             Request::Upgrades(request) if request.is_reading() => {}
             Request::RevokeToken { id } if id == self.token_id => {}
+            Request::AskForSecret { name, only_compares: true } => {
+                self.items.push(Affected::Action(Action::SecretWrite));
+                self.new_secret(&NewSecret::unchanged(name.clone()));
+            }
             Request::AskForSecret { .. }
             | Request::AddressNode { .. }
             | Request::Upgrades(_)
@@ -355,6 +359,11 @@ impl List<'_> {
     fn app_rollback(&mut self, rollback: &AppRollback) {
         self.document(DocKind::App(rollback.app.clone()));
         let Ok(plan) = self.cluster.plan_app_rollback(rollback) else { return };
+        for name in plan.secrets.keys() {
+            self.items.push(Affected::Action(Action::SecretWrite));
+            self.document(DocKind::Secret(name.clone()));
+            self.secret(name);
+        }
         for planned in &plan.parts {
             let Some(draft) = &planned.draft else { continue };
             let is_owner = planned.spec.owns_shared_volumes(!draft.images.is_empty());

@@ -13,7 +13,7 @@ use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::Restart;
 use narun_spec::app::{Dependencies, needed_by, owner_name};
 
-use super::{App, Apps, undone};
+use super::{App, Apps, stamp_of, undone};
 use crate::ClusterState;
 use crate::services::{Rev, Service};
 
@@ -31,11 +31,19 @@ impl Apps {
 
 impl ClusterState {
     pub(super) fn find_hold(&self, app: Option<&App>, service: &Service) -> Option<Reason> {
+        // A removed part that never completed a rollout may still be waiting for its migration.
+        let has_completed = |app: &App| {
+            let stamp = stamp_of(&service.current);
+            app.healthy().any(|rev| rev.revision.part(&service.name).is_some_and(|part| Some(part.stamp) == stamp))
+        };
+        if app.is_some_and(|app| app.current.revision.retiring.contains(&service.name) && has_completed(app)) {
+            return None;
+        }
         let part = app.and_then(|app| app.current.revision.part(&service.name));
         let hold = match app.zip(part.filter(|part| self.in_line(part).is_some())) {
             Some((app, _)) if app.current.is_completed => return None,
             Some((app, part)) => self.awaited_part(&app.current.revision.parts, part, service)?,
-            // The app's revision has not arrived, or this one has lost.
+            // The app's revision has not arrived, this one has lost, or the part is retiring.
             None => Reason::AppPending,
         };
         let has_content = |one: &InstanceReport| {

@@ -4,17 +4,25 @@
 //! - `holds` keeps a part from starting before the app's `preDeploy` has succeeded and its dependencies are ready.
 //! - `rollout` follows the current revision. One node records its success, or rolls it back, and repairs the parts
 //!   after concurrent revisions.
+//! - `undo` finds what a failed revision returns to.
+//! - `retiring` keeps the parts and routes that a revision removes until it is healthy.
+//! - `secrets` pins the values that a revision brings, and makes them current once it is healthy.
 //! - `volumes` keeps the data of the parts that leave an app, and `shared` places its shared volumes.
 //! - `scope` gives a token the parts of the apps in its scope, and `view` is the read model.
 
 mod holds;
 mod plan;
+mod retiring;
 mod rollback;
 mod rollout;
+#[cfg(test)]
+mod safety_tests;
 mod scope;
+mod secrets;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod up;
 pub mod view;
 #[cfg(test)]
@@ -35,6 +43,7 @@ use crate::{ClusterState, Dirty};
 pub use plan::{AppRevised, PartChange, PartRevised};
 pub use rollback::AppRollback;
 pub(crate) use rollout::Rollouts;
+pub use secrets::Sent;
 pub use up::{NewPart, Up};
 use view::{AppView, AppsView};
 
@@ -141,6 +150,11 @@ impl App {
     /// The failure for which a revision was rolled back.
     fn undone_for(&self, rev: &AppRev) -> Option<&Failure> {
         self.line().find(|later| later.revision.parent == Some(rev.id))?.revision.undoes.as_ref()
+    }
+
+    /// How a revision had failed when the next one replaced it.
+    fn failure_of(&self, rev: &AppRev) -> Option<&Failure> {
+        self.line().find(|later| later.revision.parent == Some(rev.id))?.revision.follows_failure.as_ref()
     }
 
     /// Whether this node has the revision with a stamp, or one that lists it.

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 
+use narun_core::ids::SecretName;
 use narun_core::ids::{AppName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::app::{AppRevision, Failure, Part, PartOf, Stamp};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
+use narun_crdt::secret::{Secret, SecretPins};
 use narun_spec::ServiceSpec;
 
 use crate::ClusterState;
+use crate::apps::rollout::RolloutState;
 use crate::apps::{AppRollback, Up};
 use crate::editor::Editor;
 use crate::effect::Response;
@@ -32,6 +35,8 @@ pub struct AppRevised {
     /// False if the app was already as requested.
     pub changed: bool,
     pub parts: Vec<PartRevised>,
+    /// The secrets that get a staged value.
+    pub secrets: Vec<SecretName>,
 }
 
 /// What a request does to one part.
@@ -67,6 +72,16 @@ pub(crate) struct Plan {
     pub(crate) parts: Vec<Planned>,
     /// The services that are deleted.
     pub(crate) removed: Vec<ServiceName>,
+    /// Those of them that stay until the revision is healthy.
+    pub(super) retiring: Vec<ServiceName>,
+    /// The staged values that the revision brings.
+    pub(crate) secrets: SecretPins,
+    /// Earlier values to stage again, with their holders.
+    pub(super) restaged: Vec<(SecretName, Secret)>,
+    /// What an automatic rollback does not undo.
+    pub(super) notes: Vec<String>,
+    /// The stamp that the client has chosen.
+    pub(super) stamp: Option<Stamp>,
 }
 
 pub(crate) struct Planned {
@@ -82,15 +97,41 @@ pub(crate) struct Planned {
 }
 
 impl Plan {
+    /// A plan that removes nothing and has no parts.
+    pub(super) fn new(app: &AppName, tag: &str, cause: &'static str) -> Self {
+        Self {
+            app: app.clone(),
+            tag: tag.to_owned(),
+            commit: None,
+            cause,
+            like: None,
+            undoes: None,
+            keep_data: false,
+            parts: Vec::new(),
+            removed: Vec::new(),
+            retiring: Vec::new(),
+            secrets: SecretPins::new(),
+            restaged: Vec::new(),
+            notes: Vec::new(),
+            stamp: None,
+        }
+    }
+
     /// Whether any service gets other content or settings.
     pub(super) fn changes_parts(&self) -> bool {
-        !self.removed.is_empty() || self.parts.iter().any(|planned| planned.change != PartChange::Unchanged)
+        !self.removed.is_empty() || self.revises_parts()
+    }
+
+    fn revises_parts(&self) -> bool {
+        self.parts.iter().any(|planned| planned.change != PartChange::Unchanged)
     }
 
     /// Whether the app would be as it is in this revision.
     fn repeats(&self, current: &AppRevision) -> bool {
         let order = |part: &Part| (part.name.clone(), part.depends_on.clone(), part.has_pre_deploy);
-        !self.changes_parts()
+        !self.revises_parts()
+            && self.removed.iter().all(|service| current.retiring.contains(service))
+            && self.secrets.iter().all(|(name, pin)| current.secrets.get(name) == Some(pin))
             && (&self.tag, &self.commit) == (&current.tag, &current.commit)
             && self.parts.iter().map(|planned| order(&planned.part)).eq(current.parts.iter().map(order))
     }
@@ -116,12 +157,18 @@ impl Plan {
 
 impl Editor<'_> {
     pub(crate) fn up(&mut self, up: &Up, out: &mut Out) -> Answer {
-        let plan = self.cluster().plan_up(up)?;
+        if let Some(response) = self.cluster().repeated(&up.app, up.stamp) {
+            return Ok(response);
+        }
+        let plan = Plan { stamp: up.stamp, ..self.cluster().plan_up(up)? };
         self.submit_plan(plan, &up.remove, up.dry_run, out)
     }
 
     pub(crate) fn roll_back_app(&mut self, request: &AppRollback, out: &mut Out) -> Answer {
-        let plan = self.cluster().plan_app_rollback(request)?;
+        if let Some(response) = self.cluster().repeated(&request.app, request.stamp) {
+            return Ok(response);
+        }
+        let plan = Plan { stamp: request.stamp, ..self.cluster().plan_app_rollback(request)? };
         let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
         changed.try_for_each(|planned| {
             self.cluster().check_named_nodes(&planned.spec).and(self.cluster().check_fields_known(&planned.spec))
@@ -138,6 +185,7 @@ impl Editor<'_> {
         dry_run: bool,
         out: &mut Out,
     ) -> Answer {
+        let plan = Plan { retiring: self.cluster().retiring_in(&plan), ..plan };
         let revised = plan.parts.iter().filter(|planned| planned.draft.is_some()).map(|planned| &planned.spec);
         self.cluster().check_claims(&revised.collect::<Vec<_>>(), &plan.removed)?;
         let same = self
@@ -146,11 +194,16 @@ impl Editor<'_> {
             .get(&plan.app)
             .map(|app| &app.current)
             .filter(|current| plan.repeats(&current.revision));
+        let secrets = plan.secrets.keys().cloned().collect();
         let (same, mut parts) = (same.map(|current| current.id), plan.revised());
         let volumes = self.cluster().volumes_in(&plan);
         for part in &mut parts {
             part.replaces |= part.change == PartChange::Removed && volumes.is_succeeded(&part.service);
             part.notes.extend(self.cluster().volume_notes(&plan, &volumes, &part.service));
+            let removed = self.cluster().services.get(&part.service).filter(|_| part.change == PartChange::Removed);
+            let why = removed.filter(|_| !part.replaces).and_then(|it| self.cluster().why_removed_at_once(&plan, it));
+            part.notes
+                .extend(why.map(|why| format!("`{}` stops before the new revision is healthy: {why}", part.service)));
         }
         let unconfirmed = plan.removed.iter().filter(|it| !confirmed.contains(it) && !volumes.is_succeeded(it));
         let unconfirmed: Vec<String> = unconfirmed.map(|service| format!("`{service}`")).collect();
@@ -170,19 +223,41 @@ impl Editor<'_> {
                 (id.number, Some(id))
             }
         };
-        Ok(Response::AppRevised(Box::new(AppRevised { revision, id, changed: same.is_none(), parts })))
+        Ok(Response::AppRevised(Box::new(AppRevised { revision, id, changed: same.is_none(), parts, secrets })))
     }
 
     /// Writes the revisions of the services and of the app.
     pub(super) fn write_plan(&mut self, plan: Plan, out: &mut Out) -> Result<RevisionId, Refusal> {
         let keep_data = self.cluster().keeps_removed_data(&plan);
-        let Plan { app, tag, commit, cause, like, undoes, parts: planned, removed, .. } = plan;
+        let Plan {
+            app,
+            tag,
+            commit,
+            cause,
+            like,
+            undoes,
+            parts: planned,
+            removed,
+            retiring,
+            secrets,
+            restaged,
+            notes,
+            stamp,
+            ..
+        } = plan;
+        let follows_failure = match self.cluster().apps.get(&app).map(|app| self.cluster().verdict(app)) {
+            Some(RolloutState::Failed(failure)) => Some(failure),
+            _ => None,
+        };
         // Only this step can fail, at the limit on shared files.
         for file in planned.iter().flat_map(|planned| &planned.files) {
             self.put_file(file.clone(), out)?;
         }
-        let of = PartOf { app: app.clone(), stamp: Stamp(out.rng.random()) };
-        for service in &removed {
+        for (holder, value) in restaged {
+            self.put_value(&holder, value, out);
+        }
+        let of = PartOf { app: app.clone(), stamp: stamp.unwrap_or_else(|| Stamp(out.rng.random())) };
+        for service in removed.iter().filter(|service| !retiring.contains(service)) {
             self.remove_part(service, &of, keep_data, out);
         }
         let mut parts = Vec::new();
@@ -207,6 +282,10 @@ impl Editor<'_> {
             like,
             undoes,
             keep_data,
+            retiring,
+            secrets,
+            follows_failure,
+            notes,
         };
         Ok(self.put_revision(&DocKey::app(&app), |number| AppRevision { number, ..revision }.encode(), out))
     }
@@ -237,17 +316,8 @@ impl Editor<'_> {
         let Some(app) = self.cluster().apps.get(name) else {
             return Ok(Response::AppDeleted { existed: false, kept_data: false });
         };
-        let plan = Plan {
-            app: name.clone(),
-            tag: app.current.revision.tag.clone(),
-            commit: None,
-            cause: "down",
-            like: None,
-            undoes: None,
-            keep_data,
-            parts: Vec::new(),
-            removed: self.cluster().live_parts(name),
-        };
+        let removed = self.cluster().live_parts(name);
+        let plan = Plan { keep_data, removed, ..Plan::new(name, &app.current.revision.tag, "down") };
         self.write_plan(plan, out)?;
         self.edit_document(&DocKey::app(name), Edit::Delete, out);
         Ok(Response::AppDeleted { existed: true, kept_data: keep_data })
@@ -255,6 +325,27 @@ impl Editor<'_> {
 }
 
 impl ClusterState {
+    /// The response to a request that a client sends again, because its connection broke.
+    fn repeated(&self, app: &AppName, stamp: Option<Stamp>) -> Option<Response> {
+        let rev = self.apps.get(app)?.history.iter().find(|rev| Some(rev.revision.stamp) == stamp)?;
+        let part = |part: &Part| PartRevised {
+            service: part.service.clone(),
+            change: if Some(part.stamp) == stamp { PartChange::Changed } else { PartChange::Unchanged },
+            replaces: false,
+            spec: None,
+            notes: Vec::new(),
+        };
+        let parts = rev.revision.parts.iter().map(part).collect();
+        let secrets = rev.revision.secrets.keys().cloned().collect();
+        Some(Response::AppRevised(Box::new(AppRevised {
+            revision: rev.id.number,
+            id: Some(rev.id),
+            changed: true,
+            parts,
+            secrets,
+        })))
+    }
+
     /// The services of an app that are not among the planned parts.
     pub(super) fn left_out(&self, app: &AppName, parts: &[Planned]) -> Vec<ServiceName> {
         let mut live = self.live_parts(app);

@@ -1,11 +1,12 @@
 //! Returns all parts of an app to an earlier revision. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{AppName, ServiceName};
+use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::refusal::Refusal;
-use narun_crdt::app::Part;
+use narun_crdt::app::{Part, Stamp};
 use narun_crdt::revision::Revision;
+use narun_crdt::secret::SecretPins;
 use narun_spec::{Restart, RunMode, ServiceSpec};
 
 use super::plan::{PartChange, Plan, Planned};
@@ -26,8 +27,21 @@ pub struct AppRollback {
     pub revision: Option<u32>,
     /// The services that may be deleted.
     pub remove: BTreeSet<ServiceName>,
+    /// Also restore the values that the app's secrets had in that revision.
+    pub with_secrets: bool,
+    /// As in [`Up`](super::Up).
+    pub stamp: Option<Stamp>,
     /// Check everything and store nothing.
     pub dry_run: bool,
+}
+
+/// How an app returns to an earlier revision.
+#[derive(Clone, Copy)]
+pub(super) struct Return<'a> {
+    /// Whether it undoes a failed revision.
+    pub(super) is_automatic: bool,
+    /// Selects the secrets that get their earlier values.
+    pub(super) restores: &'a dyn Fn(&SecretName) -> bool,
 }
 
 impl ClusterState {
@@ -39,16 +53,18 @@ impl ClusterState {
         let missing = |text: String| missing(text).hint(format!("`narun app info {name}` lists the revisions"));
         // Both sides of a partition may have used the same number.
         let mut targets = app.line().chain(&app.history).filter(|rev| !rev.revision.parts.is_empty());
+        let how = Return { is_automatic: false, restores: &|_| request.with_secrets };
         match request.revision {
             None if !app.is_deleted => {
                 for rev in app.healthy() {
-                    let Ok(plan) = self.plan_return(app, rev) else { continue };
+                    let Ok(plan) = self.plan_return(app, rev, Return { restores: &|_| false, ..how }) else { continue };
+                    let plan = if request.with_secrets { self.plan_return(app, rev, how)? } else { plan };
                     if plan.changes_parts() {
                         return Ok(plan);
                     }
                     // Going further back would change the code, although the user wants to undo a value.
                     if let Some(note) = plan.parts.iter().find_map(|planned| planned.notes.first()) {
-                        let hint = "set the earlier value and run `narun up`, or specify a revision";
+                        let hint = "restore the earlier value with `--with-secrets`, or specify a revision";
                         return Err(Refusal::conflict(note.clone()).hint(hint));
                     }
                 }
@@ -56,18 +72,29 @@ impl ClusterState {
             }
             number => {
                 let target = targets.find(|rev| number.is_none_or(|number| rev.id.number == number));
-                self.plan_return(app, target.ok_or_else(|| missing(format!("`{name}` has no such revision")))?)
+                self.plan_return(app, target.ok_or_else(|| missing(format!("`{name}` has no such revision")))?, how)
             }
         }
     }
 
     /// The plan that gives an app the parts of an earlier revision.
-    pub(super) fn plan_return(&self, app: &App, target: &AppRev) -> Result<Plan, Refusal> {
+    pub(super) fn plan_return(&self, app: &App, target: &AppRev, how: Return<'_>) -> Result<Plan, Refusal> {
         let all = &target.revision.parts;
+        let mut plan = Plan::new(&app.name, &target.revision.tag, ROLLBACK);
+        let mut versions: Vec<(&SecretName, &u32)> = all.iter().flat_map(|part| &part.secrets).collect();
+        versions.sort_unstable();
+        for (name, version) in BTreeMap::from_iter(versions) {
+            if (how.restores)(name) && self.secrets.all().get(name).is_some_and(|it| it.version != *version) {
+                let (pin, value) = self.restaged(name, *version)?;
+                plan.restaged.extend(value.map(|value| (pin.holder(name), value)));
+                plan.secrets.insert(name.clone(), pin);
+            }
+        }
         let parts = all.iter().map(|part| {
             let is_awaited = all.iter().any(|other| other.depends_on.contains(&part.name));
             let kept = self.keep_migration(app, part).filter(|_| is_awaited && target.is_completed);
-            let mut planned = kept.map_or_else(|| self.plan_part_return(app, part), Ok)?;
+            let kept = kept.or_else(|| self.keep_upgrade(app, part).filter(|_| how.is_automatic));
+            let mut planned = kept.map_or_else(|| self.plan_part_return(app, part, how, &plan.secrets), Ok)?;
             let is_migration = is_awaited && planned.spec.supervision.restart == Restart::Never;
             // In a completed revision it has already run. A later one may have changed the schema before it failed.
             if let Some(draft) = planned.draft.as_mut().filter(|_| is_migration) {
@@ -76,17 +103,8 @@ impl ClusterState {
             Ok(planned)
         });
         let parts: Vec<Planned> = parts.collect::<Result<_, Refusal>>()?;
-        Ok(Plan {
-            app: app.name.clone(),
-            tag: target.revision.tag.clone(),
-            commit: target.revision.commit.clone(),
-            cause: ROLLBACK,
-            like: Some(target.id.number),
-            undoes: None,
-            keep_data: false,
-            removed: self.left_out(&app.name, &parts),
-            parts,
-        })
+        let (commit, like) = (target.revision.commit.clone(), Some(target.id.number));
+        Ok(Plan { commit, like, removed: self.left_out(&app.name, &parts), parts, ..plan })
     }
 
     /// The plan for a part that runs once, if a later revision of it has succeeded. Its effect outlasts a rollback, and
@@ -97,30 +115,67 @@ impl ClusterState {
         let runs_once = |rev: &Rev| rev.spec.supervision.restart == Restart::Never;
         let has_succeeded = self.is_part_ready(later) && !self.is_running(service);
         let is_kept = runs_once(&service.current) && has_succeeded && undone(service, later.stamp).is_none();
-        (is_kept && self.revision_for(part).is_none_or(|earlier| runs_once(&earlier))).then(|| Planned {
-            part: Part { depends_on: part.depends_on.clone(), has_pre_deploy: part.has_pre_deploy, ..later.clone() },
-            spec: (*service.current.spec).clone(),
-            draft: None,
-            files: Vec::new(),
-            change: PartChange::Unchanged,
-            replaces: false,
-            notes: vec![format!("`{}` has already run, which a rollback does not undo", part.service)],
-        })
+        let note = format!("`{}` has already run, which a rollback does not undo", part.service);
+        (is_kept && self.revision_for(part).is_none_or(|earlier| runs_once(&earlier)))
+            .then(|| kept(service, later, part, note))
     }
 
-    fn plan_part_return(&self, app: &App, part: &Part) -> Result<Planned, Refusal> {
+    /// The plan for a part whose image an automatic rollback must not downgrade.
+    fn keep_upgrade(&self, app: &App, part: &Part) -> Option<Planned> {
+        let later = app.current.revision.part(&part.service).filter(|later| later.stamp != part.stamp)?;
+        let note =
+            format!("`{}` keeps its new image and secrets, because it may have upgraded its volumes", part.service);
+        let service = self.in_line(later)?;
+        self.is_upgraded(later, &self.revision_for(part)?).then(|| kept(service, later, part, note))
+    }
+
+    /// The pins with which a service returns to an earlier revision.
+    fn pins_after(&self, earlier: &Rev, how: Return<'_>, restored: &SecretPins) -> SecretPins {
+        let mut pins = earlier.revision.secrets.clone();
+        if !how.is_automatic {
+            let is_settled =
+                |rev: &Rev| rev.revision.secrets.iter().all(|(name, pin)| !self.secrets.is_pending(name, pin));
+            let differs_only_in_pins = |current: &Rev| {
+                let alike = Revision { secrets: current.revision.secrets.clone(), ..earlier.revision.clone() };
+                alike.content_hash(&earlier.spec, &earlier.files) == current.content_hash
+            };
+            // The values stay the current ones, so other pins would only restart the instances.
+            match self.services.get(&earlier.spec.name).map(|service| &service.current) {
+                Some(current) if is_settled(current) && differs_only_in_pins(current) => {
+                    pins.clone_from(&current.revision.secrets);
+                }
+                _ => pins.retain(|name, pin| !self.secrets.is_pending(name, pin)),
+            }
+        }
+        pins.extend(
+            restored.iter().filter(|(name, _)| earlier.spec.uses_secret(name)).map(|(it, pin)| (it.clone(), *pin)),
+        );
+        pins
+    }
+
+    fn plan_part_return(
+        &self,
+        app: &App,
+        part: &Part,
+        how: Return<'_>,
+        restored: &SecretPins,
+    ) -> Result<Planned, Refusal> {
         let name = &part.service;
         self.check_owner(&app.name, name)?;
+        let is_restored = part.secrets.keys().any(|name| restored.contains_key(name));
+        let version = |(name, version): (&SecretName, &u32)| {
+            (name.clone(), restored.get(name).map_or(*version, |pin| pin.version))
+        };
         let planned = |spec, draft, change, replaces| Planned {
-            part: part.clone(),
+            part: Part { secrets: part.secrets.iter().map(version).collect(), ..part.clone() },
             spec,
             draft,
             files: Vec::new(),
             change,
             replaces,
-            notes: self.changed_secrets(part).collect(),
+            notes: self.changed_secrets(part, restored).collect(),
         };
-        if let Some(service) = self.in_line(part).filter(|service| undone(service, part.stamp).is_none()) {
+        if let Some(service) = self.in_line(part).filter(|it| undone(it, part.stamp).is_none() && !is_restored) {
             return Ok(planned((*service.current.spec).clone(), None, PartChange::Unchanged, false));
         }
         let earlier = self.revision_for(part).ok_or_else(|| {
@@ -128,7 +183,10 @@ impl ClusterState {
             Refusal::not_found(text).hint("deploy that version again with `narun up`")
         })?;
         self.check_secrets(&earlier.spec)?;
-        let draft = Draft { like: Some(earlier.id.number), ..Draft::of_revision(&earlier, ROLLBACK) };
+        let secrets = self.pins_after(&earlier, how, restored);
+        let content = Revision { secrets: secrets.clone(), ..earlier.revision.clone() }
+            .content_hash(&earlier.spec, &earlier.files);
+        let draft = Draft { like: Some(earlier.id.number), secrets, ..Draft::of_revision(&earlier, ROLLBACK) };
         let mut volumes = keys(&earlier.spec, earlier.revision.origin);
         let renamed = volumes.find_map(|(key, _)| self.renames.successor(&self.services, &key.at(0)));
         let Some(service) = self.services.get(name) else {
@@ -143,7 +201,7 @@ impl ClusterState {
             return Err(Refusal::conflict(text).hint(format!("first remove `{name}` from the app with `narun up`")));
         }
         let (spec, current) = (with_scaling(&earlier, service), &service.current);
-        let is_same = earlier.content_hash == current.content_hash;
+        let is_same = content == current.content_hash;
         let draft = Draft {
             // A restart since then is no reason to replace instances.
             generation: if is_same { current.revision.generation } else { draft.generation },
@@ -163,10 +221,11 @@ impl ClusterState {
     }
 
     /// A note for each secret that has a later value than the one that was rolled out to a part.
-    fn changed_secrets(&self, part: &Part) -> impl Iterator<Item = String> {
+    fn changed_secrets(&self, part: &Part, restored: &SecretPins) -> impl Iterator<Item = String> {
         let has_changed = |name, version: &u32| self.secrets.all().get(name).is_some_and(|it| it.version != *version);
         let changed = part.secrets.iter().filter(move |(name, version)| has_changed(*name, version));
-        changed.map(|(name, _)| format!("the secret `{name}` has a new value, which a rollback does not undo"))
+        let changed = changed.filter(|(name, _)| !restored.contains_key(name));
+        changed.map(|(name, _)| format!("the secret `{name}` keeps its current value; that revision had another"))
     }
 
     /// The revisions with which its app has removed a deleted part within the last day, oldest first.
@@ -182,6 +241,19 @@ impl ClusterState {
         all.retain(|rev| stamp_of(rev) == Some(part.stamp) && rev.revision.cause != DELETE);
         let content = all.iter().min_by_key(|rev| rev.id)?.content_hash;
         all.into_iter().filter(|rev| rev.content_hash == content).max_by_key(|rev| rev.id)
+    }
+}
+
+/// The plan that leaves a part at the `later` entry, with the dependencies of the `earlier` one.
+fn kept(service: &Service, later: &Part, earlier: &Part, note: String) -> Planned {
+    Planned {
+        part: Part { depends_on: earlier.depends_on.clone(), has_pre_deploy: earlier.has_pre_deploy, ..later.clone() },
+        spec: (*service.current.spec).clone(),
+        draft: None,
+        files: Vec::new(),
+        change: PartChange::Unchanged,
+        replaces: false,
+        notes: vec![note],
     }
 }
 

@@ -25,11 +25,14 @@ use crate::mutation::Edit;
 use crate::out::Out;
 use crate::services::draft::Draft;
 use crate::services::outcomes::shows_failure;
-use crate::services::rollbacks::{REASON_LEN_MAX, ROLLBACK};
+use crate::services::rollbacks::REASON_LEN_MAX;
 
 /// How long all changed parts must stay ready. A program without a health check is ready after a second, which is less
 /// than many take to load their code and fail.
 const STEADY_FOR: Duration = Duration::from_secs(3);
+
+/// How long a retiring part with routes outlives the end of the rollout: the time for that news to reach every proxy.
+const ROUTES_MOVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The cause recorded in a part's revision that restores what the app's current revision lists.
 const RECONCILE: &str = "reconcile";
@@ -39,6 +42,8 @@ pub(super) enum RolloutState {
     RollingOut,
     /// All parts are ready, and this many of them have changed.
     Ready(usize),
+    /// The revision is healthy, and the parts that it removes still exist.
+    Retiring,
     Completed,
     /// A part has failed, and this plan rolls the revision back.
     Undo(Box<Plan>),
@@ -49,14 +54,15 @@ pub(super) enum RolloutState {
 /// What is left to write about a rollout.
 pub(crate) enum RolloutEnd {
     Complete(RevisionId),
+    Retire,
     Undo(Box<Plan>),
 }
 
 /// Follows the rollouts of the apps that this node is in charge of.
 #[derive(Debug, Default)]
 pub(crate) struct Rollouts {
-    /// The revisions whose parts are all ready, and when that has lasted long enough.
-    steady: BTreeMap<AppName, (RevisionId, Mono)>,
+    /// The revisions whose parts are all ready, whether they are completed, and when that has lasted long enough.
+    steady: BTreeMap<AppName, ((RevisionId, bool), Mono)>,
 }
 
 impl Component for Rollouts {
@@ -75,16 +81,19 @@ impl Rollouts {
         let steady = self.steady.remove(name);
         let app = cluster.apps.get(name).filter(|app| cluster.is_in_charge(app))?;
         let (id, now) = (app.current.id, cluster.now.mono);
+        let mut after = |waits: bool, time: Duration| {
+            let at = steady.filter(|(of, _)| *of == (id, app.current.is_completed)).map_or(now + time, |(_, at)| at);
+            let waits = waits && now < at;
+            self.steady.extend(waits.then(|| (name.clone(), ((id, app.current.is_completed), at))));
+            !waits
+        };
         match cluster.verdict(app) {
             RolloutState::RollingOut | RolloutState::Completed | RolloutState::Failed(_) => None,
             RolloutState::Undo(plan) => Some(RolloutEnd::Undo(plan)),
-            RolloutState::Ready(changed) => {
-                let at = steady.filter(|(of, _)| *of == id).map_or(now + STEADY_FOR, |(_, at)| at);
-                if changed > 0 && now < at {
-                    self.steady.insert(name.clone(), (id, at));
-                    return None;
-                }
-                Some(RolloutEnd::Complete(id))
+            RolloutState::Ready(changed) => after(changed > 0, STEADY_FOR).then_some(RolloutEnd::Complete(id)),
+            RolloutState::Retiring => {
+                let has_routes = cluster.retiring(app).any(|service| !service.current.spec.traffic.routes.is_empty());
+                after(has_routes, ROUTES_MOVE_WITHIN).then_some(RolloutEnd::Retire)
             }
         }
     }
@@ -96,6 +105,14 @@ impl Editor<'_> {
         match end {
             RolloutEnd::Undo(plan) => self.write_plan(*plan, out).is_ok(),
             RolloutEnd::Complete(id) => self.edit_document(&DocKey::app(name), Edit::Complete(id), out),
+            RolloutEnd::Retire => {
+                let Some(app) = self.cluster().apps.get(name) else { return false };
+                let (of, keep_data) =
+                    (PartOf { app: name.clone(), stamp: app.current.revision.stamp }, app.current.revision.keep_data);
+                let services: Vec<ServiceName> = self.cluster().retiring(app).map(|it| it.name.clone()).collect();
+                services.iter().for_each(|service| self.remove_part(service, &of, keep_data, out));
+                true
+            }
         }
     }
 
@@ -115,7 +132,7 @@ impl Editor<'_> {
                     let draft = Draft { origin: Some(rev.revision.origin), ..Draft::of_revision(&rev, RECONCILE) };
                     self.write_part(&rev.spec, draft, &PartOf { app: name.clone(), stamp: part.stamp }, out);
                 }
-                None if self.cluster().services.get(&service).is_some() => {
+                None if self.cluster().services.get(&service).is_some() && !current.retiring.contains(&service) => {
                     let of = PartOf { app: name.clone(), stamp: current.stamp };
                     self.remove_part(&service, &of, current.keep_data, out);
                 }
@@ -128,7 +145,7 @@ impl Editor<'_> {
 }
 
 impl ClusterState {
-    fn is_in_charge(&self, app: &App) -> bool {
+    pub(super) fn is_in_charge(&self, app: &App) -> bool {
         let is_able = |node: &&NodeKey| {
             **node == self.me || (self.nodes.is_member(node) && self.is_up(node) && self.supports(node, Feature::Apps))
         };
@@ -146,6 +163,7 @@ impl ClusterState {
         let changed: Vec<&Part> = current.revision.parts.iter().filter(is_changed).collect();
         let Some(failure) = changed.iter().find_map(|part| self.failure_of(part, current.is_completed)) else {
             return match changed.iter().all(|part| self.is_part_ready(part)) {
+                _ if current.is_completed && self.retiring(app).next().is_some() => RolloutState::Retiring,
                 _ if current.is_completed => RolloutState::Completed,
                 true => RolloutState::Ready(changed.len()),
                 false => self
@@ -154,21 +172,7 @@ impl ClusterState {
                     .map_or(RolloutState::RollingOut, RolloutState::Failed),
             };
         };
-        let is_kept =
-            self.services.get(&failure.service).is_some_and(|it| it.current.spec.updates.rollback == Some(false));
-        // If the target of a rollback fails too, the revision is not at fault.
-        let target = healthy.filter(|_| !is_kept && current.revision.cause != ROLLBACK);
-        let Some(mut plan) = target.and_then(|target| self.plan_return(app, target).ok()) else {
-            return RolloutState::Failed(failure);
-        };
-        // The reason marks the service's current revision as failed, unless the service has already left it.
-        let is_current = self.services.get(&failure.service).is_some_and(|it| it.current.id.number == failure.revision);
-        let failed = plan.parts.iter_mut().find(|planned| is_current && planned.part.service == failure.service);
-        if let Some(draft) = failed.and_then(|planned| planned.draft.as_mut()) {
-            draft.reason = Some(failure.reason.clone());
-        }
-        plan.undoes = Some(failure);
-        RolloutState::Undo(Box::new(plan))
+        self.plan_undo(app, &failure).map_or(RolloutState::Failed(failure), |plan| RolloutState::Undo(Box::new(plan)))
     }
 
     /// A part whose name has gone to a service outside the app, by a concurrent change.
@@ -223,5 +227,9 @@ impl ClusterState {
 fn cause(one: &InstanceReport) -> String {
     let pending = one.pending.as_ref().and_then(|pending| pending.reason.clone());
     let exit = || one.exit.as_ref().map(|exit| Reason::of_exit(exit).to_string());
-    pending.or_else(|| one.error.clone()).or_else(exit).unwrap_or_else(|| "it keeps failing".to_owned())
+    pending
+        .or_else(|| one.error.clone())
+        .or_else(exit)
+        .or_else(|| one.unwell.clone())
+        .unwrap_or_else(|| "it keeps failing".to_owned())
 }

@@ -28,6 +28,9 @@ impl ClusterState {
         let (app, names): (&str, Vec<&ServiceName>) = match request {
             _ if !grant.is_scoped() => return widened,
             Request::Up(up) => (up.app.as_str(), up.parts.iter().map(|part| &part.spec.name).collect()),
+            Request::PrepareBuilds(builds) => {
+                (builds.app.as_ref().map_or("", |app| app.as_str()), vec![&builds.spec.name])
+            }
             // An app's secrets are stored before its parts, and stay if the parts are refused or removed.
             _ => {
                 let Some((name, asked)) = request.secret() else { return widened };

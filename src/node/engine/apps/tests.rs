@@ -49,6 +49,7 @@ pub(super) fn request(tag: &str, fields: &str) -> Up {
         commit: None,
         parts,
         secrets,
+        stamp: None,
         remove,
         allows_empty_volumes: false,
         dry_run: false,
@@ -61,7 +62,7 @@ pub(super) fn up(node: &mut Node, up: Up) -> Answer {
 }
 
 /// The services that a response lists as anything but unchanged.
-fn changes(answer: Answer) -> Vec<String> {
+pub(super) fn changes(answer: Answer) -> Vec<String> {
     let Ok(Response::AppRevised(revised)) = answer else { panic!("{answer:?}") };
     let changed = revised.parts.iter().filter(|part| part.change != PartChange::Unchanged);
     changed.map(|part| format!("{:?} {}", part.change, part.service)).collect()
@@ -73,6 +74,8 @@ pub(super) fn roll_back(node: &mut Node, revision: Option<u32>, remove: &[&str])
         app: "shop".parse().unwrap(),
         revision,
         remove,
+        with_secrets: false,
+        stamp: None,
         dry_run: false,
     })))
 }
@@ -103,7 +106,7 @@ fn run(cluster: &mut SoloCluster) -> Vec<String> {
 }
 
 /// The outcomes of the app's revisions, oldest first.
-fn outcomes(node: &Node) -> Vec<AppOutcome> {
+pub(super) fn outcomes(node: &Node) -> Vec<AppOutcome> {
     node.engine.view().apps.all[&"shop".parse().unwrap()].history.iter().rev().map(|rev| rev.outcome.clone()).collect()
 }
 
@@ -199,6 +202,8 @@ fn a_replaced_part_with_an_image_keeps_its_volumes_under_the_old_name() {
             request("v1", &format!("services: {{{key}: {{image: 'db:1', volumes: [{{name: v, path: /v}}]}}}}"));
         (new.parts[0].images, new.remove) = (vec![image.clone()], [name("shop-a"), name("shop-b")].into());
         new.allows_empty_volumes = true;
+        // A stopped part is removed at once.
+        new.parts[0].stopped = true;
         let Response::AppRevised(revised) = up(node, new).unwrap() else { panic!("another response") };
         revised.parts.into_iter().flat_map(|part| part.notes).filter(|it| it.contains("volume")).collect::<Vec<_>>()
     };
@@ -396,7 +401,8 @@ fn a_new_value_of_the_apps_secret_is_rolled_out_by_the_next_up() {
     let mut cluster = SoloCluster::new(Node::founder());
     let app =
         request("v1", "services: {web: {args: [web], env: [{name: K, valueFromSecret: shop.K}]}, db: {args: [db]}}");
-    let announced = Up { dry_run: true, secrets: [(SecretName::new("shop.K").unwrap(), true)].into(), ..app.clone() };
+    let announced =
+        Up { dry_run: true, secrets: [(SecretName::new("shop.K").unwrap(), Sent::New)].into(), ..app.clone() };
     assert_eq!(changes(up(&mut cluster.node, announced.clone())).len(), 2);
     assert!(up(&mut cluster.node, app.clone()).unwrap_err().message.contains("no secret `shop.K`"));
     set_secret(&mut cluster.node, "shop.K");
@@ -407,7 +413,7 @@ fn a_new_value_of_the_apps_secret_is_rolled_out_by_the_next_up() {
     assert_eq!(changes(up(&mut cluster.node, app.clone())), ["Changed shop-web"]);
     assert_eq!(run(&mut cluster), ["web"]);
     assert_eq!(changes(up(&mut cluster.node, app)), [""; 0]);
-    assert!(roll_back(&mut cluster.node, None, &[]).unwrap_err().message.contains("`shop.K` has a new value"));
+    assert!(roll_back(&mut cluster.node, None, &[]).unwrap_err().message.contains("`shop.K` keeps its current value"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use narun_spec::inherit::{self, Given};
 use narun_spec::{OnChange, RunMode, ServiceSpec, Source};
 
 use super::plan::{PartChange, Plan, Planned};
-use super::{App, undone};
+use super::{App, Sent, undone};
 use crate::ClusterState;
 use crate::compat::Feature;
 use crate::files::same_files;
@@ -39,8 +39,9 @@ pub struct Up {
     /// The git commit of the app's folder.
     pub commit: Option<String>,
     pub parts: Vec<NewPart>,
-    /// For a dry run, the secrets that are stored before the real request, and whether each gets a new value.
-    pub secrets: BTreeMap<SecretName, bool>,
+    pub secrets: BTreeMap<SecretName, Sent>,
+    /// The stamp of the new revision. If the app has a revision with it, the request has been carried out before.
+    pub stamp: Option<Stamp>,
     /// The services that may be deleted.
     pub remove: BTreeSet<ServiceName>,
     /// Accept what looks like the rename of a volume, although the new one lacks its data.
@@ -113,15 +114,11 @@ impl ClusterState {
         };
         let parts: Vec<Planned> = up.parts.iter().map(plan).collect::<Result<_, _>>()?;
         let plan = Plan {
-            app: up.app.clone(),
-            tag: up.tag.clone(),
             commit: up.commit.clone(),
-            cause: "up",
-            like: None,
-            undoes: None,
-            keep_data: false,
             removed: self.left_out(&up.app, &parts),
             parts,
+            secrets: up.staged(),
+            ..Plan::new(&up.app, &up.tag, "up")
         };
         self.volumes_in(&plan).check(self, up.allows_empty_volumes)?;
         Ok(plan)
@@ -146,7 +143,8 @@ impl ClusterState {
             crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
         );
         let own = spec.secrets().into_iter().filter(|name| app::is_secret_of(&up.app, name));
-        let secrets = own.filter_map(|name| Some((name.clone(), self.secrets.all().get(name)?.version))).collect();
+        let pins = self.next_pins(up, &spec);
+        let secrets = own.filter_map(|name| Some((name.clone(), self.secrets.version(name, &pins)?))).collect();
         let part = Part {
             name: new.name.clone(),
             service: spec.name.clone(),
@@ -156,8 +154,11 @@ impl ClusterState {
             has_pre_deploy: new.has_pre_deploy,
             secrets,
         };
-        let draft =
-            Draft { stopped: new.stopped || new.owns_shared_volumes(), ..Draft::of_deploy(new.images.clone(), files) };
+        let draft = Draft {
+            stopped: new.stopped || new.owns_shared_volumes(),
+            secrets: pins,
+            ..Draft::of_deploy(new.images.clone(), files)
+        };
         let shortage = up.dry_run.then(|| self.memory_note(&self.revision(&spec, draft.clone(), None))).flatten();
         notes.extend(shortage.map(|text| format!("`{}`: {text}", spec.name)));
         let (files, change) = (new.files.clone(), PartChange::New);
@@ -171,8 +172,15 @@ impl ClusterState {
     /// Completes the plan for a part that exists.
     fn plan_update(&self, up: &Up, known: &Service, mut planned: Planned, mut draft: Draft) -> Planned {
         let (current, spec) = (&known.current, &mut planned.spec);
-        let has_content =
-            |rev: &Rev| same_images(&rev.revision.images, &draft.images) && same_files(&rev.files, &draft.files);
+        let is_unstored = |name: &SecretName| up.secrets.get(name) == Some(&Sent::New);
+        let gets_pin = spec.secrets().into_iter().any(|name| is_unstored(name) && self.stages(name));
+        let has_values = |rev: &Rev| rev.revision.secrets == draft.secrets && !gets_pin;
+        let reloads = spec.reloads_secrets();
+        let has_content = |rev: &Rev| {
+            same_images(&rev.revision.images, &draft.images)
+                && same_files(&rev.files, &draft.files)
+                && (reloads || has_values(rev))
+        };
         // The tag is part of the launch hash, but a new tag alone must not replace instances.
         let tag = std::mem::replace(&mut spec.tag, current.spec.tag.clone());
         let is_replaced = !has_content(current) || spec.replaces(&current.spec);
@@ -182,10 +190,10 @@ impl ClusterState {
         let listed = self.apps.get(&up.app).and_then(|app| app.current.revision.part(&known.name));
         let is_new_value = |(name, version): (&SecretName, &u32)| {
             let rolled_out = listed.and_then(|part| part.secrets.get(name));
-            up.secrets.get(name) == Some(&true) || rolled_out.is_some_and(|rolled_out| rolled_out != version)
+            is_unstored(name) || rolled_out.is_some_and(|rolled_out| rolled_out != version)
         };
         // With any other `onChange`, instances get a new value by themselves.
-        let keeps_values = spec.mode == RunMode::Service && spec.on_change == OnChange::Ignore;
+        let keeps_values = spec.mode == RunMode::Service && spec.on_change == OnChange::Ignore && has_values(current);
         // An instance may still have the volumes of an owner that was deleted.
         let has_lost_owner = current.spec.shares_volumes() && self.owner_for(known).is_none();
         let is_restarted =
@@ -201,8 +209,12 @@ impl ClusterState {
             false => current.revision.generation,
         };
         planned.replaces = known.wants_instances() && (is_replaced || is_restarted);
-        let is_same =
-            !is_replaced && !is_restarted && *spec == *current.spec && draft.stopped == current.revision.stopped;
+        let is_same = !is_replaced
+            && !is_restarted
+            && has_values(current)
+            && *spec == *current.spec
+            && draft.stopped == current.revision.stopped;
+        planned.notes.extend(planned.replaces.then(|| self.gap_note(known, &planned.spec)).flatten());
         match listed.filter(|part| is_same && self.in_line(part).is_some() && undone(known, part.stamp).is_none()) {
             Some(listed) => {
                 let part = Part { stamp: listed.stamp, revision: listed.revision, ..planned.part };

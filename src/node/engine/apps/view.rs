@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use narun_core::ids::{AppName, ServiceName};
+use narun_core::inspection::Collision;
 use narun_core::reason::Reason;
-use narun_crdt::app::{AppRevision, Failure, PartOf};
+use narun_crdt::app::{AppRevision, Failure, Part, PartOf};
 use narun_crdt::document::RevisionId;
 
 use super::rollout::RolloutState;
@@ -31,6 +32,8 @@ pub struct AppView {
     pub history: Vec<AppRevisionView>,
     /// Why services of the app may not start their current revision yet.
     pub holds: BTreeMap<ServiceName, Reason>,
+    /// What is unusual about the running parts.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -62,7 +65,9 @@ impl ClusterState {
 
     fn app_view(&self, app: &App) -> AppView {
         let now = match self.verdict(app) {
-            RolloutState::RollingOut | RolloutState::Ready(_) | RolloutState::Undo(_) => AppOutcome::RollingOut,
+            RolloutState::RollingOut | RolloutState::Ready(_) | RolloutState::Retiring | RolloutState::Undo(_) => {
+                AppOutcome::RollingOut
+            }
             RolloutState::Completed => AppOutcome::Healthy,
             RolloutState::Failed(failure) => AppOutcome::Failed(failure),
         };
@@ -72,7 +77,7 @@ impl ClusterState {
                 Some(failure) => AppOutcome::RolledBack(failure.clone()),
                 None if !app.line().any(|ours| ours.id == rev.id) => AppOutcome::Superseded,
                 None if rev.is_completed || rev.revision.parts.is_empty() => AppOutcome::Healthy,
-                None => AppOutcome::Replaced,
+                None => app.failure_of(rev).cloned().map_or(AppOutcome::Replaced, AppOutcome::Failed),
             };
             AppRevisionView { id: rev.id, revision: rev.revision.clone(), outcome }
         };
@@ -82,7 +87,20 @@ impl ClusterState {
             current: view(&app.current),
             history: app.history.iter().map(view).collect(),
             holds: self.apps.owned(&app.name).filter_map(hold).collect(),
+            warnings: app.current.revision.parts.iter().filter_map(|part| self.port_warning(part)).collect(),
         }
+    }
+
+    /// Says so if a part with `awaitPort` listens on another port than its own.
+    fn port_warning(&self, Part { service, .. }: &Part) -> Option<String> {
+        self.services.get(service).filter(|it| it.current.spec.updates.awaits_port)?;
+        let mut reported = self.reports.reports(service).flat_map(|(_, report)| &report.instances);
+        reported.find_map(|one| match one.collision {
+            Some(Collision::Port { port, is_only_port: true }) => Some(format!(
+                "`{service}` listens on port {port} instead of `$PORT`, so routes and `connect` do not reach it"
+            )),
+            _ => None,
+        })
     }
 
     pub(crate) fn app_problems(&self) -> Vec<Problem> {

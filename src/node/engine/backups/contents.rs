@@ -128,6 +128,8 @@ impl ClusterState {
     fn secret_coverage(&self, secret: &SecretName) -> Coverage {
         match SecretKind::of(secret) {
             SecretKind::User => Coverage::Export,
+            // It is exported once its revision is healthy.
+            SecretKind::Staged => Coverage::Rebuilt,
             SecretKind::Setting(name) => Some(Item::Setting { name: name.to_owned(), node: None, text: None }).into(),
             SecretKind::NotificationTarget(name) => {
                 let stored = self.secrets.internal(notification::AREA).find(|(known, _)| *known == secret);

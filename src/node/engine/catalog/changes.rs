@@ -4,6 +4,7 @@ use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName, WorkflowName};
 use narun_crdt::access::{Token, TokenRule};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::{DocKind, SecretKind};
+use narun_crdt::secret::sealed_name;
 
 use crate::blobs::demand::Use;
 use crate::effect::Table;
@@ -47,7 +48,11 @@ impl Engine {
             DocKind::File(name) => self.file_changed(&name),
             DocKind::Secret(name) => self.secret_changed(&name),
             DocKind::Service(name) => self.service_changed(&name),
-            DocKind::App(name) => cluster.apps.update(&name, content, dirty),
+            DocKind::App(name) => {
+                cluster.apps.update(&name, content, dirty);
+                cluster.live_parts(&name).iter().for_each(|part| cluster.update_traffic(part));
+                (dirty.traffic, dirty.nodes) = (true, true);
+            }
             DocKind::Maintenance(name) => {
                 cluster.traffic.update_maintenance(name, content);
                 (dirty.traffic, dirty.nodes) = (true, true);
@@ -128,10 +133,10 @@ impl Engine {
             self.dirty.files = true;
         }
         self.dirty.services.extend(dependents.into_iter().chain(renamed));
-        self.cluster.traffic.update_service(name, self.cluster.services.get(name));
         self.cluster.names.service_changed(name, self.cluster.services.get(name));
         let owner = self.cluster.app_of(name);
         self.cluster.apps.set_owner(name, owner, &mut self.dirty);
+        self.cluster.update_traffic(name);
         self.cluster.runs.set_spec(self.cluster.now.wall, name, self.cluster.services.get(name));
         let current = self.cluster.services.get(name).map(|service| &service.current);
         self.cluster.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
@@ -206,7 +211,7 @@ impl Engine {
         if self.cluster.secrets.update(name, entry.map(|entry| entry.content())) {
             // These services may be waiting for the secret, or restart when it changes.
             let users: Vec<ServiceName> =
-                self.cluster.users_of_secret(name).map(|service| service.name.clone()).collect();
+                self.cluster.users_of_secret(&sealed_name(name)).map(|service| service.name.clone()).collect();
             for user in users {
                 self.service_changed(&user);
             }
@@ -225,7 +230,11 @@ impl Engine {
                     self.settings_changed();
                 }
             }
-            SecretKind::CertificateKey | SecretKind::SnapshotKey | SecretKind::StateKey | SecretKind::Unknown => {}
+            SecretKind::CertificateKey
+            | SecretKind::SnapshotKey
+            | SecretKind::StateKey
+            | SecretKind::Staged
+            | SecretKind::Unknown => {}
         }
         if self.cluster.certificates.readers_of(name).is_some() {
             self.components.certificates.mark_dirty();

@@ -14,6 +14,7 @@ use narun_crdt::roster::{CatalogReport, Subject};
 use narun_crdt::tree::Version;
 
 use crate::effect::Table;
+use crate::mutation::Edit;
 use crate::out::Out;
 use crate::view::NodeStatus;
 use crate::{ClusterState, Engine};
@@ -96,6 +97,9 @@ impl Engine {
         if self.housekeeping.settles_in == 0 {
             self.housekeeping.settles_in = self.cluster.services.iter().count() / SETTLED_A_MINUTE + 1;
             self.settle_everything(out);
+        }
+        for holder in self.cluster.abandoned_values() {
+            self.edit_document(&DocKey::secret(&holder), Edit::Delete, out);
         }
         let root = self.cluster.catalog.tree().root();
         if self.housekeeping.takes_report(now, root) {

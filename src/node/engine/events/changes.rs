@@ -218,7 +218,9 @@ fn stage(service: &ServiceView, instances: &[InstanceView]) -> Stage {
     // Under `start-first`, a node reports the old instance until the new one is ready.
     let is_starting = |one: &InstanceView| {
         let pending = one.pending.as_ref().filter(|pending| pending.revision == service.current.number);
-        service.current.spec.updates.start_first && pending.is_some_and(|it| !it.cannot_start && it.reason.is_none())
+        service.current.spec.updates.order != Some(narun_spec::Order::StopFirst)
+            && (service.current.spec.updates.starts_first() || service.current.spec.forwards_requests())
+            && pending.is_some_and(|it| !it.cannot_start && it.reason.is_none())
     };
     match current().filter(|one| one.counts_as_ready()).count() {
         ready if ready as u64 >= u64::from(desired) => Stage::Healthy,

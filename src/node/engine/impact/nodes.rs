@@ -6,6 +6,7 @@ use narun_blobs_core::plan::replica_nodes;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::State;
+use narun_crdt::secret::SecretPin;
 use narun_ledger_core::survey::Survey;
 use narun_spec::RunMode;
 
@@ -165,7 +166,7 @@ impl ClusterState {
             consequences.push(consequence(fate, Kind::Blob, &name, format!("the data of {why} (`{name}`)")));
         }
         consequences.extend(self.last_snapshots(&departing.node, |it| self.fate(it, departing, !heirs.is_empty())));
-        for (name, secret) in self.secrets.all() {
+        for (name, secret) in self.secrets.all().iter().filter(|(name, _)| SecretPin::of_holder(name).is_none()) {
             let readers = secret.readers.iter().map(|reader| reader.node).collect();
             let has_heir = heirs.iter().any(|heir| secret.nodes.is_empty() || secret.nodes.contains(heir));
             let fate = self.fate(&readers, departing, has_heir);

@@ -128,9 +128,9 @@ pub(super) fn retire_found(
     }
 }
 
-/// The port that must accept connections before an instance without a health check is ready: that of its first route.
-/// Uptime alone would let an update replace every instance of a program that starts slowly. A port in `sockets` always
-/// accepts connections.
+/// The port that must accept connections before an instance is ready: that of its first route, or with `awaitPort` its
+/// first one. Uptime alone would let an update replace every instance of a program that starts slowly, and a health check
+/// can pass while the program listens elsewhere. A port in `sockets` always accepts connections.
 pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
     let is_held = |port: &Port| {
         spec.sockets.iter().any(|socket| match port {
@@ -142,7 +142,7 @@ pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
         Target::Forward { port, .. } => port.clone().or_else(|| spec.default_port()),
         Target::Redirect { .. } => None,
     });
-    ports.next().filter(|port| spec.health.is_none() && !is_held(port))
+    ports.next().or_else(|| spec.default_port().filter(|_| spec.updates.awaits_port)).filter(|port| !is_held(port))
 }
 
 /// The probe of the [`awaited_port`].
@@ -154,7 +154,18 @@ pub(super) fn startup_probe(spec: &ServiceSpec, one: &Supervisor, name: RunId) -
     let within = Duration::from_secs(Timing::default().timeout_seconds);
     // The probe uses the same address as the proxy.
     let address = Some(one.address().unwrap_or(Ipv4Addr::LOCALHOST).into());
-    Some(PortProbe { name, pid: one.pid()?, address, port, path: None, headers: Vec::new(), within })
+    let (pid, accepts_any_port) = (one.pid()?, !spec.forwards_requests());
+    Some(PortProbe {
+        name,
+        pid,
+        address,
+        port,
+        path: None,
+        headers: Vec::new(),
+        other_host: None,
+        accepts_any_port,
+        within,
+    })
 }
 
 impl Engine {

@@ -40,7 +40,7 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
         }
     }
     let start = rev.and_then(|rev| {
-        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(&rev.spec));
+        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(rev));
         Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
     });
     let Some(start) = start else { return Err(gone()) };

@@ -65,7 +65,7 @@ impl Program<'_> {
     pub(crate) fn is_here(&self, rev: &Rev, resources: LocalResources<'_>) -> bool {
         self.is_found(resources)
             && rev.files.iter().all(|file| resources.copies.is_executable(&file.content.hash))
-            && resources.secrets.trouble(&rev.spec).is_none()
+            && resources.secrets.trouble(rev).is_none()
     }
 
     /// Why the program cannot be started, if known.
@@ -86,7 +86,7 @@ impl Program<'_> {
         let of_file = |file: &Pinned| copies.trouble(&file.content.hash, &reason::shared_file(&file.name));
         trouble
             .or_else(|| rev.files.iter().find_map(of_file))
-            .or_else(|| secrets.trouble(&rev.spec).map(|reason| reason.to_string()))
+            .or_else(|| secrets.trouble(rev).map(|reason| reason.to_string()))
     }
 }
 

@@ -4,8 +4,10 @@ mod checkout;
 mod container;
 pub(crate) mod drain;
 pub(crate) mod exec;
+mod inspections;
 pub(crate) mod launch;
 mod older_keepers;
+mod order;
 pub(crate) mod refreshes;
 #[cfg(test)]
 mod stall_tests;
@@ -22,6 +24,7 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::inspection::Collision;
 use narun_core::plan::{self, GivenSecret, Kept, LaunchPlan, PortProbe, ProcessEvent, Refresh};
 use narun_core::ports::GivenPort;
 use narun_core::reason::Reason;
@@ -38,6 +41,7 @@ use crate::services::failures::Process;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use drain::DrainRules;
+use inspections::Inspections;
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
 use successors::{SuccessorState, Successors};
@@ -72,6 +76,9 @@ pub(crate) struct Instances {
     refreshes: Refreshes,
     /// The probes in progress, by probe ID.
     probes: BTreeMap<RunId, InstanceId>,
+    /// The probes that follow those with the same ID, if these pass.
+    port_probes: BTreeMap<RunId, PortProbe>,
+    inspections: Inspections,
     /// The services whose listening sockets must stay open.
     listening: BTreeSet<ServiceName>,
     /// The value of `listening` that was last sent to the keeper.
@@ -90,6 +97,8 @@ pub(crate) struct SettleContext<'a> {
     pub(crate) assignments: &'a [Assignment],
     /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
     pub(crate) lingering: &'a BTreeSet<u32>,
+    /// Whether a new run starts before the run that it replaces stops.
+    pub(crate) starts_first: bool,
     /// The lease's expiry time and fence, for a singleton whose lease this node holds.
     pub(crate) lease: Option<(Mono, Fence)>,
     pub(crate) drain: DrainRules<'a>,
@@ -134,7 +143,7 @@ impl<'a> Version<'a> {
 
     fn desired(&self) -> Desired {
         let checked = self.rev.checked_spec();
-        let is_startup_check = drain::awaited_port(&checked).is_some();
+        let is_startup_check = checked.health.is_none() && drain::awaited_port(&checked).is_some();
         let health = checked.health.as_ref().map(|health| health.timing);
         Desired {
             target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
@@ -190,8 +199,7 @@ impl<'a> Asked<'a> {
             current,
             // Computed only if there is something to replace, because it scans every assignment.
             replaceable: if some_outdated { replaceable(service, around) } else { 0 },
-            starts_first: service.current.spec.updates.start_first
-                && !start_first::must_stop_first(&service.current.spec, &around.config.capacity),
+            starts_first: around.starts_first,
         }
     }
 
@@ -252,6 +260,12 @@ impl Instances {
                 }
             }
             ProcessEvent::Checked { run, error }
+                if let Some(probe) = self.port_probes.remove(&run).filter(|_| error.is_none()) =>
+            {
+                out.act(Effect::Probe(probe));
+                Concerns::Nobody
+            }
+            ProcessEvent::Checked { run, error }
                 if let Some(InstanceId { service, index }) = self.probes.remove(&run) =>
             {
                 match self.here.get_mut(&service).and_then(|here| here.get_mut(&index)) {
@@ -286,6 +300,7 @@ impl Instances {
                 self.successors.forget_all();
                 self.refreshes.forget_all();
                 self.probes.clear();
+                self.port_probes.clear();
                 for one in self.here.values_mut().flat_map(BTreeMap::values_mut) {
                     one.keeper_lost(now);
                 }
@@ -557,6 +572,10 @@ impl Instances {
                 Some(Act::Probe(name)) => {
                     let choice = choice.expect("only what is wanted is probed");
                     if let Some(probe) = probe(&choice.version, &id, one, name, around) {
+                        let port =
+                            drain::startup_probe(&choice.version.rev.spec, one, name).filter(|_| !one.is_ready());
+                        let is_other = |port: &PortProbe| !matches!(&probe, Effect::Probe(it) if it.port == port.port);
+                        self.port_probes.extend(port.filter(is_other).map(|port| (name, port)));
                         out.act(probe);
                         self.probes.insert(name, id.clone());
                     }
@@ -573,6 +592,9 @@ impl Instances {
             }
         }
         self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
+        let is_inspected = service.is_some_and(|service| service.current.is_inspected());
+        let runs = here.values().chain(outgoing.values()).filter(|_| is_inspected);
+        self.inspections.settle(name, runs, around.now.mono, out);
         self.leaving.retain(|(id, _), leaving| id.service != *name || leaving.until > around.now.mono);
         for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing)] {
             if !settled.is_empty() {
@@ -804,7 +826,12 @@ impl Instances {
                 let revision = one.target().revision;
                 let reason = one.wrong().map(str::to_owned);
                 let pending = Some(PendingRevision { revision, cannot_start: one.is_given_up(), reason });
-                return InstanceReport { pending, retiring: one.stopping(), ..outgoing.report(*index) };
+                return InstanceReport {
+                    pending,
+                    retiring: one.stopping(),
+                    collision: self.inspections.found(name, outgoing).cloned(),
+                    ..outgoing.report(*index)
+                };
             }
             let report = one.report(*index);
             let run = one.run().filter(|_| one.is_running());
@@ -815,6 +842,7 @@ impl Instances {
                 ready: report.ready && is_reported,
                 pending: self.successors.pending(name, *index),
                 retiring: outgoing(index).and_then(Supervisor::stopping),
+                collision: self.inspections.found(name, one).cloned(),
                 given: run.and_then(|run| self.refreshes.of(&run)),
                 error: error
                     .map(|error| Reason::RefreshFailed { cause: error.to_string() }.to_string())
@@ -823,6 +851,18 @@ impl Instances {
             }
         };
         Some(Report { instances: here.iter().map(report).collect() })
+    }
+
+    /// Records the result of an inspection. Returns the service if the result is new.
+    pub(crate) fn inspected(&mut self, run: RunId, found: Option<Collision>) -> Option<ServiceName> {
+        let name = &self.runs.get(&run)?.service;
+        self.inspections.record(name, run, found).then(|| name.clone())
+    }
+
+    /// What a run with another launch hash occupies, unless its replacement has already started.
+    fn collision(&self, name: &ServiceName, current: BlobHash) -> Option<&Collision> {
+        let mut outdated = self.here.get(name)?.values().filter(|one| one.target().launch_hash != current);
+        outdated.find_map(|one| self.inspections.found(name, one))
     }
 
     /// The launch hashes of all runs of a service, including those that are being replaced.
@@ -841,6 +881,7 @@ impl Instances {
             .chain(refreshes)
             .chain(leaving)
             .chain(self.successors.next_deadline(name))
+            .chain(self.inspections.next_deadline(name))
             .min()
     }
 }
@@ -870,7 +911,20 @@ fn probe(
     let at = |port: u16, path: Option<&String>, request: &HttpRequest| {
         let port = if port == 0 { one.ports().first()?.inner()? } else { port };
         let (address, headers) = (request.address, request.all_headers());
-        Some(Effect::Probe(PortProbe { name, pid: one.pid()?, address, port, path: path.cloned(), headers, within }))
+        let has_host = headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host"));
+        let other_host = checked.route_host().filter(|_| !has_host);
+        let (pid, path) = (one.pid()?, path.cloned());
+        Some(Effect::Probe(PortProbe {
+            name,
+            pid,
+            address,
+            port,
+            path,
+            headers,
+            other_host,
+            accepts_any_port: false,
+            within,
+        }))
     };
     match probe {
         Probe::Http { port, path, request } => at(*port, Some(path), request),

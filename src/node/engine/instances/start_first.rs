@@ -24,11 +24,11 @@ pub(super) fn continues(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) 
     asked.starts_first && is_replaced && one.is_ready()
 }
 
-/// Whether a node replaces the instances of a `start-first` service stop-first. Two runs can have different files at
-/// one path only through a mount, which requires root.
+/// Whether a node can replace the instances of a service only stop-first. Two runs can have different files at one path
+/// only through a mount, which requires root.
 pub(super) fn must_stop_first(spec: &ServiceSpec, node: &Capacity) -> bool {
     let is_in_work_dir = |mount: &Mount| matches!(mount.source, Source::File(_)) && !mount.path.starts_with('/');
-    spec.updates.start_first && !node.is_root && spec.mounts.iter().any(is_in_work_dir)
+    !node.is_root && spec.mounts.iter().any(is_in_work_dir)
 }
 
 /// The slot for the next start of an instance: the slot that its outgoing run does not use, or else the slot of its
@@ -36,7 +36,7 @@ pub(super) fn must_stop_first(spec: &ServiceSpec, node: &Capacity) -> bool {
 pub(super) fn slot(rev: &Rev, one: &Supervisor, outgoing: Option<&Supervisor>) -> u8 {
     match outgoing {
         Some(outgoing) if !rev.spec.has_volumes() => u8::from(outgoing.slot() == 0),
-        _ if rev.spec.updates.start_first => one.slot(),
+        _ if rev.prefers_start_first() => one.slot(),
         _ => 0,
     }
 }
@@ -74,7 +74,7 @@ impl ClusterState {
     /// The indices of this node's ready instances, while none of the service's desired instances is ready. They keep
     /// running even if the current revision places no instance here.
     pub(crate) fn last_ready(&self, name: &ServiceName) -> BTreeSet<u32> {
-        let starts_first = |service: &&Service| service.wants_instances() && service.current.spec.updates.start_first;
+        let starts_first = |service: &&Service| service.wants_instances() && service.current.prefers_start_first();
         let Some(service) = self.services.get(name).filter(starts_first) else { return BTreeSet::new() };
         let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.nodes.boot(key) };
         let is_ready = |assignment: &Assignment| {
@@ -98,7 +98,7 @@ impl ClusterState {
     /// Says which of the nodes that run a service cannot follow its `order: start-first`, if any.
     pub(crate) fn why_stops_first(&self, spec: &ServiceSpec) -> Option<String> {
         let capacity = |node: &NodeKey| self.reports.facts(node)?.capacity.as_ref();
-        let nodes = self.reports.reports(&spec.name).map(|(node, _)| node);
+        let nodes = self.reports.reports(&spec.name).filter(|_| spec.updates.starts_first()).map(|(node, _)| node);
         let nodes = nodes.filter(|node| capacity(node).is_some_and(|capacity| must_stop_first(spec, capacity)));
         let names: Vec<String> = nodes.filter_map(|node| Some(format!("`{}`", self.name_of(node)?))).collect();
         (!names.is_empty()).then(|| {

@@ -70,6 +70,9 @@ const LAUNCHED_WITHIN: Duration = Duration::from_secs(2);
 /// can have an outside cause.
 const SHORT_RUNS_MAX: u32 = 2;
 
+/// How long a program without a health check may take to open its port before its revision fails. It is not stopped.
+const LISTENS_WITHIN: Duration = Duration::from_secs(300);
+
 /// SIGKILL; see signal(7).
 const SIGKILL: i32 = 9;
 
@@ -241,6 +244,8 @@ pub struct Supervisor {
     caught_up_at: Option<Mono>,
     /// How many starts of this target failed soon after they became ready. `None` once a start has stayed up.
     short_runs: Option<u32>,
+    /// When this target first ran on this node.
+    first_ran: Option<Mono>,
     /// The slot of the current or most recent start.
     slot: u8,
 }
@@ -280,6 +285,7 @@ impl Supervisor {
             is_adopted: false,
             caught_up_at: None,
             short_runs: Some(0),
+            first_ran: None,
             slot: 0,
         }
     }
@@ -433,7 +439,7 @@ impl Supervisor {
     pub fn is_given_up(&self) -> bool {
         let has_failed = match self.phase {
             Phase::Finished => !self.has_ended_well(),
-            _ => self.backoff.is_loop() && self.is_idle(),
+            _ => (self.backoff.is_loop() && self.is_idle()) || (self.is_unstable() && !self.was_ready),
         };
         has_failed && self.ready_by.is_none()
     }
@@ -500,9 +506,30 @@ impl Supervisor {
     /// Takes the next step towards the desired state. `None` means that the instance should not be on this node; it is
     /// [gone](Supervisor::is_idle) once nothing is running.
     pub fn settle(&mut self, now: Now, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
+        self.watch_first_start();
         let act = self.settle_phase(now, desired, rng);
         self.watch_time(now.mono, desired);
         act
+    }
+
+    /// Counts a probed program as unstable if it has never been ready, and still fails after the time that an update has.
+    /// Without this, a revision that is not rolled back would fail only in a crash loop, which takes minutes.
+    fn watch_first_start(&mut self) {
+        let Some(timing) = self.health else { return };
+        let has_failed = match self.phase {
+            _ if self.was_ready => false,
+            Phase::Running { since, ready, .. } => {
+                self.first_ran.get_or_insert(since);
+                !ready && self.is_startup_check && self.checkup.has_failed_since(since + LISTENS_WITHIN)
+            }
+            Phase::Over { at, .. } => {
+                self.failure().is_some() && self.first_ran.is_some_and(|first| at.since(first) >= timing.up_within())
+            }
+            _ => false,
+        };
+        if has_failed {
+            self.short_runs = Some(SHORT_RUNS_MAX);
+        }
     }
 
     /// Tracks whether the instance missed its deadline to become ready for the first time.
@@ -1004,6 +1031,7 @@ impl Supervisor {
             revision_before: self.ran_before.and_then(|before| before.revision),
             is_unstable: self.is_unstable(),
             retiring: None,
+            collision: None,
             ports: self.ports().to_vec(),
             unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
         }

@@ -545,15 +545,8 @@ impl Engine {
             Permit::Stands | Permit::Unconfirmed => {}
         }
         if is_here {
-            let start = Start {
-                rev,
-                program,
-                id,
-                name,
-                run: Some(run),
-                lease: None,
-                secrets: self.cluster.secrets.given(&rev.spec),
-            };
+            let start =
+                Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.cluster.secrets.given(rev) };
             let is_job = job_digits(&id.service).is_some();
             return LaunchDecision::Launch(Box::new(match rev.spec.mode {
                 _ if is_job => start.job(&self.cluster.config),

@@ -147,7 +147,7 @@ impl Engine {
     /// Requests the secrets that waiting jobs need and this node cannot decrypt yet.
     pub(super) fn ask_for_secrets(&mut self, out: &mut Out) {
         let waiting = self.cluster.runs.attempts.waiting_jobs();
-        let missing = waiting.flat_map(|rev| self.cluster.secrets.unreadable(&rev.spec)).cloned();
+        let missing = waiting.flat_map(|rev| self.cluster.secrets.unreadable(rev));
         let missing: BTreeSet<_> = missing.collect();
         for name in missing {
             // A refusal shows up as the reason why the job is waiting.

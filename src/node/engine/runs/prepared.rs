@@ -127,15 +127,8 @@ impl Engine {
         // A cgroup is named after the first four bytes.
         let number = (self.cluster.boot << 24).wrapping_add(self.cluster.runs.prepared.count);
         let name = RunId((u128::from(number) << 96).to_be_bytes());
-        let start = Start {
-            rev,
-            program,
-            id,
-            name,
-            run: Some(run),
-            lease: None,
-            secrets: self.cluster.secrets.given(&rev.spec),
-        };
+        let start =
+            Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.cluster.secrets.given(rev) };
         let mut plan = self.cluster.traced(start.plan(&self.cluster.config), &rev.spec, run);
         plan.timeout_seconds = Some(self.cluster.runs.specs.cron_job(key)?.policy.timeout_seconds);
         if self.cluster.values().flag(Setting::NatsValues) {

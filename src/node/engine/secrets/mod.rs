@@ -9,6 +9,7 @@
 
 #[cfg(test)]
 mod conflict_tests;
+pub(crate) mod staged;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::document::Content as Document;
-use narun_crdt::secret::{Reader, Sealing, Secret};
+use narun_crdt::secret::{Reader, Sealing, Secret, SecretPin, SecretPins, sealed_name};
 use narun_ledger_core::survey::Survey;
 use narun_spec::{OnChange, ServiceSpec};
 
@@ -35,7 +36,7 @@ use crate::input::{NewSecret, SealedSecret, SecretEvent};
 use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::services::Service;
+use crate::services::{Rev, Service};
 use crate::view::SecretView;
 
 /// The maximum number of secrets in a cluster, equal to the limit on services.
@@ -130,22 +131,19 @@ impl Secrets {
     }
 
     /// Why this node cannot start a service for lack of its secrets, if so.
-    pub(crate) fn trouble(&self, spec: &ServiceSpec) -> Option<Reason> {
-        spec.secrets().into_iter().find_map(|name| match self.of.get(name) {
+    pub(crate) fn trouble(&self, rev: &Rev) -> Option<Reason> {
+        rev.spec.secrets().into_iter().find_map(|name| match self.of.get(name) {
             None => Some(Reason::SecretMissing { name: name.to_string() }),
-            Some(secret) if !secret.is_for(&spec.name) => Some(Reason::SecretRestricted { name: name.to_string() }),
-            Some(secret) if !secret.readers.contains(&self.me) => {
-                Some(Reason::SecretUndecryptable { name: name.to_string() })
-            }
-            Some(_) => None,
+            Some(secret) if !secret.is_for(&rev.spec.name) => Some(Reason::SecretRestricted { name: name.to_string() }),
+            Some(_) if self.value(name, &rev.revision.secrets).is_some_and(|it| it.readers.contains(&self.me)) => None,
+            Some(_) => Some(Reason::SecretUndecryptable { name: name.to_string() }),
         })
     }
 
-    /// Secrets of a specification that this node cannot decrypt yet.
-    pub(crate) fn unreadable<'a>(&self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a SecretName> {
-        let is_unreadable =
-            |name: &&SecretName| self.of.get(*name).is_some_and(|secret| !secret.readers.contains(&self.me));
-        spec.secrets().into_iter().filter(is_unreadable)
+    /// The secrets with the values of a revision that this node cannot decrypt yet.
+    pub(crate) fn unreadable(&self, rev: &Rev) -> Vec<SecretName> {
+        let holders = rev.spec.secrets().into_iter().map(|name| self.holder(name, &rev.revision.secrets).into_owned());
+        holders.filter(|name| self.of.get(name).is_some_and(|secret| !secret.readers.contains(&self.me))).collect()
     }
 
     /// Secrets of a specification that `node` is not allowed to read.
@@ -156,10 +154,10 @@ impl Secrets {
         spec.secrets().into_iter().filter(is_closed).cloned().collect()
     }
 
-    /// The current secrets for a launch plan.
-    pub(crate) fn given(&self, spec: &ServiceSpec) -> Vec<GivenSecret> {
+    /// The secrets for a launch plan.
+    pub(crate) fn given(&self, Rev { spec, revision, .. }: &Rev) -> Vec<GivenSecret> {
         let given = |name: &SecretName| {
-            let secret = self.of.get(name)?;
+            let secret = self.value(name, &revision.secrets)?;
             let holds = spec.env.iter().filter(|variable| variable.secret.as_ref() == Some(name));
             Some(GivenSecret {
                 name: name.clone(),
@@ -173,9 +171,9 @@ impl Secrets {
     }
 
     /// Secret versions that belong to the launch hash: empty unless the service restarts on a change.
-    pub(crate) fn followed(&self, spec: &ServiceSpec) -> Vec<u32> {
+    pub(crate) fn followed(&self, spec: &ServiceSpec, pins: &SecretPins) -> Vec<u32> {
         let names = Some(spec).filter(|spec| spec.on_change == OnChange::Restart).map(ServiceSpec::secrets);
-        let version = |name| self.of.get(name).map_or(0, |secret| secret.version);
+        let version = |name| self.version(name, pins).unwrap_or(0);
         names.into_iter().flatten().map(version).collect()
     }
 }
@@ -192,21 +190,32 @@ impl Component for Sealer {
         if names.is_empty() {
             return;
         }
-        let audience = cluster.audience(|name| names.contains(name));
+        // A staged value has the readers of its secret.
+        let secrets: BTreeSet<SecretName> = names.iter().map(sealed_name).collect();
+        let staged = secrets.iter().flat_map(|name| cluster.secrets.staged(name).map(|(pin, _)| pin.holder(name)));
+        names.extend(staged);
+        let audience = cluster.audience(|name| secrets.contains(name));
         let mut to_seal = Vec::new();
         for (name, secret) in names.iter().filter_map(|name| cluster.secrets.of.get_key_value(name)) {
+            let (own, pin) = (sealed_name(name), SecretPin::of_holder(name).map(|(_, pin)| pin));
+            if pin.is_some_and(|pin| !cluster.secrets.is_pending(&own, &pin)) {
+                continue;
+            }
+            let nodes = &cluster.secrets.of[&own].nodes;
             let mut wanted =
-                cluster.readers(&audience, name, (&secret.author, &secret.asked_by), &secret.nodes, &secret.readers);
+                cluster.readers(&audience, &own, (&secret.author, &secret.asked_by), nodes, &secret.readers);
             let is_old = secret.sealing < secret.sealings_asked;
             let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
             let resolver = cluster.resolver_of(name, secret);
-            let recovery_keys = if secret.nodes.is_empty() { Vec::new() } else { cluster.recovery_keys() };
+            let new_version =
+                pin.map_or(secret.version.saturating_add(u32::from(resolver.is_some())), |pin| pin.version);
+            let recovery_keys = if nodes.is_empty() { Vec::new() } else { cluster.recovery_keys() };
             let lacks_recovery = recovery_keys.iter().any(|key| !secret.recovery_keys.contains(key));
-            let is_for_readers = is_old || is_missing || resolver.is_some();
+            let is_for_readers = is_old || is_missing || new_version != secret.version;
             if !is_for_readers && !lacks_recovery {
                 continue;
             }
-            if !is_old && secret.nodes.is_empty() {
+            if !is_old && nodes.is_empty() {
                 // Keep the current readers: nodes may briefly disagree about which nodes need the secret.
                 let others = secret.readers.iter().filter(|reader| !wanted.iter().any(|(one, _)| one == *reader));
                 let still = others.filter_map(|reader| {
@@ -225,7 +234,7 @@ impl Component for Sealer {
                 let job = SealingJob {
                     version: secret.version,
                     value_id: secret.value_id(),
-                    new_version: secret.version.saturating_add(u32::from(resolver.is_some())),
+                    new_version,
                     // Otherwise an earlier revision with more readers would prevail.
                     sealing: secret.sealings_asked + u32::from(lacks_recovery),
                     readers: wanted.iter().map(|(reader, _)| *reader).collect(),
@@ -315,37 +324,8 @@ pub(crate) fn change_secret(cluster: &ClusterState, new: NewSecret, out: &mut Ou
 }
 
 pub(crate) fn put_secret(cluster: &ClusterState, sealed: SealedSecret, out: &mut Out) -> Answer {
-    let SealedSecret { new, version, readers, sealed } = sealed;
-    let nodes = cluster.nodes_of(&new)?;
-    cluster.check_settings(&new)?;
-    if version != cluster.next_version(&new.name) {
-        let text = format!("`{}` was changed concurrently by another client", new.name);
-        return Err(Refusal::conflict(text).hint("try again"));
-    }
-    let before = cluster.secrets.of.get(&new.name).cloned();
-    let (created, sealing) = before.as_ref().map_or((cluster.now.wall, 0), |it| (it.created, it.sealings_asked));
-    let kept = |of: fn(Secret) -> BTreeSet<ServiceName>| before.clone().map(of).unwrap_or_default();
-    let known_to = readers.iter().map(|reader| reader.node).collect();
-    let secret = Secret {
-        number: 0,
-        version,
-        sealed,
-        readers,
-        sealing,
-        sealings_asked: sealing,
-        description: new.description.or(before.clone().map(|it| it.description)).unwrap_or_default(),
-        created,
-        updated: cluster.now.wall,
-        services: new.services.unwrap_or_else(|| kept(|it| it.services)),
-        nodes,
-        author: cluster.me,
-        known_to,
-        settings_at: cluster.next_settings_at(&new.name),
-        asked_by: BTreeSet::new(),
-        resolves_conflicts: true,
-        recovery_keys: Vec::new(),
-    };
-    write_secret(&new.name, secret, out);
+    let (name, version) = (sealed.new.name.clone(), sealed.version);
+    write_secret(&name, cluster.next_value(sealed)?, out);
     Ok(Response::SecretStored { version })
 }
 
@@ -397,6 +377,9 @@ pub(crate) fn delete_secret(
         let hint = "deploy them without it or cancel them first, or use `--force` to delete it; they then cannot start";
         return Err(Refusal::conflict(text).hint(hint));
     }
+    for (pin, _) in cluster.secrets.staged(name) {
+        out.delete_document(&DocKey::secret(&pin.holder(name)));
+    }
     let key = DocKey::secret(name);
     Ok(Response::Deleted { existed: cluster.delete_document(&key, out) })
 }
@@ -409,8 +392,45 @@ fn write_secret(name: &SecretName, secret: Secret, out: &mut Out) {
 impl ClusterState {
     pub(crate) fn seal_for(&self, new: &NewSecret) -> Answer {
         let (version, readers) = self.next_sealing(new)?;
-        let current = self.secrets.of.get(&new.name).filter(|secret| secret.readers.contains(&self.secrets.me));
-        Ok(Response::ToSeal { version, readers, current: current.map(|it| (it.version, it.sealed.clone())) })
+        let is_readable = |secret: &Secret| secret.readers.contains(&self.secrets.me);
+        let current = self.secrets.of.get(&new.name).filter(|secret| is_readable(secret));
+        let staged = self.secrets.staged(&new.name).filter(|(pin, value)| {
+            self.secrets.is_pending(&new.name, pin) && value.version == pin.version && is_readable(value)
+        });
+        let staged = staged.map(|(pin, value)| (pin, value.sealed.clone())).collect();
+        Ok(Response::ToSeal { version, readers, current: current.map(|it| (it.version, it.sealed.clone())), staged })
+    }
+
+    /// The revision of a secret with a new value.
+    fn next_value(&self, SealedSecret { new, version, readers, sealed }: SealedSecret) -> Result<Secret, Refusal> {
+        let nodes = self.nodes_of(&new)?;
+        self.check_settings(&new)?;
+        if version != self.next_version(&new.name) {
+            let text = format!("`{}` was changed concurrently by another client", new.name);
+            return Err(Refusal::conflict(text).hint("try again"));
+        }
+        let before = self.secrets.of.get(&new.name);
+        let (created, sealing) = before.map_or((self.now.wall, 0), |it| (it.created, it.sealings_asked));
+        Ok(Secret {
+            number: 0,
+            version,
+            sealed,
+            known_to: readers.iter().map(|reader| reader.node).collect(),
+            readers,
+            sealing,
+            sealings_asked: sealing,
+            description: new.description.or(before.map(|it| it.description.clone())).unwrap_or_default(),
+            created,
+            updated: self.now.wall,
+            services: new.services.or(before.map(|it| it.services.clone())).unwrap_or_default(),
+            nodes,
+            author: self.me,
+            settings_at: self.next_settings_at(&new.name),
+            asked_by: BTreeSet::new(),
+            resolves_conflicts: true,
+            recovery_keys: Vec::new(),
+            checkout: None,
+        })
     }
 
     /// Returns the version of a new value, and the nodes for which it must be encrypted.
@@ -573,8 +593,8 @@ impl ClusterState {
     fn next_version(&self, name: &SecretName) -> u32 {
         let key = DocKey::secret(name);
         let last = self.catalog.get(&key).map(|entry| Secret::last_version(entry.content()));
-        // An instance may still run with a value of a purged secret. No version exceeds its revision's number.
-        last.or_else(|| self.catalog.last_forgotten(&key)).unwrap_or(0) + 1
+        // An instance may still run with a value of a purged secret, whose revisions are about as many as its versions.
+        last.or_else(|| self.catalog.last_forgotten(&key)).unwrap_or(0).max(self.last_staged_version(name)) + 1
     }
 
     /// The time of new settings. They must prevail even if the previous ones came from a clock that was ahead.
@@ -694,6 +714,7 @@ impl ClusterState {
             readers: names(&mut secret.readers.iter().map(|reader| &reader.node)),
             known_to: names(&mut secret.known_to.iter()),
             sealing: secret.sealing,
+            checkout: secret.checkout.clone(),
         }
     }
 }

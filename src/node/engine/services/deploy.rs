@@ -6,6 +6,7 @@ use narun_core::ids::ServiceName;
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::revision::{DESIRED_LEN_MAX, Revision};
+use narun_crdt::roster::InstanceReport;
 use narun_crdt::shared_file::Pinned;
 use narun_spec::{Place, Placement, RunMode, ServiceSpec, inherit};
 
@@ -116,6 +117,9 @@ impl ClusterState {
         notes.extend(self.freeze_note(spec, images));
         notes.extend(crate::blobs::containers::volume_note(spec, images));
         let files = self.check_deploy(spec, images, files, *acks, *dry_run)?;
+        let is_replaced =
+            |it: &&Service| spec.replaces(&it.current.spec) || !same_images(&it.current.revision.images, images);
+        notes.extend(known.filter(is_replaced).and_then(|known| self.gap_note(known, spec)));
         let is_same = known.is_some_and(|known| {
             let revision = &known.current.revision;
             revision.spec == spec.to_stored()
@@ -138,7 +142,8 @@ impl ClusterState {
             return true;
         }
         let mut instances = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
-        service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(is_given_up)
+        let has_failed = |one: &InstanceReport| is_given_up(one) || (one.is_unstable && !one.was_ready);
+        service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(has_failed)
     }
 
     /// Validates a deploy. Returns the files that it mounts.

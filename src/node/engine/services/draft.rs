@@ -1,17 +1,25 @@
 //! Builds the next revision of a service. Pure.
 
+use std::collections::BTreeMap;
+
+use narun_core::ids::SecretName;
 use narun_core::image::Image;
 use narun_crdt::app::PartOf;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 use narun_crdt::places::Places;
 use narun_crdt::revision::{Observed, Revision};
+use narun_crdt::secret::SecretPins;
 use narun_crdt::shared_file::Pinned;
 use narun_spec::{ServiceSpec, inherit};
 
 use crate::ClusterState;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::services::{Rev, Service};
+
+/// The cause recorded in the revision of a deploy.
+const DEPLOY: &str = "deploy";
 
 /// The parts of a new revision other than its specification.
 #[derive(Clone)]
@@ -23,6 +31,7 @@ pub(crate) struct Draft {
     pub(crate) cause: &'static str,
     pub(crate) keep_data: bool,
     pub(crate) files: Vec<Pinned>,
+    pub(crate) secrets: SecretPins,
     /// `None` keeps the service's origin, or starts a new one if the service does not exist.
     pub(crate) origin: Option<u32>,
     /// Why narun created the revision, if no user did.
@@ -42,6 +51,7 @@ impl Draft {
             cause: "submit",
             keep_data: false,
             files,
+            secrets: SecretPins::new(),
             origin: Some(0),
             reason: None,
             like: None,
@@ -50,29 +60,17 @@ impl Draft {
 
     /// The draft of a deploy of a new service.
     pub(crate) fn of_deploy(images: Vec<Image>, files: Vec<Pinned>) -> Self {
-        Self { cause: "deploy", origin: None, ..Self::of_job(images, files) }
+        Self { cause: DEPLOY, origin: None, ..Self::of_job(images, files) }
     }
 
     /// A draft that repeats an earlier revision.
     pub(crate) fn of_revision(rev: &Rev, cause: &'static str) -> Self {
-        let Revision { images, files, generation, reloads, stopped, .. } = rev.revision.clone();
-        Self { stopped, generation, reloads, cause, ..Self::of_deploy(images, files) }
+        let Revision { images, files, secrets, generation, reloads, stopped, .. } = rev.revision.clone();
+        Self { stopped, generation, reloads, cause, secrets, ..Self::of_deploy(images, files) }
     }
 
     pub(crate) fn like(service: &Service, cause: &'static str) -> Self {
-        let Revision { images, files, generation, reloads, .. } = service.current.revision.clone();
-        Self {
-            images,
-            stopped: false,
-            generation,
-            reloads,
-            cause,
-            keep_data: false,
-            files,
-            origin: None,
-            reason: None,
-            like: None,
-        }
+        Self { stopped: false, ..Self::of_revision(&service.current, cause) }
     }
 }
 
@@ -123,6 +121,9 @@ impl ClusterState {
             places: None,
             app: None,
             renames: Vec::new(),
+            secrets: draft.secrets,
+            built_with: BTreeMap::new(),
+            chooses_order: false,
         }
     }
 
@@ -137,16 +138,35 @@ impl ClusterState {
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let entry = self.catalog.get(&DocKey::service(&spec.name));
         let parent = entry.filter(|entry| entry.content().deleted_at.is_none()).and_then(|it| it.content().current);
-        let observed = self.services.get(&spec.name).map(|service| Observed {
+        let known = self.services.get(&spec.name);
+        let built_with = self.built_with(spec, &draft);
+        let chooses_order = known.map_or_else(
+            || self.all_know("`order`", Feature::SafeDeploys).is_ok(),
+            |service| service.current.revision.chooses_order,
+        );
+        let observed = known.map(|service| Observed {
             outcomes: self.new_outcomes(service),
-            pre_deployed: self.newly_pre_deployed(service, &draft),
+            pre_deployed: self.newly_pre_deployed(service, spec, &draft),
             failure: self.new_failure(service),
             claimed: self.traffic.claimed(spec, self.now.wall),
             is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
         });
         let revision = self.revision(spec, draft, parent);
         let renames = self.next_renames(spec, revision.origin, app.as_ref().map(|of| &of.app));
-        let revision = Revision { observed, app, by: self.requester.clone(), renames, ..revision };
+        let revision =
+            Revision { observed, app, by: self.requester.clone(), renames, built_with, chooses_order, ..revision };
         Revision { places: places.or_else(|| self.places_for(&revision)), ..revision }.within_limit()
+    }
+
+    /// The versions of the secrets that a draft's build may have used. A deploy follows its build; any other revision
+    /// repeats the result of an earlier one.
+    fn built_with(&self, spec: &ServiceSpec, draft: &Draft) -> BTreeMap<SecretName, u32> {
+        if draft.cause != DEPLOY {
+            let mut history = self.services.get(&spec.name).into_iter().flat_map(|service| &service.history);
+            let earlier = history.find(|rev| same_images(&rev.revision.images, &draft.images));
+            return earlier.map(|rev| rev.revision.built_with.clone()).unwrap_or_default();
+        }
+        let secrets = spec.build_variables().filter_map(|variable| variable.secret.as_ref());
+        secrets.filter_map(|name| Some((name.clone(), self.secrets.version(name, &draft.secrets)?))).collect()
     }
 }

@@ -53,7 +53,7 @@ pub struct Rev {
     pub files: Vec<Pinned>,
     /// The hash under which an instance must have been started to satisfy this revision.
     pub launch_hash: BlobHash,
-    /// The hash of what the revision runs. Unlike the launch hash, it ignores restarts and secrets.
+    /// The hash of what the revision runs. Unlike the launch hash, it ignores restarts and `secret set`.
     pub content_hash: BlobHash,
     pub status: RevisionStatus,
     /// Whether a user has released the revision's blobs.
@@ -69,7 +69,7 @@ impl Rev {
         let files = files.given(&revision, &spec);
         // With a live `onChange`, running instances get new files and need not be replaced.
         let hashed = if spec.on_change.is_live() { &[][..] } else { &files };
-        let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec));
+        let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec, &revision.secrets));
         Some(Self {
             id,
             content_hash: revision.content_hash(&spec, &files),

@@ -25,6 +25,7 @@ use narun_crdt::roster::InstanceReport;
 use narun_ledger_core::command::{Command, CronKey};
 use narun_ledger_core::question::{Account, Answer, Question};
 use narun_ledger_core::run::{Run, RunStatus, Trigger};
+use narun_spec::ServiceSpec;
 
 use super::{Rev, Service};
 use crate::ClusterState;
@@ -307,12 +308,16 @@ impl ClusterState {
 
     /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
     /// command has succeeded, and that of the healthy revision that a rollback returns to.
-    pub(crate) fn newly_pre_deployed(&self, service: &Service, draft: &Draft) -> Vec<BlobHash> {
+    pub(crate) fn newly_pre_deployed(&self, service: &Service, spec: &ServiceSpec, draft: &Draft) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
             Some(rev.id.number) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
         };
         let current = Some(&service.current).filter(|_| draft.cause == REBUILD || self.is_pre_deployed(service));
-        let done = current.into_iter().chain(service.history.iter().filter(is_target));
-        done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).collect()
+        let target = service.history.iter().find(is_target).filter(|rev| !rev.spec.pre_deploy.is_empty());
+        // The rollback may have other values than its target.
+        let own = target.map(|rev| self.revision(spec, draft.clone(), None).content_hash(spec, &rev.files));
+        let own = own.filter(|own| target.is_some_and(|rev| rev.content_hash != *own));
+        let done = current.into_iter().chain(target);
+        done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).chain(own).collect()
     }
 }

@@ -8,13 +8,16 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use narun_core::ids::AppName;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::{Blob, PARTS_MAX, Release};
 use narun_crdt::document::RevisionId;
-use narun_ledger_core::job::NewJob;
-use narun_spec::{NamedPlace, Place, Placement, ServiceSpec};
+use narun_crdt::revision::Revision;
+use narun_crdt::secret::SecretPins;
+use narun_ledger_core::job::{JobBody, NewJob};
+use narun_spec::{EnvVar, NamedPlace, Place, Placement, ServiceSpec};
 
 use super::eligibility::Ineligible;
 use super::{Rev, Service};
@@ -36,8 +39,22 @@ const COMMIT_LEN_MAX: usize = 80;
 pub enum Build {
     /// A retained revision has the result.
     Done(Box<Image>),
-    /// This job has to run.
+    /// This job has to run. Unless the build is forced, its `request` is the same for the same inputs.
     Job(Box<NewJob>),
+}
+
+/// A request for the builds of a service.
+#[derive(Clone, Debug)]
+pub struct NewBuilds {
+    pub spec: ServiceSpec,
+    /// The folder, once for each platform of its container image.
+    pub images: Vec<Image>,
+    /// The app that the service is, or becomes, a part of.
+    pub app: Option<AppName>,
+    /// The staged values of its secrets.
+    pub secrets: SecretPins,
+    /// Whether earlier results are ignored.
+    pub is_forced: bool,
 }
 
 fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
@@ -45,8 +62,8 @@ fn invalid(text: String, hint: &str) -> Result<(), Refusal> {
 }
 
 /// The builds that a deploy of a folder needs: one for each platform on which the service can run.
-pub(crate) fn prepare_builds(cluster: &ClusterState, submission: Submission, out: &mut Out) -> Answer {
-    let Submission { mut spec, images, files: _ } = submission;
+pub(crate) fn prepare_builds(cluster: &ClusterState, builds: NewBuilds, out: &mut Out) -> Answer {
+    let NewBuilds { mut spec, images, app: _, secrets, is_forced } = builds;
     let refuse = |code, text: String| Err(Refusal::new(code, text));
     if images.is_empty() || spec.release.build.is_none() {
         return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
@@ -66,15 +83,15 @@ pub(crate) fn prepare_builds(cluster: &ClusterState, submission: Submission, out
     for (platform, placement) in places {
         // In a container image, the folder is there once for each platform.
         let Some(source) = images.iter().find(|image| image.platform.runs_on(&platform)) else { continue };
-        if let Some(image) = cluster.built_before(&spec, source, &platform) {
+        if let Some(image) = cluster.built_before(&spec, &secrets, source, &platform).filter(|_| !is_forced) {
             builds.push(Build::Done(Box::new(image)));
         } else if let Some(job) = placement.and_then(|placement| spec.build_job(&platform, placement)) {
-            let job = prepare_job(
-                cluster,
-                Submission { spec: job, images: vec![source.clone()], files: Vec::new() },
-                false,
-                out,
-            )?;
+            let inputs = cluster.inputs_of(&job, &secrets, source);
+            let submission = Submission { spec: job, images: vec![source.clone()], files: Vec::new() };
+            let mut job = prepare_job(cluster, submission, false, out)?;
+            let revision: Revision = minicbor::decode(&job.body.0).expect("it has just been encoded");
+            job.body = JobBody(Revision { secrets: secrets.clone(), ..revision }.encode());
+            job.request = if is_forced { job.request } else { inputs };
             builds.push(Build::Job(Box::new(job)));
         }
     }
@@ -167,9 +184,43 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Hashes everything that the job of a build gets.
+    fn inputs_of(&self, job: &ServiceSpec, pins: &SecretPins, source: &Image) -> [u8; 16] {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&ServiceSpec { tag: String::new(), ..job.clone() }.launch_hash_input());
+        hasher.update(job.written_places().as_bytes()).update(&source.hash.0);
+        hasher
+            .update(format!("{:?}", (&job.constraints.os, &job.constraints.arch, source.container_hash())).as_bytes());
+        for name in job.secrets() {
+            hasher.update(&self.secrets.version(name, pins).unwrap_or_default().to_be_bytes());
+        }
+        *hasher.finalize().as_bytes().first_chunk().expect("a hash is longer")
+    }
+
+    /// Whether the build of a revision has had the variables that a build would get now.
+    fn has_variables(&self, rev: &Rev, spec: &ServiceSpec, pins: &SecretPins) -> bool {
+        let had: Vec<&EnvVar> = rev.spec.build_variables().collect();
+        let is_same = |variable: &EnvVar| {
+            let before = variable.secret.as_ref().and_then(|name| Some((name, *rev.revision.built_with.get(name)?)));
+            had.contains(&variable)
+                && before.is_none_or(|(name, version)| self.secrets.version(name, pins) == Some(version))
+        };
+        // A request lacks the secrets of an app's file, which the revision has.
+        let remains = |variable: &&EnvVar| variable.secret.is_some() || spec.env.contains(variable);
+        rev.spec.release.build_secrets == spec.release.build_secrets
+            && spec.build_variables().all(is_same)
+            && had.iter().all(remains)
+    }
+
     /// The result of the same build in a retained revision. A revision with other privileges does not count, because
     /// its deployer may have had fewer rights.
-    fn built_before(&self, spec: &ServiceSpec, source: &Image, platform: &Platform) -> Option<Image> {
+    fn built_before(
+        &self,
+        spec: &ServiceSpec,
+        pins: &SecretPins,
+        source: &Image,
+        platform: &Platform,
+    ) -> Option<Image> {
         let wanted = Blob { hash: source.hash, size: source.size };
         let is_result = |image: &&Image| {
             let built = image.release.as_ref().and_then(|release| release.built.as_ref());
@@ -181,12 +232,7 @@ impl ClusterState {
                     .all(|blob| self.copies.holds(&blob.hash) || self.reports.holders(&blob.hash).next().is_some())
         };
         let service = self.services.get(&spec.name)?;
-        let outcomes = self.outcomes(service);
-        // The build of a failed revision runs again, in case it was the cause.
-        let is_usable = |rev: &&Rev| {
-            rev.spec.privileges() == spec.privileges()
-                && outcomes.health(rev) != Some(crate::view::RevisionHealth::Failed)
-        };
+        let is_usable = |rev: &&Rev| rev.spec.privileges() == spec.privileges() && self.has_variables(rev, spec, pins);
         let mut image = service.kept().filter(is_usable).flat_map(|rev| &rev.revision.images).find(is_result)?.clone();
         image.release.as_mut()?.commit.clone_from(&source.release.as_ref()?.commit);
         Some(Image { container: source.container.clone(), ..image })

@@ -77,6 +77,7 @@ impl Editor<'_> {
             cause: ROLLBACK,
             keep_data: false,
             files: revision.files.clone(),
+            secrets: revision.secrets.clone(),
             origin: None,
             reason,
             like: Some(revision.number),

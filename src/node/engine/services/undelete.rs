@@ -51,7 +51,7 @@ impl Editor<'_> {
         for file in spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }
-        let Revision { images, stopped, generation, reloads, files, origin, .. } = revision;
+        let Revision { images, stopped, generation, reloads, files, secrets, origin, .. } = revision;
         let draft = Draft {
             images,
             stopped,
@@ -60,6 +60,7 @@ impl Editor<'_> {
             cause: "restore",
             keep_data: false,
             files,
+            secrets,
             origin: Some(origin),
             reason: None,
             like: None,

@@ -52,7 +52,8 @@ impl ClusterState {
                 if deploy.rules.given.is_some() && self.services.get(&deploy.spec.name).is_some() => {}
             Request::Deploy(deploy) => self.apply_defaults(&mut deploy.spec),
             Request::Up(up) => up.parts.iter_mut().for_each(|part| self.apply_defaults(&mut part.spec)),
-            Request::PrepareJob(job) | Request::PrepareBuilds(job) => self.apply_defaults(&mut job.spec),
+            Request::PrepareJob(job) => self.apply_defaults(&mut job.spec),
+            Request::PrepareBuilds(builds) => self.apply_defaults(&mut builds.spec),
             _ => {}
         }
     }

@@ -499,7 +499,7 @@ fn run_command(cluster: &ClusterState, run: &mut SnapshotRun, command: Option<Ve
     let running =
         candidates.find_map(|id| Some((cluster.instances.running(cluster.services.get(&id.service)?, id.index)?, id)));
     let plan = running.and_then(|((beside, rev, ports), id)| {
-        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(&rev.spec));
+        let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(rev));
         let probe = Probe {
             run: beside,
             command,

@@ -6,6 +6,7 @@
 //! page of another service on that origin could use the sessions of the web UI.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::ServiceName;
@@ -20,8 +21,9 @@ use crate::ClusterState;
 use crate::services::Rev;
 
 impl Traffic {
-    /// Replaces the claims of a service by those of its current revision.
-    pub(super) fn set_routes(&mut self, name: &ServiceName, current: Option<&Rev>) {
+    /// Replaces the claims of a service by those of its `revisions`, of which the first is current. With `yields`, they
+    /// follow all other claims.
+    pub(super) fn set_routes(&mut self, name: &ServiceName, revisions: &[&Rev], yields: bool) {
         let before = self.routed.remove(name);
         for Route { host, path, .. } in before.iter().flat_map(|spec| &spec.traffic.routes) {
             let Some(paths) = self.claims.get_mut(host) else { continue };
@@ -35,15 +37,32 @@ impl Traffic {
                 self.claims.remove(host);
             }
         }
-        let current = current.filter(|rev| !rev.spec.traffic.routes.is_empty());
-        self.generation += u64::from(before.is_some() || current.is_some());
-        let Some(Rev { spec, revision, .. }) = current else { return };
-        for (at, route) in spec.traffic.routes.iter().enumerate() {
-            let since = revision.observed.as_ref().and_then(|observed| observed.claimed.get(at).copied());
-            let claims = self.claims.entry(route.host.clone()).or_default().entry(route.path.clone()).or_default();
-            claims.insert((since.unwrap_or(revision.at), name.clone()));
+        let mut routes: Vec<Route> = Vec::new();
+        for Rev { spec, revision, .. } in revisions {
+            let own = routes.len();
+            for (at, route) in spec.traffic.routes.iter().enumerate() {
+                if routes[..own].iter().any(|later| later.is_at(route)) {
+                    continue;
+                }
+                let since = revision.observed.as_ref().and_then(|observed| observed.claimed.get(at).copied());
+                let claims = self.claims.entry(route.host.clone()).or_default().entry(route.path.clone()).or_default();
+                claims.insert((if yields { LAST } else { since.unwrap_or(revision.at) }, name.clone()));
+                routes.push(route.clone());
+            }
         }
-        self.routed.insert(name.clone(), spec.clone());
+        self.generation += u64::from(before.is_some() || !routes.is_empty());
+        let Some(mut spec) = revisions.first().filter(|_| !routes.is_empty()).map(|rev| rev.spec.clone()) else {
+            return;
+        };
+        if spec.traffic.routes != routes {
+            Arc::make_mut(&mut spec).traffic.routes = routes;
+        }
+        self.routed.insert(name.clone(), spec);
+    }
+
+    /// The service that has won the host and path of a route.
+    pub(super) fn holder(&self, route: &Route) -> Option<&ServiceName> {
+        self.claims_on(route).next().map(|(_, service)| service)
     }
 
     /// The claims on the host and path of a route, earliest first.
@@ -97,13 +116,17 @@ impl Traffic {
 
     /// Since when a new revision claims each of its routes. A new claim follows all known ones, whatever the clocks.
     pub(crate) fn claimed(&self, spec: &ServiceSpec, now: Wall) -> Vec<Wall> {
-        let since = |route| match self.claims_on(route).find(|(_, service)| *service == spec.name) {
+        let claims = |route| self.claims_on(route).filter(|(since, _)| *since != LAST);
+        let since = |route| match claims(route).find(|(_, service)| *service == spec.name) {
             Some((since, _)) => *since,
-            None => self.claims_on(route).next_back().map_or(now, |(last, _)| now.max(last.plus(STEP))),
+            None => claims(route).next_back().map_or(now, |(last, _)| now.max(last.plus(STEP))),
         };
         spec.traffic.routes.iter().map(since).collect()
     }
 }
+
+/// The time of a claim that yields to all others.
+const LAST: Wall = Wall(u64::MAX);
 
 /// The resolution of [`Wall`].
 const STEP: Duration = Duration::from_millis(1);

@@ -83,6 +83,10 @@ impl Traffic {
             self.callers.entry(target.clone()).or_default().insert(name.clone());
             self.targets.entry(name.clone()).or_default().insert(target.clone());
         }
+        match service.filter(|_| self.targets.contains_key(name)) {
+            Some(service) => self.last_connects.insert(name.clone(), service.current.spec.traffic.connect.clone()),
+            None => self.last_connects.remove(name),
+        };
     }
 }
 
@@ -114,7 +118,9 @@ impl ClusterState {
             let differs = move |rev: &&Rev| rev.spec.traffic.connect != current.spec.traffic.connect;
             [current].into_iter().chain(service.history.iter().filter(differs).filter(has_runs))
         });
-        revisions.flat_map(|rev| &rev.spec.traffic.connect)
+        let is_ending = self.services.get(name).is_none() && self.reports.reports(name).next().is_some();
+        let last = self.traffic.last_connects.get(name).filter(|_| is_ending).into_iter().flatten();
+        revisions.flat_map(|rev| &rev.spec.traffic.connect).chain(last)
     }
 
     /// The services and schedules that connect to a service.

@@ -110,7 +110,7 @@ pub(super) fn serving(more: &str) -> (Node, LaunchPlan, LaunchPlan) {
 #[test]
 fn every_planned_stop_waits_for_open_requests() {
     let stops: [fn(&mut Node, &LaunchPlan); 6] = [
-        |node, _| drop(node.deploy(&spec("v2", "holdSeconds: 60")).unwrap()),
+        |node, _| drop(node.deploy(&spec("v2", "holdSeconds: 60, order: stop-first")).unwrap()),
         |node, _| drop(node.deploy("{name: web, tag: v2}").unwrap()),
         |node, _| drop(node.request(Request::Restart { service: web() }).unwrap()),
         |node, plan| drop(node.request(Request::RestartInstance(plan.instance.clone())).unwrap()),
@@ -118,7 +118,7 @@ fn every_planned_stop_waits_for_open_requests() {
         |node, _| drop(node.request(Request::Delete { service: web(), keep_data: false }).unwrap()),
     ];
     for stop in stops {
-        let (mut node, proxy, instance) = serving("holdSeconds: 60");
+        let (mut node, proxy, instance) = serving("holdSeconds: 60, order: stop-first");
         stop(&mut node, &instance);
         node.serve();
         node.wait(Duration::from_secs(20));

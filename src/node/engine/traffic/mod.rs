@@ -6,8 +6,9 @@
 //! - `table` derives the table of this node's proxy, and `proxy` runs that proxy.
 //! - `view` lists the routes and their problems.
 //!
-//! The routes of a service are always those of its current revision, so a deploy or a rollback changes them at once.
-//! Their requests go to the ready runs of any revision.
+//! The routes of a service are those of its current revision, so a deploy or a rollback changes them at once. A part of
+//! an app also keeps those that it has lost, until the app's revision is healthy. Requests go to the ready runs of any
+//! revision.
 
 mod claims;
 pub(crate) mod connect;
@@ -30,10 +31,12 @@ use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
 use narun_core::time::Wall;
+use narun_crdt::catalog::DocKey;
 use narun_spec::ServiceSpec;
-use narun_spec::traffic::Tls;
+use narun_spec::traffic::{Connect, Tls};
 
-use crate::services::Service;
+use crate::ClusterState;
+use crate::services::Rev;
 
 pub(crate) use table::LocalRun;
 
@@ -46,6 +49,8 @@ pub(crate) struct Traffic {
     claims: BTreeMap<String, BTreeMap<String, BTreeSet<(Wall, ServiceName)>>>,
     /// The services that the retained revisions of each service connect to.
     targets: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
+    /// The `connect` of the last current revision of each service in `targets`.
+    last_connects: BTreeMap<ServiceName, Vec<Connect>>,
     /// The inverse of `targets`.
     callers: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
     /// The pages of the services that are in maintenance.
@@ -55,13 +60,20 @@ pub(crate) struct Traffic {
     generation: u64,
 }
 
-impl Traffic {
-    /// Updates the index after a change of a service's document.
-    pub(crate) fn update_service(&mut self, name: &ServiceName, service: Option<&Service>) {
-        self.set_routes(name, service.map(|service| &service.current));
-        self.set_targets(name, service);
+impl ClusterState {
+    /// Updates the index after a change of the document of a service or of its app.
+    pub(crate) fn update_traffic(&mut self, name: &ServiceName) {
+        let (service, earlier) = (self.services.get(name), self.revision_in_force(name));
+        let revisions: Vec<&Rev> = service.map(|service| &service.current).into_iter().chain(&earlier).collect();
+        self.traffic.set_routes(name, &revisions, self.apps.has_retired(name));
+        // The runs of a deleted service still connect while they finish their requests.
+        if service.is_some() || self.catalog.get(&DocKey::service(name)).is_none() {
+            self.traffic.set_targets(name, service);
+        }
     }
+}
 
+impl Traffic {
     /// A number that changes whenever the routes may have changed.
     pub(crate) fn generation(&self) -> u64 {
         self.generation

@@ -82,8 +82,9 @@ impl ClusterState {
                 Target::Forward { port, .. } => (port.or_else(|| spec.default_port()).as_ref().map(port_text), None),
                 Target::Redirect { to, .. } => (None, Some(to)),
             };
+            let is_awaited = self.traffic.holder(route).is_some_and(|it| self.awaits_route(&spec.name, it, route));
             let state = match state(&tls) {
-                _ if !self.traffic.holds(&spec.name, route) => RouteState::Conflict,
+                _ if !self.traffic.holds(&spec.name, route) && !is_awaited => RouteState::Conflict,
                 RouteState::Active if redirect.is_none() && self.traffic.pages.contains_key(&spec.name) => {
                     RouteState::Maintenance
                 }

@@ -85,6 +85,8 @@ pub struct Converted {
     pub yaml: String,
     /// The values of the secrets that the app file mounts.
     pub secrets: Vec<(SecretName, SecretValue)>,
+    /// The files that hold them, as written.
+    pub secret_files: Vec<String>,
     /// The keys that are ignored, or that behave differently in narun.
     pub notes: Vec<Mistake>,
     /// The keys that are invalid or not supported. If there are any, the app must not be deployed.
@@ -129,6 +131,7 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     let services = top.map("services").into_entries();
     let enabled = enabled(&services, options, &project);
     let (services, secrets) = service::convert_all(services, &enabled, &project);
+    let (secret_files, secrets) = (secrets.files().to_vec(), secrets.into_values());
 
     let mut file = Map::new();
     file.insert("name".to_owned(), json!(project.name.as_str()));
@@ -142,7 +145,7 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     let name = project.name;
     let (notes, refused) = report.take();
     let (refused, has_unsupported) = (Mistakes::check(refused).err(), report.has_unsupported.get());
-    Ok(Converted { name, yaml: yaml::write(&file), secrets, notes, refused, has_unsupported })
+    Ok(Converted { name, yaml: yaml::write(&file), secrets, secret_files, notes, refused, has_unsupported })
 }
 
 fn file_names(options: &Options, host: &dyn Host, variables: &Variables<'_>) -> Result<Vec<String>, Mistakes> {

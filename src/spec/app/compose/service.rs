@@ -4,9 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use narun_core::ids::SecretName;
-use narun_core::secret_value::SecretValue;
-
 use super::document::scalar;
 use super::keys::Keys;
 use super::{EXTENSION, Entry, Project, network, process, secrets, storage, valid_name};
@@ -50,7 +47,7 @@ pub(super) fn convert_all(
     all: Map<String, Value>,
     enabled: &BTreeSet<String>,
     project: &Project<'_>,
-) -> (Map<String, Value>, Vec<(SecretName, SecretValue)>) {
+) -> (Map<String, Value>, secrets::Secrets) {
     let known: BTreeSet<String> = all.keys().cloned().collect();
     let (mut storage, mut secrets) = (storage::Storage::default(), secrets::Secrets::default());
     let mut services = Vec::new();
@@ -71,7 +68,7 @@ pub(super) fn convert_all(
         secrets.convert(&mut service, project);
         services.push(service);
     }
-    storage.check(secrets.files(), project.report);
+    storage.check(project.report);
     dependencies(&mut services, &known, enabled);
     network::connect(&mut services, project.report);
     let mut parts = Map::new();
@@ -95,7 +92,7 @@ pub(super) fn convert_all(
         }
         keys.finish();
     }
-    (parts, secrets.into_values())
+    (parts, secrets)
 }
 
 fn image(service: &mut Service<'_>, project: &Project<'_>) {

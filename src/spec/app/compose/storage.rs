@@ -172,8 +172,8 @@ impl Storage {
         service.push("files", json!(format!("{source}:{}", mount.target)));
     }
 
-    /// Refuses volumes that are mounted twice, and reports secrets in uploaded directories.
-    pub(super) fn check(&self, secret_files: &[String], report: &Report) {
+    /// Refuses volumes that are mounted twice.
+    pub(super) fn check(&self, report: &Report) {
         for (at, one) in self.uses.iter().enumerate() {
             let shares = |other: &&Use| {
                 one.is_volume && contains(&one.source, &other.source)
@@ -183,9 +183,6 @@ impl Storage {
                 let source = shortened(&one.source);
                 report
                     .refuse(&one.path, format!("`{source}` is also mounted by `{}`, but {SHARE_INSTEAD}", other.path));
-            }
-            for file in secret_files.iter().filter(|file| !one.is_volume && contains(&one.source, file)) {
-                report.note(&one.path, format!("the copy includes the secret `{}`, unencrypted", shortened(file)));
             }
         }
     }

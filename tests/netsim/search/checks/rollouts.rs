@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, RunId, ServiceName};
+use narun_core::plan::GivenSecret;
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceView, ServiceView};
@@ -57,9 +58,9 @@ impl Rollouts {
             let (commands, stops) = host.keeper.with_evidence(|evidence| evidence.take());
             for (service, mark, launch_hash) in commands {
                 // A restart after a failure is a new revision, with another launch hash.
-                // So is an `up` of the same code with a shared file that has changed, or under another sandbox.
+                // So is an `up` of the same code with another shared file, secret or sandbox.
                 let has_files = history.releases_of(&service).any(|release| release.spec.files().next().is_some());
-                let may_differ = has_files || history.has_any(&[Kind::Settings, Kind::CreateToken]);
+                let may_differ = has_files || history.has_any(&[Kind::Settings, Kind::CreateToken, Kind::StageSecret]);
                 let is_first = self.commands.insert((mark.clone(), launch_hash))
                     && (may_differ || !self.started.contains(&(service.clone(), mark.clone())));
                 if history.was_always_plain(&service) && !history.has(&service, &[Kind::Delete, Kind::DeleteApp]) {
@@ -70,7 +71,7 @@ impl Rollouts {
             }
             for (service, run, is_alone) in stops.into_iter().filter(|(_, run, _)| self.ready.contains(run)) {
                 let is_undisturbed = history.was_always_plain(&service)
-                    && history.releases_of(&service).all(|release| release.spec.updates.start_first)
+                    && history.releases_of(&service).all(|release| release.spec.updates.starts_first())
                     && history
                         .releases_of(&service)
                         .zip(history.releases_of(&service).skip(1))
@@ -125,7 +126,10 @@ impl Rollouts {
                 if self.rollbacks.insert((service.name.clone(), revision.id.clone())) && !revision.stopped {
                     let target = (service.name.clone(), mark_in(&revision.spec.args));
                     let what = || format!("{} of {} returns to {}", revision.id, service.name, target.1);
-                    world.trace.check(Check::TargetWasHealthy, self.healthy.contains(&target), what);
+                    // A part that has never run returns to its earlier revision, with the parts that have.
+                    let has_never_run = view.apps.owners.contains_key(&service.name)
+                        && self.healthy.iter().all(|(name, _)| *name != service.name);
+                    world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
             }
         }
@@ -152,7 +156,15 @@ impl Rollouts {
             // An edit can give a part a command of its own, for which the other parts do not wait.
             let is_awaited = |other: &Run| other.service() == service || history.was_always_plain(other.service());
             let mut commands = runs.0.values().filter(|other| !other.plan.instead.is_empty());
-            let is_running = is_new && commands.any(|other| other.mark() == mark && is_awaited(other));
+            // A command with other values belongs to another revision of the same code.
+            let has_values = |other: &Run| {
+                let differs = |own: &GivenSecret| {
+                    other.plan.secrets.iter().any(|it| it.name == own.name && it.version != own.version)
+                };
+                !run.plan.secrets.iter().any(differs)
+            };
+            let is_running =
+                is_new && commands.any(|other| other.mark() == mark && is_awaited(other) && has_values(other));
             // A deleted part can be restored without its app.
             if history.was_always_plain(service) && !(release.is_part && history.has(service, &[Kind::Restore])) {
                 world.trace.check(Check::PreDeployFirst, has_run && !is_running, || {

@@ -7,13 +7,13 @@ use rand::RngExt;
 use serde_json::json;
 
 use narun_core::ids::ServiceName;
-use narun_engine::apps::{AppRollback, NewPart, Up};
+use narun_engine::apps::{AppRollback, NewPart, Sent, Up};
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_spec::ServiceSpec;
 use narun_spec::inherit::Given;
 
-use super::secrets::{password, secret_name, store};
+use super::secrets::{password, secret_name, stage};
 use super::services::{release_of, upload};
 use crate::operations::service_name;
 use crate::random;
@@ -162,7 +162,8 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     let (app, secret) = (user.app(), secret_name(&format!("{}.PASSWORD", user.team)));
     let last = user.with_history(|history| history.app_files.get(user.team).and_then(|last| last.password.clone()));
     let is_new = file.password != last || user.view().secrets.iter().all(|known| known.name != secret);
-    let secrets = file.password.iter().map(|_| (secret.clone(), is_new)).collect();
+    // Without a new value, the file is left out, and the parts keep theirs.
+    let secrets = file.password.iter().filter(|_| is_new).map(|_| (secret.clone(), Sent::New)).collect();
     let (mut parts, releases): (Vec<NewPart>, Vec<Release>) =
         file.parts.iter().map(|part| new_part(user, &file, part)).unzip();
     for Part { name, file, .. } in &file.parts {
@@ -170,7 +171,8 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     }
     parts.extend(has_shared_volume(user).then(|| owner(user, &tag)));
     let remove = all_parts(user);
-    let mut check = Up { app, tag, commit: None, parts, secrets, remove, allows_empty_volumes: false, dry_run: true };
+    let mut check =
+        Up { app, tag, commit: None, parts, secrets, stamp: None, remove, allows_empty_volumes: false, dry_run: true };
     let Response::AppRevised(checked) = self::check(user, &mut check).await? else { return None };
     user.with_history(|history| {
         for (release, part) in releases.into_iter().zip(&file.parts) {
@@ -184,10 +186,10 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
         upload(user, &part.images).await;
     }
     if let Some(value) = file.password.as_ref().filter(|_| is_new) {
-        store(user, secret, value).await?;
+        check.secrets.insert(secret.clone(), stage(user, secret, value).await?);
     }
     let changes = user.with_history(|history| history.changes_of(user.team));
-    let up = Up { secrets: Default::default(), dry_run: false, ..check };
+    let up = Up { dry_run: false, ..check };
     let Response::AppRevised(revised) = user.send(Request::Up(Box::new(up))).await? else { return None };
     user.with_history(|history| {
         history.app_files.insert(user.team, file);
@@ -224,7 +226,9 @@ fn all_parts(user: &User) -> BTreeSet<ServiceName> {
 }
 
 pub(super) async fn roll_back(user: User) -> Option<()> {
-    let rollback = AppRollback { app: user.app(), revision: None, remove: all_parts(&user), dry_run: false };
+    let with_secrets = random::stream(user.setup.plan.seed, "with secrets").random_bool(0.5);
+    let (app, remove) = (user.app(), all_parts(&user));
+    let rollback = AppRollback { app, revision: None, remove, with_secrets, stamp: None, dry_run: false };
     user.ask(Request::RollBackApp(Box::new(rollback))).await
 }
 

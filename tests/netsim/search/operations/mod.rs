@@ -107,7 +107,7 @@ operations! {
         Schedules 1 services::cancel_runs [StopWithRuns];
         Schedules 2 services::run_now [OwnRuns];
 
-        Apps 25 apps::up [Up];
+        Apps 25 apps::up [Up, StageSecret];
         Apps 4 apps::roll_back [RollBackApp];
         Apps 1 apps::down [DeleteApp];
 
@@ -212,7 +212,7 @@ pub(super) fn subject_of(request: &Request) -> String {
             TransferRequest::Authorize(_) | TransferRequest::List => String::new(),
         },
         Request::SealFor(new) | Request::ChangeSecret(new) => new.name.to_string(),
-        Request::PutSecret(sealed) => sealed.new.name.to_string(),
+        Request::PutSecret(sealed) | Request::StageSecret { sealed, .. } => sealed.new.name.to_string(),
         Request::DeleteSecret { name, .. } | Request::RenewSecret { name } => name.to_string(),
         Request::PutFile(file) => file.name.to_string(),
         Request::DeleteFile { name, .. } => name.to_string(),

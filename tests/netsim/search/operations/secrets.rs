@@ -3,6 +3,7 @@
 use rand::RngExt;
 
 use narun_core::ids::{BlobHash, FileName, SecretName};
+use narun_engine::apps::Sent;
 use narun_engine::effect::Response;
 use narun_engine::input::{NewFile, NewSecret, Request, SealedSecret};
 
@@ -39,6 +40,19 @@ pub(in crate::search) async fn store(user: &User, name: SecretName, value: &str)
     user.ask(Request::PutSecret(Box::new(seal(user, name, value).await?))).await
 }
 
+/// Stores a value as `narun up` does.
+pub(super) async fn stage(user: &User, name: SecretName, value: &str) -> Option<Sent> {
+    if value.starts_with(WRONG) {
+        user.disturb(name.as_str());
+    }
+    user.say(&format!("stage {value} for {name}"));
+    let sealed = Box::new(seal(user, name, value).await?);
+    let Response::SecretStaged(pin) = user.send(Request::StageSecret { sealed, checkout: None }).await? else {
+        panic!("a node has not said where a value is");
+    };
+    Some(pin.map_or(Sent::Current, Sent::Staged))
+}
+
 pub(in crate::search) async fn set(mut user: User) -> Option<()> {
     let (name, value) = (secret_name(&user.own_name(&[".key"])), password(&mut user));
     store(&user, name, &value).await
@@ -66,7 +80,7 @@ pub(super) async fn rotate(mut user: User) -> Option<()> {
 
 pub(super) async fn ask_for(mut user: User) -> Option<()> {
     let name = any_secret(&mut user)?;
-    user.ask(Request::AskForSecret { name }).await
+    user.ask(Request::AskForSecret { name, only_compares: false }).await
 }
 
 pub(super) async fn delete(mut user: User) -> Option<()> {

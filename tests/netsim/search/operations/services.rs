@@ -14,7 +14,8 @@ use narun_crdt::doc_kind::DocKind;
 use narun_engine::access::Intent;
 use narun_engine::effect::Response;
 use narun_engine::impact::Operation;
-use narun_engine::input::{Deploy, DeployRules, Exec, Request, Submission};
+use narun_engine::input::{Deploy, DeployRules, Exec, Request};
+use narun_engine::services::releases::NewBuilds;
 use narun_engine::view::ServiceView;
 use narun_ledger::command::{Command, CronKey};
 use narun_spec::{RunMode, ServiceSpec};
@@ -237,7 +238,8 @@ pub(super) async fn prepare_builds(mut user: User) -> Option<()> {
     let (release, images) = release_of(&user, &name, &file);
     upload(&user, &images).await;
     let spec = ServiceSpec::clone(&release.spec);
-    user.ask(Request::PrepareBuilds(Box::new(Submission { spec, images, files: Vec::new() }))).await
+    let builds = NewBuilds { spec, images, app: None, secrets: Default::default(), is_forced: false };
+    user.ask(Request::PrepareBuilds(Box::new(builds))).await
 }
 
 pub(super) async fn suspend(mut user: User) -> Option<()> {

@@ -157,8 +157,9 @@ fn the_directory_of_a_release_is_removed_after_its_last_use() {
 const BUILT: &str = "command: serve, build: make, user: app";
 
 fn builds(solo: &mut SoloCluster, fields: &str, source: &Image) -> Vec<Build> {
-    let submission = Submission { spec: spec(fields), images: vec![source.clone()], files: Vec::new() };
-    match solo.node.request(Request::PrepareBuilds(Box::new(submission))) {
+    let (spec, images) = (spec(fields), vec![source.clone()]);
+    let new = NewBuilds { spec, images, app: None, secrets: SecretPins::new(), is_forced: false };
+    match solo.node.request(Request::PrepareBuilds(Box::new(new))) {
         Ok(Response::Builds(builds)) => builds,
         other => panic!("{other:?}"),
     }
@@ -194,7 +195,8 @@ fn a_build_ends_when_its_result_is_stored_and_is_not_repeated() {
         (0, Some(Ok(vec![blob(2), blob(20)])), JobState::Succeeded),
     ] {
         let [Build::Job(job)] = &builds(&mut solo, BUILT, &source)[..] else { panic!("one platform") };
-        solo.apply(Command::Submit { jobs: vec![(**job).clone()] });
+        // As the API does after a failed build with the same inputs.
+        solo.apply(Command::Submit { jobs: vec![NewJob { request: job.id.0, ..(**job).clone() }] });
         pass(&mut solo);
         let plan = solo.launched.pop().unwrap();
         assert!(plan.build_dir().unwrap().starts_with(&plan.work_dir) && plan.volumes.len() == 1);

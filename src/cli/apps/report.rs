@@ -1,0 +1,98 @@
+//! What `narun up` shows besides the states of the parts: the output of `preDeploy`, URLs, and what serves. Wiring.
+//!
+//! A token may lack the right to read any of it, which does not change the outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+
+use narun_client::Client;
+use narun_client::wire::apps::{App, AppRevised};
+use narun_client::wire::states::PartChange;
+use narun_client::wire::{LogEvent, Logs};
+use narun_spec::ServiceSpec;
+use narun_spec::traffic::Tls;
+
+use crate::console::escape::one_line;
+use crate::console::output::note;
+
+/// How many of the last lines of a `preDeploy` are shown.
+const LINES_MAX: u64 = 50;
+
+/// How long each of these reads may take.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+
+fn specs(revised: &AppRevised) -> impl Iterator<Item = (ServiceSpec, &PartChange)> {
+    revised.parts.iter().filter_map(|part| Some((ServiceSpec::from_yaml(part.spec.as_ref()?).ok()?, &part.change)))
+}
+
+/// The latest run of `preDeploy` of each changed part that has one.
+pub(super) struct Migrations(BTreeMap<String, Option<String>>);
+
+impl Migrations {
+    /// Reads the runs from before a revision.
+    pub(super) async fn before(client: &Client, checked: &AppRevised) -> Self {
+        let mut runs = BTreeMap::new();
+        for (spec, _) in
+            specs(checked).filter(|(it, change)| !it.pre_deploy.is_empty() && **change != PartChange::Unchanged)
+        {
+            runs.insert(spec.name.to_string(), last_run(client, spec.name.as_str()).await);
+        }
+        Self(runs)
+    }
+
+    /// Prints the output of a part's command, if it has run since.
+    pub(super) async fn show(&mut self, client: &Client, service: &str) -> Option<()> {
+        let before = self.0.remove(service)?;
+        let run = last_run(client, service).await.filter(|run| Some(run) != before.as_ref())?;
+        let query = Logs { app: Some(service.to_owned()), run: Some(run), tail: Some(LINES_MAX), ..Logs::default() };
+        let print = async {
+            let mut events = client.logs(&query).await.ok()?;
+            while let LogEvent::Line(line) = events.next().await?.ok()? {
+                if line.stream != "narun" {
+                    note(format!("preDeploy | {}", one_line(&line.message)));
+                }
+            }
+            Some(())
+        };
+        tokio::time::timeout(READ_WITHIN, print).await.ok()?
+    }
+}
+
+async fn last_run(client: &Client, service: &str) -> Option<String> {
+    client.clone().within(READ_WITHIN).pre_deploy_run(service).await.ok()?.run_id
+}
+
+/// The URLs of an app's routes.
+pub(super) fn urls(revised: &AppRevised) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let routes = specs(revised).flat_map(|(spec, _)| spec.traffic.routes);
+    let urls = routes.map(|route| {
+        let scheme = if route.tls == Tls::Off { "http" } else { "https" };
+        format!("{scheme}://{}{}", route.host, route.path.trim_end_matches('/'))
+    });
+    urls.filter(|url| seen.insert(url.clone())).collect()
+}
+
+/// A line for each service that a request has touched, with the tags that its ready instances have now.
+pub(super) async fn serving(client: &Client, revised: &AppRevised, app: &App) -> Vec<String> {
+    let (client, mut lines) = (client.clone().within(READ_WITHIN), Vec::new());
+    let is_schedule = |name: &str| app.parts.iter().any(|part| part.service == name && part.desired == 0);
+    for part in revised.parts.iter().filter(|it| it.change != PartChange::Unchanged && !is_schedule(&it.service)) {
+        let (Ok(service), Ok(history)) = (client.service(&part.service).await, client.history(&part.service).await)
+        else {
+            continue;
+        };
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for instance in service.instances.iter().filter(|instance| instance.ready) {
+            let revision = history.iter().find(|revision| revision.revision == instance.revision);
+            *counts.entry(revision.map_or("unknown", |it| &it.tag)).or_default() += 1;
+        }
+        let counts: Vec<String> =
+            counts.iter().map(|(tag, count)| format!("{count} ready with the tag `{tag}`")).collect();
+        let counts = if counts.is_empty() { "none is ready".to_owned() } else { counts.join(", ") };
+        lines.push(one_line(&format!("{}: {counts}", part.service)));
+    }
+    lines
+}

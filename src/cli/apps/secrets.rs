@@ -1,0 +1,133 @@
+//! The secrets of `narun up`: which values it sends, and which stored ones it keeps. Wiring.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use narun_client::wire::Hidden;
+use narun_client::wire::apps::AppRevised;
+use narun_client::wire::states::RevisionStatus;
+use narun_client::{Client, ClientError};
+use narun_core::ids::{BlobHash, SecretName};
+use narun_core::secret_value::SecretValue;
+use narun_spec::{ServiceSpec, Source};
+
+use super::file::AppFile;
+use super::text::quoted;
+use crate::console::confirm::confirmed_on_terminal;
+use crate::console::failure::Failure;
+use crate::console::output::note;
+use crate::deploy::path_and_target;
+
+/// The mode of a mounted file that becomes a secret: that of an ordinary one.
+const MOUNT_MODE: u32 = 0o444;
+
+/// Completes an app whose secrets are not all in its folder, and checks the names that refer to them.
+pub(super) async fn complete(client: &Client, file: &mut AppFile) -> Result<(), Failure> {
+    if file.keeps_secrets {
+        keep_stored(client, file).await?;
+    }
+    // A Procfile has no other way to name a secret. One that `up` has stored is restricted to the parts.
+    if file.is_procfile {
+        let unrestricted = client.secrets().await.into_iter().flatten().filter(|secret| secret.services.is_empty());
+        unrestricted.filter_map(|it| SecretName::new(&it.name).ok()).for_each(|name| file.app.add_secret(&name));
+    }
+    file.check_variables()?;
+    mount_as_secrets(file)
+}
+
+async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure> {
+    let (name, path) = (file.app.name.to_string(), file.app.secrets_file.clone());
+    let unavailable = |why: String| match &path {
+        Some(path) => Err(Failure::failed(format!("the app has no values from `{path}`, and {why}"))
+            .hint("run `narun up` where the `secretsFile` exists")),
+        None => Ok(()),
+    };
+    let app = match client.app(&name).await {
+        Err(error) if error.is_not_found() => return unavailable(format!("`{name}` has not been deployed with it")),
+        app => app?,
+    };
+    let mut deployed = BTreeMap::new();
+    for part in app.parts.iter().filter(|part| part.revision.is_some()) {
+        let history = match client.history(&part.service).await {
+            Err(ClientError::Refused(words)) => {
+                note(format!("warning: cannot find out which secrets `{}` has, so it would lose them", part.service));
+                return unavailable(words.message);
+            }
+            history => history?,
+        };
+        let current = history.iter().find(|revision| revision.status == RevisionStatus::Current);
+        let spec = current.and_then(|revision| ServiceSpec::from_yaml(&revision.spec).ok());
+        deployed.extend(spec.map(|spec| (spec.name.clone(), spec)));
+    }
+    file.app.keep_secrets(&deployed);
+    if !file.app.file_secrets.is_empty() {
+        let (count, path) = (file.app.file_secrets.len(), path.as_deref().unwrap_or(".env"));
+        note(format!("note: the stored values of `{path}` are kept ({count})"));
+    }
+    Ok(())
+}
+
+/// Delivers the files that are declared as secret and named in `files` as secrets, so that they are encrypted.
+fn mount_as_secrets(file: &mut AppFile) -> Result<(), Failure> {
+    let (secret_files, own) = (file.secret_files(), file.app.secrets_file.as_deref().map(|path| file.resolve(path)));
+    let mut parts = std::mem::take(&mut file.app.parts);
+    for part in &mut parts {
+        for given in std::mem::take(&mut part.files) {
+            let resolved = file.resolve(&given).display().to_string();
+            let (path, target) = path_and_target(&resolved);
+            let is_kept = file.keeps_secrets && own.as_deref() == Some(Path::new(path));
+            if !is_kept && !Path::new(path).canonicalize().is_ok_and(|path| secret_files.contains(&path)) {
+                part.files.push(given);
+                continue;
+            }
+            let wrong =
+                |why: &dyn std::fmt::Display| Failure::failed(format!("service `{}`: `{given}`: {why}", part.name));
+            let file_name = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
+            let target = match target {
+                Some(folder) if folder.ends_with('/') => format!("{folder}{file_name}"),
+                target => target.map_or_else(|| file_name.into_owned(), str::to_owned),
+            };
+            let name = format!("{}.{}.{}", file.app.name, part.name, target.trim_matches('/').replace('/', "."));
+            let name = SecretName::new(&name).map_err(|error| wrong(&error))?;
+            if !is_kept {
+                let bytes = std::fs::read_to_string(path).map_err(|error| wrong(&error))?.into_bytes();
+                if bytes.is_empty() {
+                    part.files.push(given);
+                    continue;
+                }
+                file.app.secrets.push((name.clone(), SecretValue::new(bytes)));
+            }
+            part.spec.mount_as(&target, Source::Secret(name), Some(MOUNT_MODE)).map_err(|error| wrong(&error))?;
+        }
+    }
+    file.app.parts = parts;
+    Ok(())
+}
+
+/// The values that `is_wanted` selects.
+pub(super) fn values(file: &AppFile, is_wanted: impl Fn(&SecretName) -> bool) -> BTreeMap<String, Hidden> {
+    let wanted = file.app.secrets.iter().filter(|(name, _)| is_wanted(name));
+    wanted
+        .map(|(name, it)| (name.to_string(), Hidden::new(String::from_utf8_lossy(it.expose()).into_owned())))
+        .collect()
+}
+
+/// Identifies the app's folder on this computer.
+pub(super) fn checkout(file: &AppFile) -> String {
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let folder = file.resolve(".").canonicalize().unwrap_or_default();
+    BlobHash::of(&[host.as_encoded_bytes(), folder.as_os_str().as_encoded_bytes()].join(&0)).short().to_string()
+}
+
+/// Warns of the values that would replace those from another place, and asks on a terminal.
+pub(super) fn confirm_replacement(checked: &AppRevised, yes: bool) -> Result<(), Failure> {
+    if checked.set_elsewhere.is_empty() {
+        return Ok(());
+    }
+    let names = quoted(&checked.set_elsewhere);
+    note(format!("warning: this replaces values that were set in the cluster or from another checkout: {names}"));
+    match confirmed_on_terminal("Replace them?", yes)? {
+        true => Ok(()),
+        false => Err(Failure::failed("nothing was changed").hint("`--keep-secrets` deploys with the stored values")),
+    }
+}

@@ -1,0 +1,318 @@
+//! Tests of what a failed revision leaves unchanged.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use narun_core::ids::{RunId, SecretName};
+use narun_core::inspection::Collision;
+use narun_core::plan::ProcessEvent;
+use narun_crdt::app::Stamp;
+use narun_crdt::secret::Sealing;
+
+use super::tests::{changes, outcomes, request, roll_back, up};
+use super::view::AppOutcome;
+use super::{AppRollback, Sent, Up};
+use crate::effect::{Effect, Response};
+use crate::input::{FilesEvent, Input, NewSecret, Request, SealedSecret, SecretEvent};
+use crate::solo_cluster::{SoloCluster, name};
+use crate::tests::Node;
+
+/// A cluster whose programs are named by their last argument, followed by the value of their secret. Those with `bad`
+/// in that name fail, and those with `slow` keep a command running. A ciphertext is the value itself.
+struct Shop {
+    cluster: SoloCluster,
+    running: BTreeMap<RunId, String>,
+    /// Whether ports refuse connections.
+    is_deaf: bool,
+    collision: Option<Collision>,
+}
+
+fn key() -> SecretName {
+    SecretName::new("shop.K").unwrap()
+}
+
+impl Shop {
+    fn new() -> Self {
+        Self { cluster: SoloCluster::new(Node::founder()), running: BTreeMap::new(), is_deaf: false, collision: None }
+    }
+
+    /// Returns what has started, and what has stopped with a `-` before it.
+    fn run_for(&mut self, seconds: u64) -> Vec<String> {
+        let (cluster, mut events) = (&mut self.cluster, Vec::new());
+        for _ in 0..seconds * 4 {
+            cluster.wait(Duration::from_millis(250));
+            let checked = |run, error| Input::Process(ProcessEvent::Checked { run, error });
+            let inputs = cluster.node.take(|effect| match effect {
+                Effect::Check(plan) => Some(checked(plan.run, None)),
+                Effect::Probe(probe) => Some(checked(probe.name, self.is_deaf.then(|| "refused".to_owned()))),
+                Effect::Inspect(it) => {
+                    Some(Input::Files(FilesEvent::Inspected { run: it.run, found: self.collision.clone() }))
+                }
+                Effect::Seal(sealing) => {
+                    let Sealing { name, id, new_version: version, sealed, readers, .. } = Sealing::clone(sealing);
+                    let readers = readers.into_iter().map(|(reader, _)| reader).collect();
+                    Some(Input::Secret(SecretEvent::Sealed { name, id, version, readers, sealed }))
+                }
+                _ => None,
+            });
+            inputs.into_iter().for_each(|input| cluster.node.input(input));
+            for (run, _) in std::mem::take(&mut cluster.signals) {
+                events.extend(self.running.remove(&run).map(|word| format!("-{word}")));
+                cluster.end(run, 0);
+            }
+            for plan in std::mem::take(&mut cluster.launched).into_iter().filter(|plan| !plan.is_proxy()) {
+                let mut word = plan.instead.last().or(plan.args.last()).cloned().unwrap_or_default();
+                word.extend(plan.secrets.iter().map(|it| format!(" {}", String::from_utf8_lossy(&it.sealed))));
+                match () {
+                    () if word.contains("bad") => cluster.end(plan.run, 3),
+                    () if !plan.instead.is_empty() && !word.contains("slow") => cluster.end(plan.run, 0),
+                    () => drop(self.running.insert(plan.run, word.clone())),
+                }
+                events.push(word);
+            }
+        }
+        assert_eq!(cluster.node.engine.view().overlooked, 0);
+        events.dedup();
+        events
+    }
+
+    fn run(&mut self) -> Vec<String> {
+        self.run_for(45)
+    }
+
+    fn sealed(&mut self, value: &str) -> Box<SealedSecret> {
+        let new = NewSecret::unchanged(key());
+        let answer = self.cluster.node.request(Request::SealFor(Box::new(new.clone())));
+        let Ok(Response::ToSeal { version, readers, .. }) = answer else { panic!("{answer:?}") };
+        let readers = readers.into_iter().map(|(reader, _)| reader).collect();
+        Box::new(SealedSecret { new, version, readers, sealed: value.into() })
+    }
+
+    /// Deploys with a new value, or without the file, and agrees to remove any part.
+    fn up(&mut self, tag: &str, fields: &str, value: Option<&str>) -> Vec<String> {
+        let sent = value.map(|value| {
+            let sealed = self.sealed(value);
+            let answer = self.cluster.node.request(Request::StageSecret { sealed, checkout: None });
+            let Ok(Response::SecretStaged(pin)) = answer else { panic!("{answer:?}") };
+            (key(), pin.map_or(Sent::Current, Sent::Staged))
+        });
+        let remove = self.cluster.node.engine.view().services.iter().map(|it| it.name.clone()).collect();
+        changes(up(&mut self.cluster.node, Up { secrets: sent.into_iter().collect(), remove, ..request(tag, fields) }))
+    }
+
+    fn deploy(&mut self, tag: &str, fields: &str, value: Option<&str>) -> Vec<String> {
+        self.up(tag, fields, value);
+        self.run()
+    }
+
+    fn current_value(&self) -> String {
+        String::from_utf8_lossy(&self.cluster.node.engine.cluster.secrets.all()[&key()].sealed).into_owned()
+    }
+
+    fn restart(&mut self, service: &str) -> Vec<String> {
+        self.cluster.node.request(Request::Restart { service: name(service) }).unwrap();
+        self.run()
+    }
+
+    fn outcomes(&self) -> Vec<&'static str> {
+        let word = |outcome| match outcome {
+            AppOutcome::RollingOut => "rolling-out",
+            AppOutcome::Healthy => "healthy",
+            AppOutcome::Failed(_) => "failed",
+            AppOutcome::RolledBack(_) => "rolled-back",
+            AppOutcome::Replaced | AppOutcome::Superseded => "replaced",
+        };
+        outcomes(&self.cluster.node).into_iter().map(word).collect()
+    }
+
+    /// The hosts of the routes in force, each with its service.
+    fn routes(&self) -> Vec<String> {
+        let traffic = &self.cluster.node.engine.cluster.traffic;
+        let won = traffic.declared().filter(|(spec, route)| traffic.serves(&spec.name, route));
+        won.map(|(spec, route)| format!("{} {}", route.host, spec.name)).collect()
+    }
+}
+
+const MIGRATED: &str = "preDeploy: [migrate, migrate-VERSION], services: {
+    web: {args: [web-VERSION], env: {K: {secret: shop.K}}}, db: {args: [db], source: db}}";
+
+fn migrated() -> Shop {
+    let mut shop = Shop::new();
+    assert_eq!(shop.deploy("v1", MIGRATED, Some("one")).len(), 3);
+    shop
+}
+
+#[test]
+fn a_new_value_runs_pre_deploy_and_becomes_current_only_with_a_healthy_revision() {
+    let mut shop = migrated();
+    assert_eq!(shop.deploy("v1", MIGRATED, Some("bad")), ["migrate-v1 bad"]);
+    assert_eq!((shop.outcomes(), shop.current_value()), (vec!["healthy", "rolled-back", "healthy"], "one".into()));
+    assert_eq!(shop.restart("shop-web"), ["-web-v1 one", "web-v1 one"]);
+
+    assert_eq!(shop.deploy("v1", MIGRATED, Some("two")), ["migrate-v1 two", "-web-v1 one", "web-v1 two"]);
+    assert_eq!((shop.current_value(), shop.up("v1", MIGRATED, None)), ("two".into(), vec![]));
+}
+
+#[test]
+fn an_instance_that_restarts_during_the_migration_gets_the_old_value() {
+    let mut shop = migrated();
+    assert_eq!(shop.deploy("v1", MIGRATED, Some("slow")), ["migrate-v1 slow"]);
+    let run = *shop.running.iter().find(|(_, word)| word.starts_with("web")).unwrap().0;
+    shop.cluster.end(run, 1);
+    assert_eq!((shop.run(), shop.current_value()), (vec!["web-v1 one".to_owned()], "one".into()));
+}
+
+#[test]
+fn a_value_that_is_set_during_a_rollout_prevails() {
+    let mut shop = migrated();
+    shop.up("v1", MIGRATED, Some("two"));
+    let sealed = shop.sealed("three");
+    shop.cluster.node.request(Request::PutSecret(sealed)).unwrap();
+    assert_eq!(shop.run().last().unwrap(), "web-v1 three");
+    assert_eq!((shop.outcomes(), shop.current_value()), (vec!["healthy"; 2], "three".into()));
+}
+
+#[test]
+fn a_service_that_restarts_for_its_secrets_restarts_once() {
+    let (mut shop, app) =
+        (Shop::new(), "services: {web: {args: [web], env: {K: {secret: shop.K}}, onChange: restart}}");
+    shop.deploy("v1", app, Some("one"));
+    assert_eq!(shop.deploy("v1", app, Some("two")), ["-web one", "web two"]);
+}
+
+#[test]
+fn a_rollback_restores_values_only_on_request_and_runs_no_pre_deploy() {
+    let mut shop = migrated();
+    shop.deploy("v2", MIGRATED, Some("two"));
+    roll_back(&mut shop.cluster.node, Some(1), &[]).unwrap();
+    assert_eq!(shop.run(), ["-web-v2 two", "web-v1 two"]);
+    let (app, remove) = ("shop".parse().unwrap(), Default::default());
+    let rollback = AppRollback { app, revision: Some(1), remove, with_secrets: true, stamp: None, dry_run: false };
+    shop.cluster.node.request(Request::RollBackApp(Box::new(rollback))).unwrap();
+    assert_eq!((shop.run(), shop.current_value()), (vec!["-web-v1 two".into(), "web-v1 one".into()], "one".into()));
+    assert_eq!(shop.up("v1", MIGRATED, None), [""; 0]);
+}
+
+#[test]
+fn staged_values_are_deleted_with_their_secret_and_after_a_day() {
+    let mut shop = migrated();
+    let staged = |shop: &Shop| shop.cluster.node.engine.cluster.secrets.staged(&key()).count();
+    shop.deploy("v2", MIGRATED, Some("two"));
+    shop.deploy("v3", MIGRATED, Some("bad"));
+    assert_eq!(staged(&shop), 2);
+    shop.cluster.node.jump(Duration::from_secs(2 * 86_400));
+    // A retained revision still pins the second one.
+    assert_eq!(staged(&shop), 1);
+    shop.cluster.node.request(Request::DeleteSecret { name: key(), force: true }).unwrap();
+    assert_eq!(staged(&shop), 0);
+}
+
+#[test]
+fn a_failure_returns_to_what_ran_although_that_revision_has_not_completed() {
+    let app =
+        "preDeploy: [migrate, migrate-VERSION], services: {web: {args: [web-VERSION], env: {K: {secret: shop.K}}},
+        far: {args: [far-VERSION], source: far, constraints: {labels: {zone: ZONE}}}}";
+    let mut shop = Shop::new();
+    shop.deploy("v1", &app.replace(", constraints: {labels: {zone: ZONE}}", ""), Some("one"));
+    assert!(shop.deploy("hotfix", app, Some("two")).contains(&"web-hotfix two".to_owned()));
+    let events = shop.deploy("bad", app, Some("three"));
+    assert!(!events.iter().any(|event| event.contains("web")), "{events:?}");
+    assert_eq!(shop.outcomes(), ["healthy", "replaced", "rolled-back", "healthy"]);
+    assert_eq!(shop.restart("shop-web"), ["-web-hotfix two", "web-hotfix two"]);
+}
+
+fn routed(key: &str, host: &str, more: &str) -> String {
+    let routes = format!("routes: [{{host: {host}, tls: off}}]");
+    format!("services: {{{key}: {{args: [{key}-VERSION], ports: [{{name: http}}], {routes}, {more}}}}}")
+}
+
+/// A cluster with the routed part `web`, whose port accepts connections at once.
+fn served(more: &str) -> Shop {
+    let mut shop = Shop::new();
+    assert_eq!(shop.deploy("v1", &routed("web", "a.test", more), None), ["web-v1"]);
+    assert_eq!(shop.outcomes(), ["healthy"]);
+    shop
+}
+
+#[test]
+fn a_routed_part_starts_first_unless_it_has_an_order_or_would_collide() {
+    let lock = Some(Collision::Lock("LOCK".to_owned()));
+    for (more, collision, starts_first) in [("", None, true), ("order: stop-first", None, false), ("", lock, false)] {
+        let mut shop = served(more);
+        shop.collision.clone_from(&collision);
+        shop.run();
+        let answer = up(&mut shop.cluster.node, request("v2", &routed("web", "a.test", more)));
+        let Ok(Response::AppRevised(revised)) = answer else { panic!("{answer:?}") };
+        assert_eq!(revised.parts[0].notes.iter().any(|note| note.contains("LOCK")), collision.is_some());
+        assert_eq!(shop.run(), if starts_first { ["web-v2", "-web-v1"] } else { ["-web-v1", "web-v2"] }, "{more}");
+    }
+}
+
+#[test]
+fn a_removed_part_and_its_route_stay_until_the_revision_is_healthy() {
+    let mut shop = served("");
+    assert_eq!(shop.deploy("bad", &routed("site", "a.test", ""), None), ["site-bad"]);
+    assert_eq!(shop.routes(), ["a.test shop-web"]);
+
+    shop.is_deaf = true;
+    assert_eq!(shop.deploy("v2", &routed("site", "a.test", ""), None), ["site-v2"]);
+    assert_eq!(shop.routes(), ["a.test shop-web"]);
+    assert!(shop.cluster.node.problems().iter().all(|it| it.code != crate::view::ProblemCode::RouteConflict));
+    shop.is_deaf = false;
+    assert_eq!((shop.run(), shop.routes()), (vec!["-web-v1".to_owned()], vec!["a.test shop-site".to_owned()]));
+}
+
+#[test]
+fn a_part_that_is_removed_before_its_migration_has_ended_does_not_start() {
+    let mut shop = migrated();
+    let extended = MIGRATED.replace("db: {", "extra: {args: [extra-VERSION]}, db: {");
+    shop.up("slow", &extended, None);
+    assert_eq!(shop.run_for(2), ["migrate-slow one"]);
+    assert!(!shop.deploy("v1", MIGRATED, None).contains(&"extra-slow".to_owned()));
+    assert!(shop.cluster.node.engine.cluster.services.get(&name("shop-extra")).is_none());
+}
+
+#[test]
+fn a_part_keeps_its_former_host_until_the_revision_is_healthy() {
+    let mut shop = served("");
+    shop.is_deaf = true;
+    shop.deploy("v2", &routed("web", "b.test", ""), None);
+    assert_eq!(shop.routes(), ["b.test shop-web", "a.test shop-web"]);
+    shop.is_deaf = false;
+    shop.run();
+    assert_eq!(shop.routes(), ["b.test shop-web"]);
+}
+
+#[test]
+fn a_passing_health_check_does_not_replace_an_instance_while_the_routed_port_is_closed() {
+    let health = "health: {exec: {command: [check]}}";
+    let mut shop = served(health);
+    shop.is_deaf = true;
+    assert!(!shop.deploy("v2", &routed("web", "a.test", health), None).contains(&"-web-v1".to_owned()));
+    assert_eq!(shop.outcomes(), ["healthy", "rolled-back", "healthy"]);
+}
+
+#[test]
+fn a_first_revision_fails_as_soon_as_an_update_and_stays_failed() {
+    let (mut shop, app) = (Shop::new(), routed("web", "a.test", "health: {http: {}}"));
+    shop.is_deaf = true;
+    shop.up("v1", &app, None);
+    shop.run_for(35);
+    assert_eq!(shop.outcomes(), ["failed"]);
+    shop.is_deaf = false;
+    shop.deploy("v2", &app, None);
+    assert_eq!(shop.outcomes(), ["failed", "healthy"]);
+}
+
+#[test]
+fn a_repeated_request_gets_its_revision_even_after_the_rollback() {
+    let mut shop = migrated();
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        let answer = up(&mut shop.cluster.node, Up { stamp: Some(Stamp(7)), ..request("bad", MIGRATED) });
+        let Ok(Response::AppRevised(revised)) = answer else { panic!("{answer:?}") };
+        ids.push(revised.id);
+        shop.run();
+    }
+    assert_eq!((ids[0], shop.outcomes()), (ids[1], vec!["healthy", "rolled-back", "healthy"]));
+}

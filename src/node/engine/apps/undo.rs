@@ -1,0 +1,111 @@
+//! What a failed revision of an app returns to: for each part, what it was running. Pure.
+//!
+//! That is usually the last healthy revision. A later one can have taken effect without completing, as when the node of
+//! one part is down. Its parts that have run then count, and the others return to an earlier revision that has.
+
+use std::sync::Arc;
+
+use narun_crdt::app::{AppRevision, Failure, Part};
+use narun_spec::RunMode;
+
+use super::plan::{PartChange, Plan};
+use super::rollback::Return;
+use super::{App, AppRev, undone};
+use crate::ClusterState;
+use crate::services::Rev;
+use crate::services::outcomes::shows_failure;
+use crate::services::rollbacks::ROLLBACK;
+use crate::view::RevisionHealth;
+
+impl ClusterState {
+    /// The plan that undoes an app's current revision, if there is something to return to.
+    pub(super) fn plan_undo(&self, app: &App, failure: &Failure) -> Option<Plan> {
+        let failed = self.services.get(&failure.service).map(|service| &service.current);
+        // If the target of a rollback fails too, the revision is not at fault.
+        if app.current.revision.cause == ROLLBACK || failed.is_some_and(|it| it.spec.updates.rollback == Some(false)) {
+            return None;
+        }
+        let target = self.running_before(app)?;
+        // A part can fail after its revision has made its values current.
+        let is_promoted = |name: &_| {
+            let pin = app.current.revision.secrets.get(name);
+            pin.zip(self.secrets.all().get(name)).is_some_and(|(pin, secret)| pin.version == secret.version)
+        };
+        let plan =
+            |restores: &dyn Fn(&_) -> bool| self.plan_return(app, &target, Return { is_automatic: true, restores });
+        let mut plan = plan(&is_promoted).or_else(|_| plan(&|_| false)).ok()?;
+        // The reason marks the service's current revision as failed, unless the service has already left it.
+        let is_current = failed.is_some_and(|it| it.id.number == failure.revision);
+        let failed = plan.parts.iter_mut().find(|planned| is_current && planned.part.service == failure.service);
+        if let Some(draft) = failed.and_then(|planned| planned.draft.as_mut()) {
+            draft.reason = Some(failure.reason.clone());
+        }
+        let kept = plan.parts.iter().filter(|planned| planned.change == PartChange::Unchanged);
+        let kept = kept.filter(|planned| planned.part.stamp == app.current.revision.stamp);
+        plan.notes = kept.flat_map(|planned| planned.notes.clone()).collect();
+        plan.retiring = plan.removed.iter().filter(|it| target.revision.retiring.contains(it)).cloned().collect();
+        Some(Plan { undoes: Some(failure.clone()), ..plan })
+    }
+
+    /// What the parts ran before the current revision, as one revision.
+    fn running_before(&self, app: &App) -> Option<AppRev> {
+        let earlier = app.line().skip(1).take_while(|rev| !rev.revision.parts.is_empty());
+        let healthy = app.healthy().next();
+        let earlier = earlier.take_while(|rev| healthy.is_none_or(|healthy| healthy.id != rev.id));
+        let incomplete: Vec<&AppRev> = earlier.filter(|rev| app.undone_for(rev).is_none()).collect();
+        let in_healthy = |part: &Part| healthy?.revision.part(&part.service);
+        let ran = |part: &Part| {
+            let mut entries = incomplete.iter().filter_map(|rev| Some((*rev, rev.revision.part(&part.service)?)));
+            entries.find(|(rev, entry)| self.has_run(rev, entry)).map(|(_, entry)| entry)
+        };
+        let is_later =
+            |part: &Part| ran(part).is_some_and(|ran| in_healthy(part).is_none_or(|it| it.stamp != ran.stamp));
+        let Some(last) = incomplete.first().filter(|last| last.revision.parts.iter().any(is_later)) else {
+            return healthy.cloned();
+        };
+        let current = |part: &Part| app.current.revision.part(&part.service);
+        let is_replaced =
+            |part: &Part| ran(part).is_some_and(|ran| current(part).is_none_or(|it| it.stamp != ran.stamp));
+        if healthy.is_none() && !last.revision.parts.iter().any(is_replaced) {
+            return None;
+        }
+        let running = |part: &Part| {
+            // The owner of shared volumes runs nothing, and must fit the parts that mount them.
+            let is_owner = self.services.get(&part.service).is_some_and(|service| service.owns_shared_volumes());
+            let entry = ran(part).or_else(|| in_healthy(part)).filter(|_| !is_owner).unwrap_or(part);
+            Part { stamp: entry.stamp, revision: entry.revision, secrets: entry.secrets.clone(), ..part.clone() }
+        };
+        let parts = last.revision.parts.iter().map(running).collect();
+        let revision = Arc::new(AppRevision { parts, ..AppRevision::clone(&last.revision) });
+        Some(AppRev { id: last.id, revision, is_completed: true })
+    }
+
+    /// Whether a part has run with what a revision of its app lists.
+    fn has_run(&self, of: &AppRev, part: &Part) -> bool {
+        let Some((service, rev)) = self.services.get(&part.service).zip(self.revision_for(part)) else { return false };
+        if rev.spec.mode == RunMode::Service {
+            return undone(service, part.stamp).is_none()
+                && self.outcomes(service).health(&rev) == Some(RevisionHealth::Healthy);
+        }
+        // A schedule waits only for the app's `preDeploy`.
+        let mut runners = of.revision.parts.iter().filter(|other| other.has_pre_deploy && other.name != part.name);
+        runners.all(|runner| self.has_run(of, runner))
+    }
+
+    /// Whether a part has started a new container image on its volumes, and has not failed. The earlier image may be
+    /// unable to read what it has written since.
+    pub(super) fn is_upgraded(&self, part: &Part, earlier: &Rev) -> bool {
+        let Some(service) = self.in_line(part).filter(|service| undone(service, part.stamp).is_none()) else {
+            return false;
+        };
+        let current = &service.current;
+        let images = |rev: &Rev| rev.revision.images.iter().filter_map(|it| it.container_hash()).collect::<Vec<_>>();
+        let reported = || self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        current.spec.has_volumes()
+            && earlier.spec.has_volumes()
+            && !images(earlier).is_empty()
+            && images(current) != images(earlier)
+            && reported().any(|one| one.launch_hash == current.launch_hash && one.run.is_some())
+            && !reported().any(|one| shows_failure(one, current))
+    }
+}
