@@ -15,7 +15,7 @@ use narun_spec::traffic::{self as declared, Target, Tls};
 use narun_spec::{Placement, ServiceSpec};
 
 use crate::ClusterState;
-use crate::services::Service;
+use crate::services::{Rev, Service};
 
 /// A ready or draining run on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,7 +86,28 @@ impl ClusterState {
             // Terminals and waits are silent for a long time, and the API has its own limits.
             idle_seconds: 0,
         });
-        self.traffic.winning().filter_map(|(spec, route)| self.route(spec, route)).chain(api).collect()
+        let route = |(spec, route): (&ServiceSpec, &declared::Route)| {
+            let (spec, served) = self.route_of_ready_runs(&spec.name, route).unwrap_or((spec, route));
+            self.route(spec, &declared::Route { tls: route.tls.clone(), ..served.clone() })
+        };
+        self.traffic.winning().filter_map(route).chain(api).collect()
+    }
+
+    /// The earlier form of a route, while only instances of earlier revisions are ready. They may not understand a
+    /// new prefix or protocol.
+    fn route_of_ready_runs(
+        &self,
+        name: &ServiceName,
+        route: &declared::Route,
+    ) -> Option<(&ServiceSpec, &declared::Route)> {
+        let service = self.services.get(name).filter(|_| matches!(route.target, Target::Forward { .. }))?;
+        let reported = || self.reports.reports(name).flat_map(|(_, report)| &report.instances);
+        let is_ready = |rev: &Rev| reported().any(|one| one.ready && one.launch_hash == rev.launch_hash);
+        if is_ready(&service.current) {
+            return None;
+        }
+        let spec = &*service.history.iter().find(|rev| is_ready(rev))?.spec;
+        Some((spec, spec.traffic.routes.iter().find(|earlier| earlier.is_at(route))?))
     }
 
     fn route(&self, spec: &ServiceSpec, route: &declared::Route) -> Option<Route> {
