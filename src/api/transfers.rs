@@ -34,6 +34,14 @@ pub(crate) async fn restore(
     start(&state, TransferRequest::Restore { places: places(&instance, from, node)?, volume, snapshot, dry_run }).await
 }
 
+/// `POST /v1/instances/{instance}/await-restore`: keeps an instance without volumes from starting with empty ones
+pub(crate) async fn await_restore(
+    State(state): State<ApiState>,
+    Path(instance): Path<String>,
+) -> Result<Started, ApiError> {
+    start(&state, TransferRequest::Await(instance_id(&instance)?)).await
+}
+
 /// `POST /v1/instances/{instance}/move`: responds once the move has started
 pub(crate) async fn relocate(
     State(state): State<ApiState>,

@@ -273,6 +273,7 @@ endpoints! {
     LIST_VOLUME_TRANSFERS "list-volume-transfers" GET "/v1/volume-transfers" gives<Vec<Transfer>>;
     RESTORE_VOLUMES "restore-volumes" POST "/v1/instances/{instance}/restore" takes<VolumeRestore> gives<Transfer>;
     MOVE_VOLUMES "move-volumes" POST "/v1/instances/{instance}/move" takes<VolumeMove> gives<Transfer>;
+        AWAIT_RESTORE "await-restore" POST "/v1/instances/{instance}/await-restore" gives<Transfer>;
     CANCEL_TRANSFER "cancel-transfer" DELETE "/v1/instances/{instance}/transfer" gives<TransferCancelled>;
     UPLOAD_VOLUME_FILES "upload-volume-files" POST "/v1/instances/{instance}/files"
         query<VolumeFilesWanted> gives<FilesCopied> [Upload];

@@ -26,6 +26,8 @@ methods! {
     /// Starts a restore of an instance's volumes.
     restore_volumes(instance: &str, restore: &VolumeRestore) -> Transfer =
         RESTORE_VOLUMES.at([instance]).body(restore).held(LEDGER_WITHIN_MS);
+    /// Holds an instance without volumes until they are restored, or the transfer is cancelled.
+    await_restore(instance: &str) -> Transfer = AWAIT_RESTORE.at([instance]).held(LEDGER_WITHIN_MS);
     /// Starts a move of an instance with its volumes.
     move_volumes(instance: &str, wanted: &VolumeMove) -> Transfer =
         MOVE_VOLUMES.at([instance]).body(wanted).held(LEDGER_WITHIN_MS);

@@ -46,6 +46,7 @@ pub fn stored(label: &Label) -> StoredSnapshot {
         node: record_of(label).map(|record| record.node_name),
         size: label.bytes,
         key: label.key_name(),
+        damaged_peers: label.damaged_peers.clone(),
         origin: record_of(label).and_then(|record| Some(record.cluster?.to_string())),
         backup: backup_of(label).as_ref().map(cluster_backup),
         cluster,

@@ -73,17 +73,45 @@ pub fn plan_volumes<'a>(
     (volumes, problems)
 }
 
+/// What `newest` cannot give the volumes of a backup, although it may be their newest data.
+pub fn passed_over(label: &StoredSnapshot, stored: &[StoredSnapshot], planned: &[PlannedRestore<'_>]) -> Vec<String> {
+    let is_planned = |volume: &str| {
+        let has = |it: &PlannedRestore<'_>| {
+            let volumes = ServiceSpec::from_yaml(&it.service.spec).map(|spec| spec.volumes).unwrap_or_default();
+            volumes.iter().any(|own| volume == format!("{}/{}", it.instance, own.name))
+        };
+        planned.iter().filter(|it| volume.starts_with(it.instance)).any(has)
+    };
+    let later = stored.iter().filter(|it| it.key == label.key && it.taken_at > label.taken_at);
+    let later = later.filter_map(|it| Some((it.volume.as_ref()?, &it.id)));
+    let unknown =
+        later.collect::<BTreeMap<_, _>>().into_iter().filter(|(volume, _)| !is_planned(volume)).map(|(volume, id)| {
+            format!(
+                "the backup has no `{volume}`, so snapshot {id} is not used; the volume may have been renamed since"
+            )
+        });
+    let damaged = planned.iter().filter_map(|it| Some((it.instance, it.snapshot.damaged_peers.first()?)));
+    let damaged =
+        damaged.map(|(instance, id)| format!("snapshot {id} of `{instance}` is damaged, and may be the newest"));
+    unknown.chain(damaged).collect()
+}
+
+/// The names of a service's instances.
+pub fn instances_of(service: &ExportedService) -> Vec<String> {
+    let Ok(spec) = ServiceSpec::from_yaml(&service.spec) else { return Vec::new() };
+    let replicas = match &spec.placement {
+        _ if spec.singleton || spec.mode != RunMode::Service => 1,
+        Placement::Cluster { replicas } | Placement::EachNode { replicas } => *replicas,
+        Placement::Named(places) => places.iter().map(|place| place.replicas).max().unwrap_or(0),
+    };
+    (0..replicas).map(|index| format!("{}-{index}", service.name)).collect()
+}
+
 /// Whether a service may have had a volume that `planned` does not restore.
 fn may_lack_volumes(service: &ExportedService, planned: &[PlannedRestore<'_>]) -> bool {
     let Some(spec) = ServiceSpec::from_yaml(&service.spec).ok().filter(ServiceSpec::has_volumes) else { return false };
-    let replicas = match &spec.placement {
-        _ if is_per_node(service) => return true,
-        _ if spec.singleton || spec.mode != RunMode::Service => 1,
-        Placement::Cluster { replicas } | Placement::EachNode { replicas } => *replicas,
-        Placement::Named(places) => places.iter().map(|place| place.replicas).sum(),
-    };
-    let count = |instance: String| planned.iter().filter(|it| it.instance == instance).count();
-    (0..replicas).any(|index| count(format!("{}-{index}", service.name)) < spec.volumes.len())
+    let count = |instance: &str| planned.iter().filter(|it| it.instance == instance).count();
+    is_per_node(service) || instances_of(service).iter().any(|instance| count(instance) < spec.volumes.len())
 }
 
 /// Returns whether several nodes have instances with the same name.
@@ -112,12 +140,16 @@ mod tests {
         serde_json::from_value(json!({ "id": id, "taken_at": "", "size": 0, "key": "own", "backup": backup })).unwrap()
     }
 
-    /// The restores of the newest backup as `INSTANCE[/VOLUME]=ID`, and the services that stay stopped.
-    fn planned(placement: &str, stored: &[StoredSnapshot], newest: bool) -> (Vec<String>, Vec<String>) {
+    fn catalog(placement: &str) -> Catalog {
         let spec = format!("{{name: db, tag: v1, volumes: [{{name: a, path: a}}, {{name: b, path: b}}], {placement}}}");
         let services = [json!({ "name": "db", "spec": spec, "stopped": false, "images": [] })];
         let catalog = json!({ "format": 1, "narun": "", "at": "", "services": services, "files": [], "secrets": [] });
-        let catalog: Catalog = serde_json::from_value(catalog).unwrap();
+        serde_json::from_value(catalog).unwrap()
+    }
+
+    /// The restores of the newest backup as `INSTANCE[/VOLUME]=ID`, and the services that stay stopped.
+    fn planned(placement: &str, stored: &[StoredSnapshot], newest: bool) -> (Vec<String>, Vec<String>) {
+        let catalog = catalog(placement);
         let (volumes, problems) = plan_volumes(&catalog, choose(None, stored).unwrap(), stored, newest);
         let shown = |it: &PlannedRestore<'_>| {
             format!(
@@ -148,6 +180,16 @@ mod tests {
         ];
         assert_eq!(planned("", &stored, false).0, ["db-0=1"]);
         assert_eq!(planned("", &stored, true).0, ["db-0/a=2", "db-0/b=1"]);
+    }
+
+    #[test]
+    fn later_snapshots_of_a_volume_that_the_backup_lacks_are_named() {
+        let later = |volume| StoredSnapshot { taken_at: "2".to_owned(), ..snapshot("2", volume, "n1", "own") };
+        let stored = [snapshot("1", "db-0/a", "n1", "own"), backup("b", &["1"], &[]), later("db-0/b"), later("db-0/c")];
+        let catalog = catalog("");
+        let (planned, _) = plan_volumes(&catalog, choose(None, &stored).unwrap(), &stored, true);
+        let warnings = passed_over(&stored[1], &stored, &planned);
+        assert!(warnings.len() == 1 && warnings[0].contains("`db-0/c`"), "{warnings:?}");
     }
 
     #[test]

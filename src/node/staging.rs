@@ -18,6 +18,7 @@ use narun_core::temporary;
 use narun_engine::input::Input;
 use narun_engine::transfers::{Staged, StagedVolume, StagingTask, Unread};
 use narun_folders::beneath::Folder;
+use narun_folders::mark;
 use narun_secrets::vault::Vault;
 use narun_snapshots::{Error, Progress, Restore, Snapshot};
 
@@ -137,6 +138,12 @@ async fn unpack(
     progress: Arc<Progress>,
 ) -> io::Result<()> {
     let (volumes, folder) = (layout.volumes(), layout.staged_volume(id));
+    let volume = layout.volume(id);
+    if let Some(mount) = spawn_blocking(move || mark::mount_in(&volume)).await? {
+        let text =
+            format!("`{}` is a mount point; unmount it, or restore with `--to` and copy the files", mount.display());
+        return Err(io::Error::other(text));
+    }
     if over.is_none() {
         discard(layout, &folder).await?;
     }

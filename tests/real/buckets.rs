@@ -289,6 +289,33 @@ fn a_full_bucket_a_kill_and_a_damaged_pack_harm_no_other_snapshot() {
 }
 
 #[test]
+fn a_rebuild_names_a_damaged_backup_and_holds_a_service_without_its_volumes() {
+    Server::with("rclone", |server| {
+        let mut old = Cluster::start(1);
+        server.add_to(&old[0]);
+        fs::write(deploy(&old, "exec sleep 600", "").join("orders"), "first").unwrap();
+        let [first, second] = [(); 2].map(|()| old[0].json(&["backup", "--target", "offsite"]));
+        old.named("n1").die();
+        for id in [&first["snapshots"][0], &second["id"]].map(text) {
+            let (_, label) = server.objects().into_iter().find(|(_, path)| path.ends_with(&id)).unwrap();
+            fs::File::options().write(true).open(label).unwrap().write_all_at(b"damage", 40).unwrap();
+        }
+        server.extract(&["--to", &server.file("copy")]).refused(1, &[&text(&first["snapshots"][0]), "--snapshot"]);
+
+        let new = Cluster::start(1);
+        server.add_to(&new[0]);
+        new[0].run(&["restore", "--target", "offsite", "-y"]).refused(1, &[&text(&second["id"]), "--backup"]);
+        assert_eq!(new[0].run(&["restore", "--target", "offsite", "-y", "--backup", &text(&first["id"])]).code, 1);
+        new[0].ok(&["service", "start", "db"]);
+        let instance = || new[0].json(&["service", "info", "db"])["instances"][0].clone();
+        eventually("the hold", || instance()["error"].as_str()?.contains("restore").then_some(()));
+        assert!(new[0].json(&["status"])["problems"].to_string().contains("transfer-failed"));
+        new[0].ok(&["volume", "cancel", "db-0"]);
+        new[0].running("db", 1);
+    });
+}
+
+#[test]
 fn the_web_ui_adds_a_target_and_backs_up_the_cluster() {
     Server::with("rclone", |_| {
         let more = json!({ "url": URL, "endpoint": format!("http://{ADDRESS}"), "keys": [ACCESS_KEY, SECRET_KEY] });

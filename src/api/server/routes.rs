@@ -257,6 +257,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(LIST_VOLUME_TRANSFERS, &[ServiceRead, VolumeWrite], transfers::list),
         route(RESTORE_VOLUMES, &[VolumeWrite], transfers::restore).on("instance"),
         route(MOVE_VOLUMES, &[VolumeWrite], transfers::relocate).on("instance"),
+        route(AWAIT_RESTORE, &[VolumeWrite], transfers::await_restore).on("instance"),
         route(CANCEL_TRANSFER, &[VolumeWrite], transfers::cancel).on("instance"),
         route(UPLOAD_VOLUME_FILES, &[VolumeWrite], copy::upload).on("instance"),
         route(DOWNLOAD_VOLUME_FILES, &[VolumeDownload], copy::download).on("instance").noted(),

@@ -12,6 +12,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use narun_client::wire::Hidden;
+use narun_client::wire::targets::StoredSnapshot;
 use narun_crdt::snapshot::volume_of;
 use narun_crdt::target::Location;
 use narun_describe::backups::{credentials, stored};
@@ -23,6 +24,7 @@ use narun_sys::blocking;
 use super::export::{key_file, passphrase_for};
 use super::target::{origin_of, print_stored};
 use crate::connection::from_env;
+use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 use crate::console::progress::Progress;
@@ -148,6 +150,7 @@ impl Extract {
             ))
             .hint("select one with `--snapshot ID`"));
         }
+        check_newest(&stored(&label), "--snapshot")?;
         let (id, paths, counter) = (label.id.clone(), self.paths, Arc::<narun_snapshots::Progress>::default());
         let bar = if paths.is_empty() { Progress::new(volume, label.bytes) } else { Progress::open_ended(volume) };
         let (folder, progress) = (empty_folder(&to)?, counter.clone());
@@ -175,6 +178,14 @@ impl Extract {
             format!("restored {files} ({}) of snapshot {id} to {}\n", words::size(bytes), to.display())
         })
     }
+}
+
+/// Fails if a damaged description may hide something newer. `option` selects by ID.
+pub(super) fn check_newest(stored: &StoredSnapshot, option: &str) -> Result<(), Failure> {
+    let Some(id) = stored.damaged_peers.first() else { return Ok(()) };
+    let text = format!("the description of `{}` is damaged, and it may be the newest", one_line(id));
+    let at = words::seconds(&stored.taken_at);
+    Err(Failure::failed(text).hint(format!("`{option} {}` selects the newest readable one, of {at}", stored.id)))
 }
 
 /// Creates a private directory, or opens an empty one.

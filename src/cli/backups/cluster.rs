@@ -1,7 +1,8 @@
 //! `narun backup --target` and `narun restore --target`: the whole cluster. Wiring.
 //!
 //! A restore imports everything stopped, restores the volumes, and then starts what was running. A service whose
-//! volumes cannot be restored stays stopped, so that it never starts on empty ones. The command can be repeated.
+//! volumes cannot be restored stays stopped, and its instances are held so that they do not start on empty ones.
+//! The command can be repeated.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,13 +15,16 @@ use clap::Args;
 use futures::TryStreamExt;
 use serde::Serialize;
 
-use narun_client::Client;
 use narun_client::wire::targets::{BackupTarget, ClusterBackup, RestoreStage, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
+use narun_client::{Client, ClientError};
 use narun_describe::backups::{EXPORT, IDENTITY};
-use narun_export::choice::{PlannedRestore, choose, is_per_node, newest_by_cluster, plan_volumes};
+use narun_export::choice::{
+    PlannedRestore, choose, instances_of, is_per_node, newest_by_cluster, passed_over, plan_volumes,
+};
 use narun_export::format::Catalog;
 
+use super::bucket::check_newest;
 use super::configuration::Configuration;
 use super::import::{Change, Import, failed, text};
 use crate::connection::Connection;
@@ -148,6 +152,9 @@ impl Rebuild {
             Failure::failed(format!("`{name}` has no {such}backup of a cluster"))
                 .hint(format!("`narun backup-target snapshots {name}` lists its content"))
         })?;
+        if self.backup.is_none() {
+            check_newest(label, "--backup")?;
+        }
         let cluster = words::short(label.cluster.as_deref().unwrap_or_default());
         note(format!("backup {} of cluster {cluster}, taken at {}", backup.id, words::seconds(&backup.taken_at)));
         warn_of_omissions(backup);
@@ -176,6 +183,9 @@ impl Rebuild {
         let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
         for service in running.iter().filter(|name| volumes.iter().any(|it| it.service.name == **name)) {
             note(format!("warning: `{service}` is running and keeps its volumes; stop it to restore them"));
+        }
+        if self.newest {
+            passed_over(label, &stored, &volumes).into_iter().for_each(|text| note(format!("warning: {text}")));
         }
         volumes.retain(|it| !running.contains(&it.service.name));
         problems.retain(|service, _| !running.contains(service));
@@ -209,6 +219,15 @@ impl Rebuild {
                     result => result.err().map(|failure| failure.message()),
                 };
                 problems.extend(change.error.clone().map(|error| (one.service.name.clone(), error)));
+            }
+            for service in catalog.services.iter().filter(|service| problems.contains_key(&service.name)) {
+                for instance in instances_of(service) {
+                    match client.await_restore(&instance).await {
+                        // It has volumes, or its own restore has failed and holds it.
+                        Ok(_) | Err(ClientError::Refused(_)) => {}
+                        Err(error) => return Err(error.into()),
+                    }
+                }
             }
             configuration.restore(RestoreStage::BeforeStart).await?;
             if configuration.lacks_a_setting() {

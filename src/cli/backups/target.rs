@@ -1,5 +1,7 @@
 //! `narun backup-target`. Wiring.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use futures::TryStreamExt;
 
@@ -10,6 +12,7 @@ use narun_client::wire::targets::{self as wire, BackupSchedule, NewBackupTarget,
 use super::bucket::{Access, Extract};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
+use crate::console::escape::one_line;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
@@ -198,6 +201,9 @@ pub(super) async fn schedule(
 pub(super) fn print_stored(all: &[StoredSnapshot], output: &mut Output) -> Result<(), Failure> {
     if all.is_empty() {
         note("the bucket has no snapshots");
+    }
+    for id in all.iter().flat_map(|it| &it.damaged_peers).collect::<BTreeSet<_>>() {
+        note(format!("warning: `{}` is not listed, because its description is damaged", one_line(id)));
     }
     let row = |it: &StoredSnapshot| {
         let is_partial = it.backup.as_ref().is_some_and(|backup| !backup.incomplete.is_empty());

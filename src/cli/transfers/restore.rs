@@ -11,7 +11,10 @@ use serde_json::json;
 use narun_client::Client;
 use narun_client::wire::snapshots::Snapshot;
 use narun_client::wire::states::SnapshotFormat;
-use narun_client::wire::transfers::{SnapshotFile, SnapshotFilesWanted, Transfer, VolumeFilesWanted, VolumeRestore};
+
+use narun_client::wire::transfers::{
+    SnapshotFile, SnapshotFilesWanted, Transfer, TransferredVolume, VolumeFilesWanted, VolumeRestore,
+};
 use narun_folders::beneath::Folder;
 use narun_node::volume_copy::consume;
 
@@ -103,6 +106,11 @@ impl Restore {
         let Self { snapshot, node, from, yes, no_wait, dry_run, .. } = self;
         let wanted = VolumeRestore { volume, snapshot, node, from, dry_run: true };
         let plan = client.restore_volumes(&instance, &wanted).await?;
+        if wanted.snapshot.is_none() {
+            // A token may lack the right to list them.
+            let all = client.snapshots(Some(&plan.service)).await.unwrap_or_default();
+            plan.volumes.iter().filter_map(|volume| passed_over(&all, &instance, volume)).for_each(note);
+        }
         if dry_run {
             return output.answer(&plan, || described(&plan).into_iter().map(|line| line + "\n").collect());
         }
@@ -239,4 +247,15 @@ impl Files {
         };
         output.answer(&files, || table(["NAME", "KIND", "SIZE", "MODE", "MODIFIED"], files.iter().map(row)))
     }
+}
+
+/// A warning if a volume has a newer snapshot than the one that it gets.
+fn passed_over(all: &[Snapshot], instance: &str, volume: &TransferredVolume) -> Option<String> {
+    let own = || all.iter().filter(|it| it.instance == instance && it.volume == volume.volume);
+    let chosen = own().find(|it| Some(&it.id) == volume.snapshot.as_ref())?;
+    let newest = own().filter(|it| it.origin == chosen.origin).max_by_key(|it| &it.taken_at)?;
+    let why = if newest.readable { "`--snapshot` selects it" } else { "it is lost or out of reach" };
+    let (id, at) = (&newest.id, words::seconds(&newest.taken_at));
+    (newest.taken_at > chosen.taken_at)
+        .then(|| format!("warning: `{}` has the newer snapshot `{id}` of {at}; {why}", volume.volume))
 }

@@ -135,6 +135,9 @@ pub struct StoredSnapshot {
     #[serde(default)]
     pub origin: Option<String>,
     pub backup: Option<ClusterBackup>,
+    /// The IDs of the same volume or cluster whose descriptions are damaged. Any of them may be newer than this one.
+    #[serde(default)]
+    pub damaged_peers: Vec<String>,
 }
 
 /// A line of the response to `POST /v1/backup-targets/{name}/check`. The last has `snapshots` or `error`.

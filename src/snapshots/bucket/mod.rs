@@ -68,6 +68,9 @@ pub struct Label {
     root: Object,
     #[n(6)]
     key: SecretValue,
+    /// In a list, the IDs of the series whose labels are damaged. Any of them may be newer than this one.
+    #[cbor(skip)]
+    pub damaged_peers: Vec<String>,
 }
 
 impl Label {
@@ -246,11 +249,18 @@ impl Bucket {
 
 /// Reads the labels that are intact and still there, oldest first.
 fn labels_of(snapshots: &[(Series, String)]) -> Result<Vec<Label>, Error> {
-    let labels = parallel::map(snapshots, parallel::REQUESTS, |(series, id)| match series.label(id) {
-        Err(Error::Label { .. } | Error::NoSnapshot { .. }) => Ok(None),
-        label => label.map(Some),
+    let read = parallel::map(snapshots, parallel::REQUESTS, |(series, id)| match series.label(id) {
+        Err(error @ (Error::Label { .. } | Error::NoSnapshot { .. })) => Ok(Err(error)),
+        label => label.map(Ok),
     })?;
-    let mut labels: Vec<Label> = labels.into_iter().flatten().collect();
+    let mut damaged: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for ((series, id), _) in snapshots.iter().zip(&read).filter(|(_, it)| matches!(it, Err(Error::Label { .. }))) {
+        damaged.entry(series.label_path("")).or_default().push(id.clone());
+    }
+    let intact = snapshots.iter().zip(read).filter_map(|((series, _), label)| {
+        Some(Label { damaged_peers: damaged.get(&series.label_path("")).cloned().unwrap_or_default(), ..label.ok()? })
+    });
+    let mut labels: Vec<Label> = intact.collect();
     labels.sort_by_key(|label| label.taken_at);
     Ok(labels)
 }

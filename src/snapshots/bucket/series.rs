@@ -72,7 +72,7 @@ impl Series {
         Lock::take(self.client(), format!("locks/{}", self.packs.directory), side)
     }
 
-    fn label_path(&self, id: &str) -> String {
+    pub(super) fn label_path(&self, id: &str) -> String {
         format!("snapshots/{}/{id}", self.packs.directory)
     }
 
@@ -344,7 +344,8 @@ impl Upload {
             return Err(if *is_marked { Error::Damaged(object.hash) } else { Error::Missing(object.hash) });
         }
         let (key, &Written { root, bytes, .. }) = (SecretValue::new(key.expose().to_vec()), written);
-        let label = Label { series: series.name.clone(), id: id.clone(), taken_at, bytes, record, root, key };
+        let (name, damaged_peers) = (series.name.clone(), Vec::new());
+        let label = Label { series: name, id: id.clone(), taken_at, bytes, record, root, key, damaged_peers };
         let plain = SecretValue::new(minicbor::to_vec(&label).expect("writing to a vector cannot fail"));
         lock.check()?;
         series.client().put(&series.label_path(id), series.bucket.key.seal(Purpose::Label, plain.expose()).into())?;

@@ -300,6 +300,11 @@ fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() 
     let other = 1 - hosts.home();
     hosts.0[other].disk = hosts.0[1 - other].disk.clone();
     hosts.0[other].scan();
+    let since = |host: usize| {
+        let cluster = &hosts.0[host].node.engine.cluster;
+        cluster.reports.volumes_on(&cluster.me)[0].since
+    };
+    assert!(since(other) > since(1 - other), "the unused copy is the newer one");
     for is_stopped in [false, true] {
         if is_stopped {
             hosts.0[0].node.request(Request::Stop { service: name("shop-db") }).unwrap();

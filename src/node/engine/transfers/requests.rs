@@ -35,6 +35,8 @@ pub enum TransferRequest {
         places: Places,
         dry_run: bool,
     },
+    /// Records a failed restore of an instance without volumes, so that it does not start with empty ones.
+    Await(InstanceId),
     Cancel(InstanceId),
     /// Only checks that the caller may read and write the data of a service.
     Authorize(ServiceName),
@@ -81,6 +83,10 @@ pub(crate) fn transfer_request(
         TransferRequest::List => return Some(Ok(Response::Transfers(cluster.transfer_views()))),
         TransferRequest::Authorize(_) => return Some(Ok(Response::Transfers(Vec::new()))),
         TransferRequest::Cancel(instance) => return Some(cancel_transfer(cluster, &instance, out)),
+        TransferRequest::Await(instance) => {
+            let places = Places { instance, from: None, to: None };
+            (plan_await(cluster, &places, out), places)
+        }
         TransferRequest::Move { places, .. } => (plan_move(cluster, &places, out), places),
         TransferRequest::Restore { places, volume, snapshot, .. } => {
             (plan_restore(cluster, &places, volume.as_ref(), snapshot, out), places)
@@ -174,6 +180,20 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     Ok(cluster.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
 }
 
+fn plan_await(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<Transfer, Refusal> {
+    let (id, instance) = (new_transfer_id(out), &places.instance);
+    let service = cluster.transferable(instance)?;
+    let current = cluster.current_place(service, places)?;
+    let to = current.0.unwrap_or(cluster.me);
+    if !cluster.holders_of(service, instance.index).is_empty()
+        || cluster.volume_hold(service, instance.index, &to).is_some()
+    {
+        return Err(Refusal::conflict(format!("`{instance}` has volumes, or already waits for them")));
+    }
+    let planned = cluster.new_transfer(service, instance, (id, Kind::Restore), (current, to), Vec::new());
+    Ok(Transfer { stage: Stage::Failed, reason: Some("the backup lacks its volumes".to_owned()), ..planned })
+}
+
 fn plan_restore(
     cluster: &ClusterState,
     places: &Places,
@@ -227,7 +247,7 @@ impl ClusterState {
         let (instance, snapshot) = match request {
             TransferRequest::Restore { places, snapshot, .. } => (Some(&places.instance), *snapshot),
             TransferRequest::Move { places, .. } => (Some(&places.instance), None),
-            TransferRequest::Cancel(instance) => (Some(instance), None),
+            TransferRequest::Await(instance) | TransferRequest::Cancel(instance) => (Some(instance), None),
             TransferRequest::Authorize(service) => return [service.clone()].into(),
             TransferRequest::List => (None, None),
         };

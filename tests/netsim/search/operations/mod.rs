@@ -208,7 +208,7 @@ pub(super) fn subject_of(request: &Request) -> String {
             TransferRequest::Restore { places, .. } | TransferRequest::Move { places, .. } => {
                 places.instance.service.to_string()
             }
-            TransferRequest::Cancel(instance) => instance.service.to_string(),
+            TransferRequest::Await(instance) | TransferRequest::Cancel(instance) => instance.service.to_string(),
             TransferRequest::Authorize(_) | TransferRequest::List => String::new(),
         },
         Request::SealFor(new) | Request::ChangeSecret(new) => new.name.to_string(),
