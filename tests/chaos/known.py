@@ -6,19 +6,12 @@ Remove an entry with the fix of its fault. Keep each match so narrow that it can
 from .matching import ANY, KnownFailure, Match, errors, failed_requests, still_failing, unreported
 from .world import Finding
 
-# The operations that may run `narun up`, and those that replace the instances of the routed part.
-UP = "deploy.*|broken-.*|change-.*|rename-.*|wrong-.*|rollback"
-REPLACES_WEB = "deploy.*|broken-worker|change-.*|rename-.*|rollback|restart|rotate-secret"
-
 NO_DATABASE = r"status 500 database: (\[Errno 104\] Connection reset by peer|connection closed|timed out)"
 UNREACHABLE = f"status 50[23]|{NO_DATABASE}"
-WRONG_PASSWORD = 'status 500 database: password authentication failed for user "shop"'
-OTHER_RELEASE = r"(\w+ has (release|banner|key) \S+ instead of [\w-]+(; )?)+, after `up` has failed with: "
-DISCONNECTED = "incomplete response from the node|cannot connect to a node"
 UNANNOUNCED = r"\w+ passed its health check while it started or stopped, and failed: "
 HEALTHY_BUT_FAILING = rf"\w+ passes its health check and fails every request: {errors(UNREACHABLE)}"
 
-TRAFFIC = (
+KNOWN = (
     KnownFailure(
         "new-ingress-has-no-routes",
         "An ingress node that has just joined passes its health check before it has the routes.",
@@ -77,21 +70,7 @@ TRAFFIC = (
         Match("requests", failed_requests(f"status 502|{NO_DATABASE}"), fault="packet-loss", is_transient=True),
         repeat="--seed 22137 --steps 1",
     ),
-    KnownFailure(
-        "default-update-cuts-requests",
-        "By default, the only replica is replaced stop-first, which cuts the requests that last over 5 s.",
-        Match(
-            "requests",
-            failed_requests("status 502", "slow write", replicas="1"),
-            REPLACES_WEB,
-            settings=lambda settings: not settings.order,
-            is_transient=True,
-        ),
-        repeat="--seed 203 --steps 1",
-    ),
 )
-
-KNOWN = TRAFFIC
 
 
 def identify(finding: Finding) -> tuple[KnownFailure, Match] | None:

@@ -1,10 +1,8 @@
 """How a known failure is recognized."""
 
 import re
-from collections.abc import Callable
 from dataclasses import dataclass
 
-from .settings import Settings
 from .world import Finding
 
 # Matches every operation or fault, and also a step without one.
@@ -21,7 +19,6 @@ class Match:
     operation: str = ""
     fault: str = ""
     second_fault: str = ANY
-    settings: Callable[[Settings], object] = lambda _: True
     # Whether the cluster remains usable. Otherwise the run continues with a new one.
     is_transient: bool = False
 
@@ -32,7 +29,6 @@ class Match:
             and matches_one(self.operation, finding.operations)
             and matches_one(self.fault, finding.faults)
             and matches_one(self.second_fault, finding.faults)
-            and self.settings(finding.settings)
         )
 
 
@@ -54,8 +50,8 @@ def errors(error: str, kind: str = "read|write|slow write") -> str:
     return rf"(\d+ x ({kind}): ({error})(; )?)+"
 
 
-def failed_requests(error: str, kind: str = "read|write|slow write", replicas: str = r"\d+") -> str:
-    return rf"with replicas={replicas}, \d+ of \d+ requests failed: {errors(error, kind)}"
+def failed_requests(error: str) -> str:
+    return rf"with replicas=\d+, \d+ of \d+ requests failed: {errors(error)}"
 
 
 def unreported(error: str) -> str:

@@ -15,7 +15,6 @@ from .clients import Clients
 from .cluster import Cluster, Result, query
 from .hosts import Host
 from .monitor import Monitor, Webhook
-from .settings import Settings
 from .timeline import Timeline
 
 # The `--timeout` of commands that wait. During a fault, a command may be unable to finish.
@@ -31,7 +30,6 @@ class Finding:
     symptom: str
     operations: tuple[str, ...]
     faults: tuple[str, ...]
-    settings: Settings
 
 
 @dataclass
@@ -107,7 +105,7 @@ class World:
         self.coverage[f"check {name}"] += 1
         if symptom:
             self.timeline.add(f"check `{name}` fails: {symptom}")
-            self.step.findings.append(Finding(name, symptom, self.step.operations, self.step.faults, self.settings))
+            self.step.findings.append(Finding(name, symptom, self.step.operations, self.step.faults))
 
     def sound_hosts(self) -> list[Host]:
         """The hosts that are in service and have no fault."""

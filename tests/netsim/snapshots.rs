@@ -74,7 +74,8 @@ impl SimSnapshots {
         let (mut time, mut failed) = (Duration::ZERO, Vec::new());
         for snapshot in snapshots.iter().filter(|it| it.buckets.contains(bucket)) {
             if let Err(Failure { after, error }) = self.buckets.upload(bucket, snapshot) {
-                time += after;
+                // The outage may be over before a second request would start.
+                time = time.max(after);
                 failed.push(FailedUpload { volume: snapshot.volume.clone(), error });
             }
         }

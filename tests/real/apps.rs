@@ -173,6 +173,30 @@ services:
 }
 
 #[test]
+fn a_checkout_without_secrets_gets_the_variables_that_a_rollback_has_removed() {
+    const APP: &str = "{name: shop, secretsFile: .env, services: {web: {command: exec sleep 600}}}";
+    let cluster = Cluster::start(1);
+    let (node, file) = (&cluster[0], cluster.file("shop/narun.yaml", APP));
+    let path = |name: &str| Path::new(&file).parent().unwrap().join(name);
+    let write = |name: &str, text: &str| fs::write(path(name), text).unwrap();
+    fs::create_dir(path("deploy")).unwrap();
+    write("deploy/staging.yaml", "{name: staging, secretsFile: staging.txt, services: {}}");
+    write("deploy/staging.txt", "KEY=of-staging");
+    for values in ["KEY=first-key", "KEY=first-key\nEXTRA=second-key"] {
+        write(".env", values);
+        node.ok(&["up", &file]);
+    }
+    assert_eq!(node.ok(&["exec", "shop-web-0", "--", "ls", "deploy"]).trim(), "staging.yaml");
+    node.ok(&["app", "rollback", "shop"]);
+    fs::remove_file(path(".env")).unwrap();
+    node.ok(&["up", &file]);
+    assert_eq!(variable(node, "shop-web", "EXTRA"), "second-key");
+
+    write("narun.yaml", &APP.replace("web: {", "new: {command: 'echo $((6 * 7)) errors; exit 3'}, web: {"));
+    node.run(&["up", &file]).refused(1, &["| 42 errors"]);
+}
+
+#[test]
 fn up_follows_its_revision_through_a_crash_of_the_node() {
     let mut cluster = Cluster::start(1);
     let gate = cluster.dir().join("gate");

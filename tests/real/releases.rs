@@ -100,7 +100,7 @@ fn a_build_becomes_the_release_and_a_failed_one_changes_nothing() {
     let answer = app.deploy(node, fields, &["--wait"]);
     assert!(answer.code == 0 && answer.stderr.contains("compiling"), "{answer:?}");
     assert_eq!(inside(node, "cat link runs | xargs"), "one run");
-    let answer = app.deploy(node, &format!("{fields}\norder: stop-first"), &["--wait"]);
+    let answer = app.deploy(node, &format!("{fields}\nrestart: on-failure"), &["--wait"]);
     assert!(answer.code == 0 && !answer.stderr.contains("compiling"), "{answer:?}");
 
     app.write("version", "broken");

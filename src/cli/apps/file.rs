@@ -1,5 +1,6 @@
 //! Finds and reads the file of an app. Shell.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use narun_spec::app::{self, App, compose};
@@ -18,6 +19,9 @@ use crate::local::{env_files, home};
 const NAMES: [&str; 3] = ["narun.yaml", "narun.yml", PROCFILE];
 
 const PROCFILE: &str = "Procfile";
+
+/// How many levels below a folder are searched for other app files, as in `deploy/staging/narun.yaml`.
+const APP_FILES_DEPTH: usize = 3;
 
 /// A validated app file.
 pub(super) struct AppFile {
@@ -141,14 +145,16 @@ impl AppFile {
         self.app.check_variables().map_err(invalid)
     }
 
-    /// The absolute paths of the files that this app declares as secret, or another app file in its folder.
+    /// The absolute paths of the files that this app declares as secret, or another app file near it or its sources.
     pub(super) fn secret_files(&self) -> Vec<PathBuf> {
-        let is_yaml = |path: &PathBuf| path.is_file() && path.extension().is_some_and(|it| it == "yaml" || it == "yml");
-        let beside = std::fs::read_dir(&self.folder).into_iter().flatten().flatten().map(|entry| entry.path());
-        let texts = beside.filter(is_yaml).filter_map(|path| input_file::read(&path, env_files::FILE_LEN_MAX).ok());
-        let others = texts.filter(|text| text.contains("secretsFile")).filter_map(|text| app::secrets_file_of(&text));
-        let all = others.chain(self.app.secrets_file.clone()).chain(self.compose_secrets.clone());
-        all.flat_map(|path| with_target(&self.resolve(&path))).collect()
+        let sources = self.app.parts.iter().flat_map(|part| &part.source).map(|path| self.resolve(path));
+        let roots: BTreeSet<PathBuf> = sources.chain([self.folder.clone()]).flat_map(|it| it.canonicalize()).collect();
+        let others = roots.iter().flat_map(|root| yaml_files(root, APP_FILES_DEPTH)).filter_map(|path| {
+            let text = input_file::read(&path, env_files::FILE_LEN_MAX).ok().filter(|it| it.contains("secretsFile"))?;
+            Some(folder_of(&path).join(home::expanded(app::secrets_file_of(&text)?.into())))
+        });
+        let own = self.app.secrets_file.iter().chain(&self.compose_secrets).map(|path| self.resolve(path));
+        others.chain(own).flat_map(|path| with_target(&path)).collect()
     }
 
     /// What releases and mounts leave out. A release also lacks this file, so that a change of one part's settings does
@@ -168,6 +174,17 @@ impl AppFile {
 
 fn folder_of(file: &Path) -> PathBuf {
     Path::new(".").join(file.parent().unwrap_or(Path::new("")))
+}
+
+/// The YAML files in a folder and in so many levels below it, except among dependencies.
+fn yaml_files(folder: &Path, depth: usize) -> Vec<PathBuf> {
+    let of_entry = |entry: std::fs::DirEntry| match entry.path() {
+        path if path.extension().is_some_and(|it| it == "yaml" || it == "yml") && path.is_file() => vec![path],
+        _ if depth == 0 || entry.file_name() == "node_modules" || entry.file_name() == ".git" => Vec::new(),
+        path if entry.file_type().is_ok_and(|kind| kind.is_dir()) => yaml_files(&path, depth - 1),
+        _ => Vec::new(),
+    };
+    std::fs::read_dir(folder).into_iter().flatten().flatten().flat_map(of_entry).collect()
 }
 
 /// The absolute path of a file and, if it is a link, that of its target.

@@ -16,27 +16,29 @@ use narun_spec::traffic::Tls;
 
 use crate::console::escape::one_line;
 use crate::console::output::note;
+use crate::services::failure_text::quoted;
 
 /// How many of the last lines of a `preDeploy` are shown.
 const LINES_MAX: u64 = 50;
 
+/// How many of the last lines of a deleted part are shown.
+const LAST_LINES: u64 = 20;
+
 /// How long each of these reads may take.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
-fn specs(revised: &AppRevised) -> impl Iterator<Item = (ServiceSpec, &PartChange)> {
-    revised.parts.iter().filter_map(|part| Some((ServiceSpec::from_yaml(part.spec.as_ref()?).ok()?, &part.change)))
+fn specs(revised: &AppRevised) -> impl Iterator<Item = ServiceSpec> {
+    revised.parts.iter().filter_map(|part| ServiceSpec::from_yaml(part.spec.as_ref()?).ok())
 }
 
-/// The latest run of `preDeploy` of each changed part that has one.
+/// The latest run of `preDeploy` of each part that has one. A build can change a part after the dry run.
 pub(super) struct Migrations(BTreeMap<String, Option<String>>);
 
 impl Migrations {
     /// Reads the runs from before a revision.
     pub(super) async fn before(client: &Client, checked: &AppRevised) -> Self {
         let mut runs = BTreeMap::new();
-        for (spec, _) in
-            specs(checked).filter(|(it, change)| !it.pre_deploy.is_empty() && **change != PartChange::Unchanged)
-        {
+        for spec in specs(checked).filter(|it| !it.pre_deploy.is_empty()) {
             runs.insert(spec.name.to_string(), last_run(client, spec.name.as_str()).await);
         }
         Self(runs)
@@ -47,16 +49,31 @@ impl Migrations {
         let before = self.0.remove(service)?;
         let run = last_run(client, service).await.filter(|run| Some(run) != before.as_ref())?;
         let query = Logs { app: Some(service.to_owned()), run: Some(run), tail: Some(LINES_MAX), ..Logs::default() };
-        let print = async {
-            let mut events = client.logs(&query).await.ok()?;
-            while let LogEvent::Line(line) = events.next().await?.ok()? {
-                if line.stream != "narun" {
-                    note(format!("preDeploy | {}", one_line(&line.message)));
-                }
-            }
-            Some(())
-        };
-        tokio::time::timeout(READ_WITHIN, print).await.ok()?
+        lines(client, &query).await.iter().for_each(|line| note(format!("preDeploy | {}", one_line(line))));
+        Some(())
+    }
+}
+
+/// What the programs have printed, as far as it can be read in time.
+async fn lines(client: &Client, query: &Logs) -> Vec<String> {
+    let mut lines = Vec::new();
+    let read = async {
+        let mut events = client.logs(query).await.ok()?;
+        while let LogEvent::Line(line) = events.next().await?.ok()? {
+            lines.extend((line.stream != "narun").then_some(line.message));
+        }
+        Some(())
+    };
+    drop(tokio::time::timeout(READ_WITHIN, read).await);
+    lines
+}
+
+/// The end of the log of a service that no longer exists, with a heading.
+pub(super) async fn last_lines(client: &Client, service: &str) -> String {
+    let query = Logs { app: Some(service.to_owned()), tail: Some(LAST_LINES), ..Logs::default() };
+    match lines(client, &query).await.as_slice() {
+        [] => String::new(),
+        lines => format!("last lines of `{service}`:\n{}", quoted(lines)),
     }
 }
 
@@ -64,13 +81,23 @@ async fn last_run(client: &Client, service: &str) -> Option<String> {
     client.clone().within(READ_WITHIN).pre_deploy_run(service).await.ok()?.run_id
 }
 
-/// The URLs of an app's routes.
-pub(super) fn urls(revised: &AppRevised) -> Vec<String> {
+/// The URLs of an app's routes. Only those for this computer have the ingress port, which a load balancer would hide.
+pub(super) async fn urls(client: &Client, revised: &AppRevised) -> Vec<String> {
+    let is_local = |host: &str| host == "localhost" || host.ends_with(".localhost");
+    let routes: Vec<_> = specs(revised).flat_map(|spec| spec.traffic.routes).collect();
+    let nodes = match routes.iter().any(|route| is_local(&route.host)) {
+        true => client.clone().within(READ_WITHIN).nodes().await.unwrap_or_default(),
+        false => Vec::new(),
+    };
     let mut seen = BTreeSet::new();
-    let routes = specs(revised).flat_map(|(spec, _)| spec.traffic.routes);
-    let urls = routes.map(|route| {
-        let scheme = if route.tls == Tls::Off { "http" } else { "https" };
-        format!("{scheme}://{}{}", route.host, route.path.trim_end_matches('/'))
+    let urls = routes.iter().map(|route| {
+        let (scheme, usual, address) = match route.tls {
+            Tls::Off => ("http", "80", nodes.iter().find_map(|node| node.ingress_http.as_ref())),
+            _ => ("https", "443", nodes.iter().find_map(|node| node.ingress_https.as_ref())),
+        };
+        let port = address.and_then(|it| it.rsplit(':').next()).filter(|port| *port != usual && is_local(&route.host));
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{scheme}://{}{port}{}", route.host, route.path.trim_end_matches('/'))
     });
     urls.filter(|url| seen.insert(url.clone())).collect()
 }

@@ -1,11 +1,11 @@
 //! The secrets of `narun up`: which values it sends, and which stored ones it keeps. Wiring.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use narun_client::wire::Hidden;
-use narun_client::wire::apps::AppRevised;
-use narun_client::wire::states::RevisionStatus;
+use narun_client::wire::apps::{App, AppRevised};
+use narun_client::wire::states::{AppOutcome, RevisionStatus};
+use narun_client::wire::{Hidden, Revision};
 use narun_client::{Client, ClientError};
 use narun_core::ids::{BlobHash, SecretName};
 use narun_core::secret_value::SecretValue;
@@ -17,6 +17,9 @@ use crate::console::confirm::confirmed_on_terminal;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::deploy::path_and_target;
+
+/// The cause of a revision that `narun up` has written.
+const UP: &str = "up";
 
 /// The mode of a mounted file that becomes a secret: that of an ordinary one.
 const MOUNT_MODE: u32 = 0o444;
@@ -32,6 +35,11 @@ pub(super) async fn complete(client: &Client, file: &mut AppFile) -> Result<(), 
         unrestricted.filter_map(|it| SecretName::new(&it.name).ok()).for_each(|name| file.app.add_secret(&name));
     }
     file.check_variables()?;
+    for (part, variable, name) in file.app.unknown_references() {
+        note(format!(
+            "warning: `{variable}` of `{part}` keeps the text `${{{name}}}`, because no secret has that name"
+        ));
+    }
     mount_as_secrets(file)
 }
 
@@ -46,7 +54,7 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
         Err(error) if error.is_not_found() => return unavailable(format!("`{name}` has not been deployed with it")),
         app => app?,
     };
-    let mut deployed = BTreeMap::new();
+    let (mut deployed, last_up) = (BTreeMap::new(), LastUp::read(client, &app).await.unwrap_or_default());
     for part in app.parts.iter().filter(|part| part.revision.is_some()) {
         let history = match client.history(&part.service).await {
             Err(ClientError::Refused(words)) => {
@@ -57,14 +65,53 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
         };
         let current = history.iter().find(|revision| revision.status == RevisionStatus::Current);
         let spec = current.and_then(|revision| ServiceSpec::from_yaml(&revision.spec).ok());
-        deployed.extend(spec.map(|spec| (spec.name.clone(), spec)));
+        deployed.extend(spec.map(|spec| (spec.name.clone(), last_up.completed(spec, &history))));
     }
     file.app.keep_secrets(&deployed);
     if !file.app.file_secrets.is_empty() {
         let (count, path) = (file.app.file_secrets.len(), path.as_deref().unwrap_or(".env"));
-        note(format!("note: the stored values of `{path}` are kept ({count})"));
+        let why = if file.resolve(path).exists() { "is not read" } else { "does not exist" };
+        note(format!("note: `{path}` {why}, so its stored values are kept ({count})"));
+        if app.revision.outcome == AppOutcome::RollingOut && app.revision.cause == UP {
+            note(format!("note: they include any that the unfinished revision {} brings", app.revision.revision));
+        }
     }
     Ok(())
+}
+
+/// The last healthy `up` before a rollback. The next code needs the variables that it had.
+#[derive(Default)]
+struct LastUp {
+    /// The revisions of its parts.
+    parts: BTreeMap<String, u32>,
+    /// The secrets that still exist.
+    secrets: BTreeSet<String>,
+}
+
+impl LastUp {
+    async fn read(client: &Client, app: &App) -> Result<Self, ClientError> {
+        if app.revision.cause == UP {
+            return Ok(Self::default());
+        }
+        let history = client.app_history(&app.app).await?.into_iter();
+        let earlier = history.skip_while(|it| it.cause != UP || it.outcome != AppOutcome::Healthy);
+        let earlier: Vec<_> = earlier.filter(|it| it.outcome != AppOutcome::Superseded).collect();
+        let parts = earlier.into_iter().rev().flat_map(|it| it.changed).collect();
+        Ok(Self { parts, secrets: client.secrets().await?.into_iter().map(|it| it.name).collect() })
+    }
+
+    /// A part's current specification, with the secrets that the rollback has taken from it.
+    fn completed(&self, mut spec: ServiceSpec, history: &[Revision]) -> ServiceSpec {
+        let number = self.parts.get(spec.name.as_str());
+        let then = history.iter().find(|it| Some(&it.revision) == number && it.status != RevisionStatus::Superseded);
+        for variable in then.and_then(|it| ServiceSpec::from_yaml(&it.spec).ok()).into_iter().flat_map(|it| it.env) {
+            let is_stored = variable.secret.as_ref().is_some_and(|secret| self.secrets.contains(secret.as_str()));
+            if is_stored && spec.env.iter().all(|known| known.name != variable.name) {
+                spec.env.push(variable);
+            }
+        }
+        spec
+    }
 }
 
 /// Delivers the files that are declared as secret and named in `files` as secrets, so that they are encrypted.

@@ -158,6 +158,9 @@ impl Up {
         let checked = client.clone().unfollowing().up_with(&request, &options).await?;
         print_notes(&checked);
         if self.diff {
+            if self.rebuild {
+                note("note: the differences do not include what `--rebuild` would change");
+            }
             return diff(&client, output, (&request, &checked), &parts, &programs).await;
         }
         secrets::confirm_replacement(&checked, self.yes)?;

@@ -7,9 +7,9 @@ use futures::FutureExt;
 use serde_json::json;
 use tokio::time::Instant;
 
-use narun_client::wire::WaitFor;
 use narun_client::wire::apps::{App, AppPart, AppRevised, AppWait, PartRevised};
-use narun_client::wire::states::{AppOutcome, PartChange, PartState};
+use narun_client::wire::states::{AppOutcome, NodeStatus, PartChange, PartState};
+use narun_client::wire::{Instance, WaitFor};
 use narun_client::{Client, ClientError};
 use narun_engine::compat::Feature;
 
@@ -65,7 +65,7 @@ pub(super) async fn revise(
     }
     app.warnings.iter().for_each(|warning| note(format!("warning: {}", one_line(warning))));
     let AppRevised { app: name, revision, changed, parts, secrets, .. } = &revised;
-    let (tag, urls) = (&app.revision.tag, report::urls(&revised));
+    let (tag, urls) = (&app.revision.tag, report::urls(client, &revised).await);
     let part = |part: &PartRevised| json!({ "service": part.service, "change": part.change });
     let parts: Vec<_> = parts.iter().map(part).collect();
     let value = json!({
@@ -125,8 +125,9 @@ impl Rollout<'_> {
         }
     }
 
-    /// Waits for the rollback that has followed a failed revision. `None` if that cannot be found out.
-    async fn rollback(&self, failed: &App) -> Option<App> {
+    /// Waits for the rollback that has followed a failed revision, and says whether it has succeeded. `None` if that
+    /// cannot be found out.
+    async fn rollback(&self, failed: &App) -> Option<(App, bool)> {
         let history = self.client.app_history(&failed.app).await.ok()?;
         let rollback = history.iter().rfind(|it| it.revision > failed.revision.revision && it.like.is_some())?;
         let wanted = AppWait { id: Some(rollback.id.clone()), timeout_ms: SHOW_EVERY_MS };
@@ -135,21 +136,31 @@ impl Rollout<'_> {
         }
         loop {
             let app = self.client.wait_for_app(&failed.app, &wanted).await.ok()?;
-            if app.revision.outcome != AppOutcome::RollingOut
-                || self.is_as_before(&app)
-                || Instant::now() >= self.deadline
-            {
-                return Some(app);
+            let is_back = app.revision.outcome == AppOutcome::Healthy || self.is_as_before(&app).await;
+            if is_back || app.revision.outcome != AppOutcome::RollingOut || Instant::now() >= self.deadline {
+                return Some((app, is_back));
             }
         }
     }
 
-    /// Whether only parts are missing that were not ready before the request either, as when their node is down.
-    fn is_as_before(&self, app: &App) -> bool {
-        let is_settled = |part: &&AppPart| matches!(part.state, PartState::Ready | PartState::Stopped);
-        let was_missing = |part: &AppPart| self.before.iter().any(|it| it.service == part.service && !is_settled(&it));
-        let mut missing = app.parts.iter().filter(|part| !is_settled(part)).peekable();
-        missing.peek().is_some() && missing.all(was_missing)
+    /// Whether only parts are missing that had failed before the request, or that have waited for a node since then.
+    async fn is_as_before(&self, app: &App) -> bool {
+        let is_settled = |part: &AppPart| matches!(part.state, PartState::Ready | PartState::Stopped);
+        let is_unfinished = |it: &Instance| it.node_status == NodeStatus::Alive && !(it.ready && it.current);
+        for part in app.parts.iter().filter(|part| !is_settled(part)) {
+            let is_as_before = match self.before.iter().find(|it| it.service == part.service && !is_settled(it)) {
+                Some(before) if before.state == PartState::Failed => true,
+                Some(_) => {
+                    let service = self.client.service(&part.service).await;
+                    !service.is_ok_and(|service| service.instances.iter().any(is_unfinished))
+                }
+                None => false,
+            };
+            if !is_as_before {
+                return false;
+            }
+        }
+        !app.parts.iter().all(is_settled)
     }
 
     /// Why a revision is not healthy, and what serves instead.
@@ -160,7 +171,14 @@ impl Rollout<'_> {
         if let Some(failure) = &revision.failure {
             let wanted = WaitFor { revision: failure.revision, id: None, timeout_ms: 0 };
             let waited = self.client.wait(&failure.service, &wanted).await;
-            lines.extend(waited.ok().and_then(|waited| waited.failure).as_ref().map(last_lines));
+            lines = match waited.ok().and_then(|waited| waited.failure) {
+                Some(failure) => last_lines(&failure),
+                // The rollback has deleted a new part.
+                None if self.before.iter().all(|part| part.service != failure.service) => {
+                    report::last_lines(self.client, &failure.service).await
+                }
+                None => String::new(),
+            };
         }
         let rollback = match revision.outcome {
             AppOutcome::RolledBack => tokio::select! {
@@ -170,6 +188,7 @@ impl Rollout<'_> {
             _ => None,
         };
         let what = self.outcome_text(&revision.outcome, rollback.as_ref());
+        let rollback = rollback.map(|(app, _)| app);
         let mut message = format!("revision {} of the app `{name}` {what}", revision.revision);
         let Some(failure) = &revision.failure else {
             let unready = app.parts.iter().filter(|part| revision.current && part.state != PartState::Ready);
@@ -189,18 +208,16 @@ impl Rollout<'_> {
         Failure::failed(message).hint(format!("`narun logs {} --tail 20` shows its output", failure.service))
     }
 
-    fn outcome_text(&self, outcome: &AppOutcome, rollback: Option<&App>) -> String {
+    fn outcome_text(&self, outcome: &AppOutcome, rollback: Option<&(App, bool)>) -> String {
         match (outcome, rollback) {
             (AppOutcome::Failed, _) if self.before.is_empty() => "failed".to_owned(),
             (AppOutcome::Failed, _) => {
                 "failed and stays, with `rollback: never` or for lack of a healthy one".to_owned()
             }
-            (AppOutcome::RolledBack, Some(app)) if app.revision.outcome == AppOutcome::Failed => {
+            (AppOutcome::RolledBack, Some((app, _))) if app.revision.outcome == AppOutcome::Failed => {
                 "failed, and so did its rollback".to_owned()
             }
-            (AppOutcome::RolledBack, Some(app))
-                if app.revision.outcome == AppOutcome::Healthy || self.is_as_before(app) =>
-            {
+            (AppOutcome::RolledBack, Some((app, true))) => {
                 format!("failed and was rolled back to revision {}", app.revision.like.unwrap_or_default())
             }
             (AppOutcome::RolledBack, _) => "failed, and its rollback has not finished".to_owned(),

@@ -403,7 +403,7 @@ impl Engine {
         let listens =
             self.cluster.services.get(name).is_some_and(has_sockets) && (waits || self.cluster.instances.has(name));
         self.cluster.instances.listens(name, listens);
-        let report: Option<Report> = self.cluster.instances.report(name);
+        let report: Option<Report> = self.cluster.instances.report(name, self.cluster.failed_update(name).is_some());
         if report.is_none() && waits {
             // Keep the report from the previous boot: it is this node's claim to get these instances back.
             return;

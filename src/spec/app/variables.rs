@@ -108,6 +108,22 @@ impl App {
         }
     }
 
+    /// Each `${NAME}` in a variable that nothing replaces, with its part and variable, if the app has secrets.
+    pub fn unknown_references(&self) -> Vec<(&ServiceName, &str, &str)> {
+        let mut found = Vec::new();
+        for Part { spec, .. } in self.parts.iter().filter(|_| self.secrets_file.is_some()) {
+            let is_secret = |name: &str| spec.env.iter().any(|it| it.name == name && it.secret.is_some());
+            for EnvVar { name: variable, value, .. } in &spec.env {
+                let starts = value.match_indices("${").filter(|(at, _)| !value[..*at].ends_with('$'));
+                let names = starts.filter_map(|(at, _)| Some(value[at + 2..].split_once('}')?.0));
+                let names = names.filter(|name| (words::VARIABLE.check)(name).is_ok() && !is_secret(name));
+                let unknown = names.filter(|name| !name.starts_with("NARUN_") && *name != "PORT");
+                found.extend(unknown.map(|name| (&spec.name, variable.as_str(), name)));
+            }
+        }
+        found
+    }
+
     /// Checks the names that the parts select, once the app has the variables of its `secretsFile`.
     pub fn check_variables(&self) -> Result<(), Mistakes> {
         let mut mistakes = Vec::new();
@@ -122,7 +138,10 @@ impl App {
                 }
             }
             for name in spec.release.build_secrets.iter().flatten().filter(|name| find(name).is_none()) {
-                wrong("buildSecrets", format!("the service has no variable `{name}`"));
+                match self.file_secrets.iter().any(|it| secret_name(&self.name, name).is_ok_and(|own| own == *it)) {
+                    true => wrong("sharedSecrets", format!("lacks `{name}`, which `buildSecrets` names")),
+                    false => wrong("buildSecrets", format!("the service has no variable `{name}`")),
+                }
             }
             let secrets = self.file_secrets.iter().filter_map(|secret| Some(secret.as_str().split_once('.')?.1));
             for name in secrets.filter(|name| shared_secrets.is_some() && find(name).is_none()) {
@@ -172,11 +191,18 @@ mod tests {
     }
 
     #[test]
+    fn a_reference_that_nothing_replaces_is_found() {
+        let app = app("web: {env: {URL: '${B} ${TYPO} $${C} ${NARUN_REPLICA_INDEX} ${'}}", "B=2");
+        assert_eq!(app.unknown_references(), [(&app.parts[0].spec.name, "URL", "TYPO")]);
+    }
+
+    #[test]
     fn a_selection_must_exist_and_cover_the_references() {
         for (part, field) in [
             ("sharedSecrets: C", "sharedSecrets"),
             ("sharedEnv: C", "sharedEnv"),
             ("build: make, buildSecrets: [C]", "buildSecrets"),
+            ("build: make, buildSecrets: [B], sharedSecrets: []", "sharedSecrets"),
             ("sharedSecrets: [], env: {URL: '${B}'}", "sharedSecrets"),
         ] {
             let mistakes = app(&format!("web: {{{part}}}"), "B=2").check_variables().unwrap_err();

@@ -199,7 +199,8 @@ impl Story {
             verdicts = self.perform(|user| work::judge_ledger(user, stamps.clone())).await?;
         }
         if phase == Phase::Lasting {
-            verdicts.extend(self.data.verdicts(&self.history.lock()));
+            let is_partitioned = self.lasting.iter().any(|fault| matches!(fault, Fault::Partition(_)));
+            verdicts.extend(self.data.verdicts(&self.history.lock(), is_partitioned));
         }
         let judge = |scene: &Scene| if phase == Phase::Lasting { scene.verdicts() } else { scene.verdicts_at_rest() };
         verdicts.extend(self.with_scene(problems, judge)?);
@@ -279,8 +280,9 @@ impl Story {
             self.insist("the state is read", async |user| states::read(&user).await).await;
         }
         let history = self.history.lock();
-        let verdicts =
-            work::judge_stamps(&self.world.stamps.all(), &history).into_iter().chain(self.data.verdicts(&history));
+        let verdicts = work::judge_stamps(&self.world.stamps.all(), &history)
+            .into_iter()
+            .chain(self.data.verdicts(&history, false));
         verdicts.for_each(|(check, result)| self.world.trace.verdict(check, result));
         drop(history);
         self.world.end_if_violated();

@@ -25,6 +25,7 @@ use crate::mutation::Edit;
 use crate::out::Out;
 use crate::services::draft::Draft;
 use crate::services::outcomes::shows_failure;
+use crate::services::pre_deploy;
 use crate::services::rollbacks::REASON_LEN_MAX;
 
 /// How long all changed parts must stay ready. A program without a health check is ready after a second, which is less
@@ -217,7 +218,11 @@ impl ClusterState {
         let reports = self.reports.reports(&service.name).filter(|(node, _)| **node == self.me || self.is_up(node));
         let mut instances = reports.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
         let (node, one) = instances.find(|(_, one)| shows_failure(one, &service.current))?;
-        let mut reason = format!("`{}-{}` on node `{}`: {}", service.name, one.index, self.shown(node), cause(one));
+        // Any node may have run `preDeploy`.
+        let mut reason = match pre_deploy::shows_failure(one, &service.current) {
+            true => format!("`{}`: {}", service.name, cause(one)),
+            false => format!("`{}-{}` on node `{}`: {}", service.name, one.index, self.shown(node), cause(one)),
+        };
         reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
         Some(Failure { service: service.name.clone(), revision: service.current.id.number, reason })
     }

@@ -1,6 +1,6 @@
 //! Tests of what a failed revision leaves unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{RunId, SecretName};
@@ -281,6 +281,48 @@ fn a_part_keeps_its_former_host_until_the_revision_is_healthy() {
     shop.is_deaf = false;
     shop.run();
     assert_eq!(shop.routes(), ["b.test shop-web"]);
+}
+
+#[test]
+fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has_not_ended() {
+    let file = |more: &str| {
+        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION]}";
+        format!("preDeploy: [migrate, migrate-VERSION], services: {{{web}, {more}}}")
+    };
+    let mut shop = Shop::new();
+    shop.deploy("v1", &file("old: {args: [old-VERSION]}"), None);
+    shop.up("slow", &file("new: {args: [new-VERSION]}"), None);
+    assert_eq!(shop.run_for(10), ["-queue-v1", "queue-slow", "migrate-slow"]);
+    shop.up("bad", &file("new: {args: [new-VERSION]}"), None);
+    shop.run();
+    let running: Vec<&str> = shop.running.values().map(String::as_str).filter(|it| *it != "migrate-slow").collect();
+    assert_eq!(BTreeSet::from_iter(running), ["old-v1", "queue-slow", "web-v1"].into());
+}
+
+#[test]
+fn a_route_keeps_its_settings_until_an_instance_of_the_new_revision_is_ready() {
+    let limited = routed("web", "a.test", "").replace("tls: off", "tls: off, maxBodyMB: 1");
+    let mut shop = served("");
+    shop.cluster.node.engine.cluster.config.proxy.facts.http = Some(([127, 0, 0, 1], 80).into());
+    let limit = |shop: &Shop| shop.cluster.node.engine.cluster.proxy_table().routes[0].body_bytes_max;
+
+    shop.is_deaf = true;
+    shop.deploy("v2", &limited, None);
+    assert_eq!(limit(&shop), None);
+    shop.is_deaf = false;
+    shop.run();
+    assert!(limit(&shop).is_some());
+}
+
+#[test]
+fn an_up_that_only_restarts_a_routed_part_fails_with_the_new_instance() {
+    let file = routed("web", "a.test", "env: {K: {secret: shop.K}}");
+    let mut shop = Shop::new();
+    shop.deploy("v1", &file, Some("one"));
+    let sealed = shop.sealed("bad");
+    shop.cluster.node.request(Request::PutSecret(sealed)).unwrap();
+    assert_eq!(shop.deploy("v1", &file, None), ["web-v1 bad"]);
+    assert_eq!(shop.outcomes(), ["healthy", "rolled-back", "healthy"]);
 }
 
 #[test]

@@ -75,8 +75,18 @@ impl ClusterState {
             let entry = ran(part).or_else(|| in_healthy(part)).filter(|_| !is_owner).unwrap_or(part);
             Part { stamp: entry.stamp, revision: entry.revision, secrets: entry.secrets.clone(), ..part.clone() }
         };
-        let parts = last.revision.parts.iter().map(running).collect();
-        let revision = Arc::new(AppRevision { parts, ..AppRevision::clone(&last.revision) });
+        let mut revision = AppRevision::clone(&last.revision);
+        revision.parts = last.revision.parts.iter().map(running).collect();
+        // A rollback runs no migration, so the parts that were added with one that has not run must not start.
+        if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
+            let has_data = |part: &Part| self.revision_for(part).is_some_and(|rev| rev.spec.has_volumes());
+            revision.parts.retain(|part| ran(part).is_some() || in_healthy(part).is_some() || has_data(part));
+            let retiring = std::mem::take(&mut revision.retiring);
+            revision.parts.extend(retiring.iter().filter_map(|service| healthy?.revision.part(service).cloned()));
+            let names: Vec<_> = revision.parts.iter().map(|part| part.name.clone()).collect();
+            revision.parts.iter_mut().for_each(|part| part.depends_on.retain(|name| names.contains(name)));
+        }
+        let revision = Arc::new(revision);
         Some(AppRev { id: last.id, revision, is_completed: true })
     }
 

@@ -817,15 +817,16 @@ impl Instances {
     }
 
     /// This node's report on its instances of a service, or `None` if it has none. If two instances share an index,
-    /// reports the one that is serving.
-    pub(crate) fn report(&self, name: &ServiceName) -> Option<Report> {
+    /// reports the one that is serving. `is_undone` says whether a rollback follows for an instance that is late.
+    pub(crate) fn report(&self, name: &ServiceName, is_undone: bool) -> Option<Report> {
         let here = self.here.get(name)?;
         let outgoing = |index: &u32| self.outgoing.get(name)?.get(index);
         let report = |(index, one): (&u32, &Supervisor)| {
             if let Some(outgoing) = outgoing(index).filter(|outgoing| outgoing.is_ready() && !one.is_ready()) {
                 let revision = one.target().revision;
                 let reason = one.wrong().map(str::to_owned);
-                let pending = Some(PendingRevision { revision, cannot_start: one.is_given_up(), reason });
+                let cannot_start = one.is_given_up() || (!is_undone && one.is_late().is_some());
+                let pending = Some(PendingRevision { revision, cannot_start, reason });
                 return InstanceReport {
                     pending,
                     retiring: one.stopping(),

@@ -219,7 +219,7 @@ fn request(rev: &Rev) -> Request {
 }
 
 /// Whether an instance's report shows that `preDeploy` of a revision has failed.
-pub(super) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
+pub(crate) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
     let reason = match &one.pending {
         Some(pending) => pending.reason.as_deref().filter(|_| pending.revision == rev.id.number),
         None => one.error.as_deref().filter(|_| one.launch_hash == rev.launch_hash),

@@ -78,7 +78,11 @@ fn judge_targets(
                 () if BUCKETS.iter().any(|it| world.buckets.reach(&it.parse().unwrap()).is_err()) => "a bucket is down",
                 () => "all is well",
             };
-            format!("{id} has no new snapshot in `{target}` while {cause}; open are {open:?}; {}", scene.status())
+            let failure = scene.problems.iter().find(|it| it.subject == id.instance.to_string()).map(|it| &it.message);
+            format!(
+                "{id} has no new snapshot in `{target}` while {cause}; open are {open:?}; {}: {failure:?}",
+                scene.status()
+            )
         };
         if can_read && is_up {
             verdicts.push(verdict(Check::BackupsAreTaken, is_fresh, what));

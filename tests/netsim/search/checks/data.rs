@@ -152,12 +152,13 @@ impl Data {
         }
     }
 
-    pub(in crate::search) fn verdicts(&self, history: &History) -> Verdicts {
+    /// While a partition lasts, no node can know of a volume that both sides have created.
+    pub(in crate::search) fn verdicts(&self, history: &History, is_partitioned: bool) -> Verdicts {
         let judge = |(service, is_reported): (&ServiceName, &bool)| {
             let what = || format!("a failover has dropped rows of {service}");
             verdict(Check::LossesAreReported, *is_reported || history.has(service, &[Kind::Delete]), what)
         };
-        let split = self.split.iter().map(|(id, (hosts, is_reported))| {
+        let split = self.split.iter().filter(|_| !is_partitioned).map(|(id, (hosts, is_reported))| {
             let was_changed = history.has(&id.instance.service, &[Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes]);
             let what = || format!("the hosts {hosts:?} have each created {id}");
             verdict(Check::LossesAreReported, *is_reported || was_changed || history.had_departure(), what)

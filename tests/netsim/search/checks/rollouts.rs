@@ -44,6 +44,8 @@ pub(in crate::search) struct Rollouts {
     /// The releases of which an instance has started, and those of which one has run well.
     started: BTreeSet<(ServiceName, String)>,
     healthy: BTreeSet<(ServiceName, String)>,
+    /// Those of the latter whose programs do not fail later.
+    lasting: BTreeSet<(ServiceName, String)>,
     /// The runs that their nodes have shown as ready.
     ready: BTreeSet<RunId>,
     rollbacks: BTreeSet<(ServiceName, String)>,
@@ -99,6 +101,9 @@ impl Rollouts {
                 && (run.program != crate::program::Program::Sick || !is_checked())
             {
                 self.healthy.insert((run.service().clone(), run.mark()));
+                if !matches!(run.program, crate::program::Program::Ends { code: 1.., .. }) {
+                    self.lasting.insert((run.service().clone(), run.mark()));
+                }
             }
         }
         world.up().into_iter().for_each(|host| self.check_view(world, history, host));
@@ -126,9 +131,11 @@ impl Rollouts {
                 if self.rollbacks.insert((service.name.clone(), revision.id.clone())) && !revision.stopped {
                     let target = (service.name.clone(), mark_in(&revision.spec.args));
                     let what = || format!("{} of {} returns to {}", revision.id, service.name, target.1);
-                    // A part that has never run returns to its earlier revision, with the parts that have.
+                    // A part that had never run well returns to its earlier revision, with the parts that had.
+                    let undone = service.history.iter().find(|it| it.number + 1 == revision.number);
+                    let is_undone = |mark: &String| undone.is_some_and(|it| mark_in(&it.spec.args) == *mark);
                     let has_never_run = view.apps.owners.contains_key(&service.name)
-                        && self.healthy.iter().all(|(name, _)| *name != service.name);
+                        && self.lasting.iter().all(|(name, mark)| *name != service.name || is_undone(mark));
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
             }

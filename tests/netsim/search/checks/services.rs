@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::ServiceName;
+use narun_engine::apps::view::AppOutcome;
 use narun_engine::view::{InstanceView, ServiceView};
 use narun_spec::backup::Consistency;
 use narun_spec::{Place, Placement, Restart, RunMode};
@@ -160,9 +161,20 @@ fn parts_match(scene: &Scene) -> Result<(), String> {
             let listed: BTreeSet<_> = listed.filter(|(service, _)| is_kept(service)).collect();
             let owned =
                 view.apps.owners.iter().filter(|(it, of)| of.app == *name && view.service(it.as_str()).is_some());
+            // A removed part stays until the revision is healthy, which takes a ready instance of each part.
+            let is_ready = |name: &ServiceName| {
+                view.service(name.as_str()).is_some_and(|it| it.current.owns_shared_volumes())
+                    || view.instances_of(name).iter().any(|one| one.ready && one.current)
+            };
+            let is_stuck = matches!(current.outcome, AppOutcome::Failed(_))
+                || !current.revision.parts.iter().all(|part| is_ready(&part.service));
+            let owned = owned.filter(|(it, _)| !(is_stuck && current.revision.retiring.contains(it)));
             let found: BTreeSet<_> = owned.map(|(it, of)| (it, of.stamp.0)).filter(|(it, _)| is_kept(it)).collect();
             if found != listed {
-                return Err(format!("n{host} has {found:?}, but revision {} lists {listed:?}", current.id));
+                return Err(format!(
+                    "n{host} has {found:?}, but revision {} ({:?}) lists {listed:?}",
+                    current.id, current.outcome
+                ));
             }
         }
     }

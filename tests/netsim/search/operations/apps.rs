@@ -2,6 +2,7 @@
 //! In some worlds, the web service and the worker share a volume.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rand::RngExt;
 use serde_json::json;
@@ -160,6 +161,7 @@ fn change(user: &mut User, app: &mut AppFile, mark: &str) {
 /// What `narun up -y` does: a dry run, the upload, the secrets, and the deploy.
 async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     let (app, secret) = (user.app(), secret_name(&format!("{}.PASSWORD", user.team)));
+    let began = tokio::time::Instant::now();
     let last = user.with_history(|history| history.app_files.get(user.team).and_then(|last| last.password.clone()));
     let is_new = file.password != last || user.view().secrets.iter().all(|known| known.name != secret);
     // Without a new value, the file is left out, and the parts keep theirs.
@@ -193,7 +195,9 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     let Response::AppRevised(revised) = user.send(Request::Up(Box::new(up))).await? else { return None };
     user.with_history(|history| {
         history.app_files.insert(user.team, file);
-        if let Some(id) = revised.id.filter(|_| revised.changed && history.changes_of(user.team) == changes + 1) {
+        // While a stalled node holds the request, an automatic rollback can change what runs.
+        let is_alone = history.changes_of(user.team) == changes + 1 && began.elapsed() < Duration::from_secs(5);
+        if let Some(id) = revised.id.filter(|_| revised.changed && is_alone) {
             history.before_up.insert(user.team, (id, user.running.clone()));
         }
     });
