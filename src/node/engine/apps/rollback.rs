@@ -201,7 +201,12 @@ impl ClusterState {
             return Err(Refusal::conflict(text).hint(format!("first remove `{name}` from the app with `narun up`")));
         }
         let (spec, current) = (with_scaling(&earlier, service), &service.current);
-        let is_same = content == current.content_hash;
+        // Instances that a failed restart has not replaced keep running.
+        let mut reported = self.reports.reports(name).flat_map(|(_, report)| &report.instances);
+        let outlives_restart = how.is_automatic
+            && earlier.launch_hash != current.launch_hash
+            && reported.any(|one| one.ready && one.launch_hash == earlier.launch_hash);
+        let is_same = content == current.content_hash && !outlives_restart;
         let draft = Draft {
             // A restart since then is no reason to replace instances.
             generation: if is_same { current.revision.generation } else { draft.generation },

@@ -286,7 +286,7 @@ fn a_part_keeps_its_former_host_until_the_revision_is_healthy() {
 #[test]
 fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has_not_ended() {
     let file = |more: &str| {
-        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION]}";
+        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";
         format!("preDeploy: [migrate, migrate-VERSION], services: {{{web}, {more}}}")
     };
     let mut shop = Shop::new();
@@ -322,6 +322,8 @@ fn an_up_that_only_restarts_a_routed_part_fails_with_the_new_instance() {
     let sealed = shop.sealed("bad");
     shop.cluster.node.request(Request::PutSecret(sealed)).unwrap();
     assert_eq!(shop.deploy("v1", &file, None), ["web-v1 bad"]);
+    let view = shop.cluster.node.engine.view();
+    assert!(view.apps.all.values().all(|app| app.current.revision.notes[0].contains("`shop.K`")));
     assert_eq!(shop.outcomes(), ["healthy", "rolled-back", "healthy"]);
 }
 

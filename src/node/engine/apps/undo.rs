@@ -8,7 +8,7 @@ use std::sync::Arc;
 use narun_crdt::app::{AppRevision, Failure, Part};
 use narun_spec::RunMode;
 
-use super::plan::{PartChange, Plan};
+use super::plan::{PartChange, Plan, Planned};
 use super::rollback::Return;
 use super::{App, AppRev, undone};
 use crate::ClusterState;
@@ -40,9 +40,11 @@ impl ClusterState {
         if let Some(draft) = failed.and_then(|planned| planned.draft.as_mut()) {
             draft.reason = Some(failure.reason.clone());
         }
-        let kept = plan.parts.iter().filter(|planned| planned.change == PartChange::Unchanged);
-        let kept = kept.filter(|planned| planned.part.stamp == app.current.revision.stamp);
-        plan.notes = kept.flat_map(|planned| planned.notes.clone()).collect();
+        let is_told = |Planned { part, change, .. }: &&Planned| {
+            part.service == failure.service
+                || (*change == PartChange::Unchanged && part.stamp == app.current.revision.stamp)
+        };
+        plan.notes = plan.parts.iter().filter(is_told).flat_map(|planned| planned.notes.clone()).collect();
         plan.retiring = plan.removed.iter().filter(|it| target.revision.retiring.contains(it)).cloned().collect();
         Some(Plan { undoes: Some(failure.clone()), ..plan })
     }
