@@ -59,8 +59,10 @@ async fn lines(client: &Client, query: &Logs) -> Vec<String> {
     let mut lines = Vec::new();
     let read = async {
         let mut events = client.logs(query).await.ok()?;
-        while let LogEvent::Line(line) = events.next().await?.ok()? {
-            lines.extend((line.stream != "narun").then_some(line.message));
+        while let Some(Ok(event)) = events.next().await {
+            if let LogEvent::Line(line) = event {
+                lines.extend((line.stream != "narun").then_some(line.message));
+            }
         }
         Some(())
     };
@@ -71,7 +73,10 @@ async fn lines(client: &Client, query: &Logs) -> Vec<String> {
 /// The end of the log of a service that no longer exists, with a heading.
 pub(super) async fn last_lines(client: &Client, service: &str) -> String {
     let query = Logs { app: Some(service.to_owned()), tail: Some(LAST_LINES), ..Logs::default() };
-    match lines(client, &query).await.as_slice() {
+    let mut lines = lines(client, &query).await;
+    // A crash loop repeats its error.
+    lines.dedup();
+    match lines.as_slice() {
         [] => String::new(),
         lines => format!("last lines of `{service}`:\n{}", quoted(lines)),
     }
