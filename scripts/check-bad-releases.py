@@ -19,6 +19,7 @@ import urllib.request
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 CLUSTER = REPOSITORY / "scripts/local-cluster.sh"
@@ -81,7 +82,7 @@ class Load:
             except OSError as error:
                 self.failures.append(str(error))
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Self:
         self.thread.start()
         return self
 

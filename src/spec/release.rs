@@ -129,8 +129,8 @@ impl ServiceSpec {
         matches!(self.mode, RunMode::Job(_)) && self.release.build.is_some()
     }
 
-    /// The variables that a `build` gets. It has no ports and no `connect`, so those that refer to them are left out, like
-    /// the secrets that `buildSecrets` lacks and the variables that refer to these.
+    /// The variables that a `build` gets. It has no ports and no `connect`, so those that refer to them are left out,
+    /// like the secrets that `buildSecrets` lacks and the variables that refer to these.
     pub fn build_variables(&self) -> impl Iterator<Item = &EnvVar> {
         let is_withheld = |variable: &&EnvVar| {
             variable.secret.is_some()

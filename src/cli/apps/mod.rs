@@ -59,8 +59,8 @@ pub(crate) struct Info {
 /// Return all parts of an app to an earlier revision
 ///
 /// Parts that the revision does not have are deleted after a confirmation. Data is not rolled back, and secrets
-/// only with --with-secrets. For a day after `narun down`, this command restores the app. Waits like `narun up`, and has
-/// the same JSON keys.
+/// only with --with-secrets. For a day after `narun down`, this command restores the app. Waits like `narun up`, and
+/// has the same JSON keys.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun app rollback shop\n  narun app rollback shop 12")]
 pub(crate) struct RollBack {

@@ -34,8 +34,8 @@ const QUIET_FOR: Duration = Duration::from_secs(10);
 /// What a shell reports for a command that SIGINT has ended.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Sends the request that a dry run has `checked`, waits for its revision, and prints the result. `send` gets the number
-/// that makes a repetition safe. `done` says what happens to the app.
+/// Sends the request that a dry run has `checked`, waits for its revision, and prints the result. `send` gets the
+/// number that makes a repetition safe. `done` says what happens to the app.
 pub(super) async fn revise(
     connection: &Connection,
     client: &Client,

@@ -26,7 +26,8 @@ impl Part {
             && selection.is_none_or(|names| names.iter().any(|it| it == name))
     }
 
-    /// Puts the variables of the app's `env` and `secretsFile` before its own. Of two with one name, the later one wins.
+    /// Puts the variables of the app's `env` and `secretsFile` before its own. Of two with one name, the later one
+    /// wins.
     pub(super) fn share(&mut self, env: &[EnvVar], of_file: &[EnvVar]) {
         let env = env.iter().filter(|it| self.selects(self.shared_env.as_ref(), &it.name));
         let of_file = of_file.iter().filter(|it| self.selects(self.shared_secrets.as_ref(), &it.name));

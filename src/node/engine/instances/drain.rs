@@ -129,8 +129,8 @@ pub(super) fn retire_found(
 }
 
 /// The port that must accept connections before an instance is ready: that of its first route, or with `awaitPort` its
-/// first one. Uptime alone would let an update replace every instance of a program that starts slowly, and a health check
-/// can pass while the program listens elsewhere. A port in `sockets` always accepts connections.
+/// first one. Uptime alone would let an update replace every instance of a program that starts slowly, and a health
+/// check can pass while the program listens elsewhere. A port in `sockets` always accepts connections.
 pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
     let is_held = |port: &Port| {
         spec.sockets.iter().any(|socket| match port {

@@ -512,8 +512,8 @@ impl Supervisor {
         act
     }
 
-    /// Counts a probed program as unstable if it has never been ready, and still fails after the time that an update has.
-    /// Without this, a revision that is not rolled back would fail only in a crash loop, which takes minutes.
+    /// Counts a probed program as unstable if it has never been ready, and still fails after the time that an update
+    /// has. Without this, a revision that is not rolled back would fail only in a crash loop, which takes minutes.
     fn watch_first_start(&mut self) {
         let Some(timing) = self.health else { return };
         let has_failed = match self.phase {

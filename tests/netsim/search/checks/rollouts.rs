@@ -119,7 +119,8 @@ impl Rollouts {
         if before.is_some_and(|(services, _)| Arc::ptr_eq(&services, &view.services)) {
             return;
         }
-        // The rollback of a deleted app or part restores its last revision, and an app is healthy without its stopped parts.
+        // The rollback of a deleted app or part restores its last revision, and an app is healthy without its stopped
+        // parts.
         let is_judged = |name| {
             let is_stopped_part = view.apps.owners.contains_key(name)
                 && history.has(name, &[Kind::Stop, Kind::StopWithRuns, Kind::Delete]);
