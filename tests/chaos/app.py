@@ -139,7 +139,6 @@ class App:
         backup = {"schedule": f"*/{SNAPSHOT_SECONDS} * * * * *", "keep": 4, "to": list(self.settings.backup_to)}
         part: dict[str, Any] = {
             "source": "none",
-            "sharedSecrets": [],
             "command": str(self.postgres),
             "env": {"PGDATA": "data/db", "PGPORT": "${NARUN_PORT_SQL}"},
             "ports": [{"name": "sql"}],
@@ -148,6 +147,8 @@ class App:
             "stopSignal": "SIGINT",
             "volumes": [{"name": revision.names.volume, "path": "data", "backup": backup}],
         }
+        if not self.settings.starts_on_release:
+            part["sharedSecrets"] = []
         former = revision.former_names or revision.names
         if former.database != revision.names.database:
             part["renamedFrom"] = former.database

@@ -36,6 +36,10 @@ class Plan:
         self.faults = [name for name in FAULTS if name == "reboot" or self.random(name).random() < SHARE]
         if not self.settings.asset_bytes and "broken-build" in self.operations:
             self.operations.remove("broken-build")
+        if self.settings.starts_on_release:
+            # Without `sharedSecrets`, which 0.13.0 lacks, a new value restarts the database.
+            changes_secrets = ("change-secret", "wrong-key", "wrong-password", "rotate-secret")
+            self.operations = [name for name in self.operations if name not in changes_secrets]
 
     def random(self, *purpose: object) -> Random:
         return Random(repr((self.seed, *purpose)))

@@ -1,6 +1,6 @@
 """What a seed chooses once for a cluster."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 
@@ -24,7 +24,7 @@ class Settings:
     @staticmethod
     def draw(random: Random) -> "Settings":
         hosts = random.choice((3, 3, 4, 5))
-        return Settings(
+        settings = Settings(
             hosts=hosts,
             ingress_hosts=random.choice((2, 2, 3)),
             starts_on_release=random.random() < 0.2,
@@ -39,3 +39,7 @@ class Settings:
             has_staging=random.random() < 0.2,
             slow_request_seconds=random.choice((2, 4, 8)),
         )
+        if settings.starts_on_release:
+            # 0.13.0 uploads the secrets in these layouts, and its services stay stop-first by default.
+            return replace(settings, order="start-first", mounts_config=False, has_staging=False)
+        return settings
