@@ -101,6 +101,8 @@ def difference(world: World, revision: Revision) -> str | None:
         wanted = {"part": revision.names.service(role), "release": revision.release, "key": revision.key}
         if role == "web":
             wanted["banner"] = revision.banner
+        if revision.names.service(role) in world.expected.behind:
+            wanted = {"part": wanted["part"]}
         if not entries:
             found.append(f"{role} does not run")
         for name, value in wanted.items():

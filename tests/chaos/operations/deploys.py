@@ -14,6 +14,8 @@ from ..world import World
 # How `narun up` states that it has replaced a secret that was set elsewhere, and that a build is out of date.
 REPLACED_SECRET = re.compile(r"(replac|overwr).*API_KEY|API_KEY.*(replac|overwr)")
 OUTDATED_BUILD = re.compile(r"(note|warning):.*build")
+# How it names a part that a rollback leaves at an earlier revision than the others.
+STAYS_BEHIND = re.compile(r"`([\w-]+)` had not run revision")
 # Some migrations take longer than a request waits for an instance.
 MIGRATION_SECONDS = (0, 0, 0, 12)
 
@@ -52,7 +54,9 @@ def record_outcome(world: World, revision: Revision, result: Result, is_valid: b
     expected.has_failed_deploy = not result.succeeded
     if not result.succeeded:
         world.step.deploy_errors.append(result.error)
+        expected.behind.update(STAYS_BEHIND.findall(result.stderr))
     if result.succeeded:
+        expected.behind.clear()
         expected.candidates = [served]
         expected.history[result.json()["revision"]] = served
     elif result.is_uncertain and is_valid:

@@ -297,6 +297,8 @@ fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has
     shop.run();
     let running: Vec<&str> = shop.running.values().map(String::as_str).filter(|it| *it != "migrate-slow").collect();
     assert_eq!(BTreeSet::from_iter(running), ["old-v1", "queue-slow", "web-v1"].into());
+    let view = shop.cluster.node.engine.view();
+    assert!(view.apps.all.values().all(|app| app.current.revision.notes.concat().contains("`shop-web`")));
 }
 
 #[test]

@@ -45,6 +45,17 @@ impl ClusterState {
                 || (*change == PartChange::Unchanged && part.stamp == app.current.revision.stamp)
         };
         plan.notes = plan.parts.iter().filter(is_told).flat_map(|planned| planned.notes.clone()).collect();
+        let listed = app.line().find(|rev| rev.id == target.id);
+        let is_behind = |part: &&Part| {
+            listed.and_then(|rev| rev.revision.part(&part.service)).is_some_and(|entry| entry.stamp != part.stamp)
+        };
+        plan.notes.extend(target.revision.parts.iter().filter(is_behind).filter_map(|part| {
+            let (earlier, number) = (self.revision_for(part)?, target.id.number);
+            Some(format!(
+                "`{}` had not run revision {number}, and stays at the tag `{}`",
+                part.service, earlier.spec.tag
+            ))
+        }));
         plan.retiring = plan.removed.iter().filter(|it| target.revision.retiring.contains(it)).cloned().collect();
         Some(Plan { undoes: Some(failure.clone()), ..plan })
     }

@@ -221,7 +221,7 @@ fn check_return(world: &World, history: &History, run: &Run) -> Option<()> {
             Err(format!("{service} returns to {} instead of {mark}{cause}", run.mark()))
         }
         () if own_values(&run.values()) != own_values(values) => {
-            Err(format!("{service} keeps the secrets of the failed deploy"))
+            Err(format!("{service} has the secrets {:?} instead of {:?}", run.values(), values))
         }
         () => Ok(()),
     };
