@@ -18,6 +18,7 @@ use serde::Serialize;
 use narun_client::wire::targets::{BackupTarget, ClusterBackup, RestoreStage, StoredSnapshot};
 use narun_client::wire::transfers::VolumeRestore;
 use narun_client::{Client, ClientError};
+use narun_core::refusal::RefusalCode;
 use narun_describe::backups::{EXPORT, IDENTITY};
 use narun_export::choice::{
     PlannedRestore, choose, instances_of, is_per_node, newest_by_cluster, passed_over, plan_volumes,
@@ -223,8 +224,15 @@ impl Rebuild {
             for service in catalog.services.iter().filter(|service| problems.contains_key(&service.name)) {
                 for instance in instances_of(service) {
                     match client.await_restore(&instance).await {
+                        Ok(_) => {}
                         // It has volumes, or its own restore has failed and holds it.
-                        Ok(_) | Err(ClientError::Refused(_)) => {}
+                        Err(ClientError::Refused(words)) if words.code == RefusalCode::Conflict.word() => {}
+                        Err(ClientError::Refused(words)) => {
+                            note(format!(
+                                "warning: `{instance}` is not held, and would start empty: {}",
+                                words.message
+                            ));
+                        }
                         Err(error) => return Err(error.into()),
                     }
                 }

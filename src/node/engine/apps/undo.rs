@@ -40,11 +40,11 @@ impl ClusterState {
         if let Some(draft) = failed.and_then(|planned| planned.draft.as_mut()) {
             draft.reason = Some(failure.reason.clone());
         }
-        let is_told = |Planned { part, change, .. }: &&Planned| {
+        let is_noted = |Planned { part, change, .. }: &&Planned| {
             part.service == failure.service
                 || (*change == PartChange::Unchanged && part.stamp == app.current.revision.stamp)
         };
-        plan.notes = plan.parts.iter().filter(is_told).flat_map(|planned| planned.notes.clone()).collect();
+        plan.notes = plan.parts.iter().filter(is_noted).flat_map(|planned| planned.notes.clone()).collect();
         let listed = app.line().find(|rev| rev.id == target.id);
         let is_behind = |part: &&Part| {
             listed.and_then(|rev| rev.revision.part(&part.service)).is_some_and(|entry| entry.stamp != part.stamp)
