@@ -19,9 +19,9 @@ pub(crate) enum Route {
 /// List the routes of all services
 ///
 /// Columns: HOST PATH METHODS SERVICE TARGET TLS STATE READY. TARGET is a port, a redirect or the API. STATE is
-/// `active`, `maintenance`, `conflict` (an earlier route has the host and path) or `no-ingress` (no node accepts its
-/// requests). READY counts instances. JSON keys: host, path, methods, service, port, redirect, tls, secret, state,
-/// ready.
+/// `active`, `failing` (`narun status` says why), `maintenance`, `conflict` (an earlier route has the host and path) or
+/// `no-ingress` (no node accepts its requests). READY counts instances. JSON keys: host, path, methods, service, port,
+/// redirect, tls, secret, state, ready.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun route list")]
 pub(crate) struct List {}

@@ -130,6 +130,7 @@ endpoints! {
     LEAVE "leave" POST "/v1/leave" query<Departure> gives<HasLeft>;
     LABEL_NODE "label-node" POST "/v1/nodes/{name}/labels" takes<Label> gives<Labelled>;
     ADDRESS_NODE "address-node" POST "/v1/nodes/{name}/addresses" takes<SetAddresses> gives<NodeSet>;
+    SET_INGRESS "set-ingress" POST "/v1/nodes/{name}/ingress" takes<SetIngress> gives<NodeSet>;
     DRAIN_NODE "drain-node" POST "/v1/nodes/{name}/drain" gives<NodeSet>;
     UNCORDON_NODE "uncordon-node" POST "/v1/nodes/{name}/uncordon" gives<NodeSet>;
     WAIT_FOR_NODE "wait-for-node" GET "/v1/nodes/{name}/wait" query<WaitForDrain> gives<Node>;

@@ -75,7 +75,7 @@ use wire::{
     BackedUp, Backup, Blob, Deleted, Deploy, ErrorBody, ErrorWords, FileDeleted, FileStored, HasLeft, Image,
     InstanceRestart, InstanceRestarted, Label, Labelled, LogEvent, Logs, MadeTicket, NewFile, NewSecret, NewTicket,
     Node, NodeSet, RemovedNode, Revised, Revision, Scale, Secret, SecretDeleted, SecretRenewed, SecretStored, Service,
-    ServiceUsage, SetAddresses, SharedFile, Status, Ticket, Version, WaitFor, WaitForDrain, Waited,
+    ServiceUsage, SetAddresses, SetIngress, SharedFile, Status, Ticket, Version, WaitFor, WaitForDrain, Waited,
 };
 
 /// Maximum size of a buffered response. A list of 10,000 instances takes about 10 MB.
@@ -188,6 +188,8 @@ methods! {
     label_node(name: &str, label: &Label) -> Labelled = LABEL_NODE.at([name]).body(label);
     /// Sets the addresses of a member.
     address_node(name: &str, addresses: &SetAddresses) -> NodeSet = ADDRESS_NODE.at([name]).body(addresses);
+    /// Turns the ingress of a node on or off.
+    set_ingress(name: &str, ingress: &SetIngress) -> NodeSet = SET_INGRESS.at([name]).body(ingress);
     /// Stops placing work on a member, and moves its instances away.
     drain_node(name: &str) -> NodeSet = DRAIN_NODE.at([name]);
     /// Makes a drained member available again.

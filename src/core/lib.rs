@@ -12,6 +12,7 @@ pub mod inspection;
 pub mod layout;
 pub mod network;
 pub mod oci;
+pub mod paths;
 pub mod plan;
 pub mod platform;
 pub mod ports;

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use minicbor::{Decode, Encode};
 
 use crate::ids::{InstanceId, NodeName, RunId, ServiceName};
+use crate::paths::Paths;
 use crate::secret_value::SecretValue;
 
 /// The hidden command that runs the proxy. Its arguments are its public key and the path of the control socket. A
@@ -34,6 +35,13 @@ pub mod socket {
     /// TCP from instances with their own network. The original destination selects the service and the port.
     pub const NAMES: &str = "names";
 }
+
+/// The name of the file descriptor that follows the sockets: a file in memory, in which the proxy keeps its keys and its
+/// table. The keeper holds it, so a proxy that it restarts needs no node.
+pub const MEMORY: &str = "memory";
+
+/// The path for the health checks of load balancers, on every host and on none.
+pub const HEALTH_PATH: &str = "/.well-known/narun/health";
 
 /// A message from the node.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -83,6 +91,45 @@ pub struct Table {
     /// The HTML pages of services in maintenance.
     #[n(6)]
     pub pages: BTreeMap<ServiceName, String>,
+    /// Why the health path fails, if it does.
+    #[n(7)]
+    pub withdrawal: Option<Withdrawal>,
+}
+
+impl Table {
+    /// The services to which this proxy sends requests or connections of its own clients.
+    pub fn called(&self) -> BTreeSet<&ServiceName> {
+        let forwards = self.routes.iter().filter(|route| matches!(route.action, Action::Forward { .. }));
+        (forwards.filter_map(|route| route.service.as_ref()))
+            .chain(self.addresses.values().map(|address| &address.service))
+            .chain(self.names.values())
+            .collect()
+    }
+
+    /// The nodes of the remote backends.
+    pub fn needed_peers(&self) -> BTreeSet<&NodeName> {
+        self.services.values().flat_map(|upstream| &upstream.backends).filter_map(Backend::node).collect()
+    }
+}
+
+/// Why a load balancer should send no more clients to a node. Its proxy still serves those that come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Withdrawal {
+    /// The node may not know all routes yet.
+    #[n(0)]
+    Starting,
+    #[n(1)]
+    Drained,
+    /// The node cannot reach instances that other ingress nodes may reach.
+    #[n(2)]
+    CutOff,
+    /// The node stops or leaves.
+    #[n(3)]
+    Stopping,
+    /// The same, and the node waits for the requests that are open now.
+    #[n(4)]
+    Closing,
 }
 
 /// A node's settings for requests from clients.
@@ -189,6 +236,9 @@ pub struct Upstream {
     /// How long a request or a connection waits for a backend.
     #[n(1)]
     pub hold_seconds: u32,
+    /// The ports to which routes and `connect` lead. `None` for a service that is stopped, and so cannot fail.
+    #[n(2)]
+    pub checked: Option<Vec<Port>>,
 }
 
 /// One run of an instance.
@@ -204,6 +254,16 @@ pub struct Backend {
     /// Whether the run is about to be stopped, and gets no new requests.
     #[n(3)]
     pub is_draining: bool,
+}
+
+impl Backend {
+    /// `None` for a local run.
+    pub fn node(&self) -> Option<&NodeName> {
+        match &self.place {
+            Place::Local(_) => None,
+            Place::Remote(node) => Some(node),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -314,6 +374,16 @@ pub struct Status {
     #[n(2)]
     #[cbor(default)]
     pub is_stopping: bool,
+    /// `None` from a proxy of 0.13, which checks nothing.
+    #[n(3)]
+    pub paths: Option<Box<Paths>>,
+    /// Whether a load balancer checks the health path, and may not have noticed a failure.
+    #[n(4)]
+    #[cbor(default)]
+    pub is_balanced: bool,
+    /// After [`Withdrawal::Closing`], the services on other nodes that still have requests from before it.
+    #[n(5)]
+    pub unfinished: Option<BTreeSet<ServiceName>>,
 }
 
 /// The upper bounds of the latency buckets, in milliseconds.

@@ -5,6 +5,7 @@
 //! node is down and survive restarts.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
@@ -46,6 +47,19 @@ pub struct NodeSettings {
     /// Deleted volumes that the node must restore.
     #[cbor(n(8), skip_if = "Vec::is_empty")]
     pub undeleted: Vec<HeldVolume>,
+    /// Replaces the ingress ports that the node was started with.
+    #[n(9)]
+    pub ingress: Option<IngressPorts>,
+}
+
+/// The addresses on which a node accepts clients. The default is no ingress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct IngressPorts {
+    #[n(0)]
+    pub http: Option<SocketAddr>,
+    #[n(1)]
+    pub https: Option<SocketAddr>,
 }
 
 /// Whether `text` has the form `HOST:PORT`. The name is not resolved.
@@ -97,6 +111,7 @@ mod tests {
     #[test]
     fn settings_lie_over_the_labels_of_the_start() {
         let settings = NodeSettings {
+            ingress: None,
             number: 3,
             labels: BTreeMap::from([("zone".into(), Some("b".into())), ("disk".into(), None), ("gone".into(), None)]),
             drained: Some(Drained { since: Wall(5), asked_at: "n2".into() }),

@@ -129,7 +129,19 @@ mod tests {
         let addresses = Vec::new();
         let (author, discarded) = (NodeKey(key), Vec::new());
         let (at, purged, undeleted) = (Wall(0), Vec::new(), Vec::new());
-        NodeSettings { number: 0, labels, drained: None, author, at, addresses, discarded, purged, undeleted }.encode()
+        NodeSettings {
+            number: 0,
+            labels,
+            drained: None,
+            author,
+            at,
+            addresses,
+            discarded,
+            purged,
+            undeleted,
+            ingress: None,
+        }
+        .encode()
     }
 
     fn id(number: u32) -> RevisionId {

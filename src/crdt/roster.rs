@@ -65,6 +65,11 @@ impl Subject {
         Self("links".into())
     }
 
+    /// The [`Paths`](narun_core::paths::Paths) of a node's proxy. There is no record without a proxy that checks them.
+    pub fn paths() -> Self {
+        Self("paths".into())
+    }
+
     /// A node's [`Volumes`].
     pub fn volumes() -> Self {
         Self("volumes".into())

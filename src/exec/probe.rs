@@ -51,6 +51,9 @@ async fn try_run(probe: &PortProbe) -> Result<(), ShellError> {
             return match ports.first().filter(|_| !ports.contains(&probe.port)) {
                 Some(_) if probe.accepts_any_port => Ok(()),
                 Some(port) => Err(temporary!("{refused}; the program listens on port {port}")),
+                None if probe.address.is_some() && !ports.is_empty() => {
+                    Err(temporary!("{refused}; the program listens on another address, such as `::1`"))
+                }
                 None => Err(refused),
             };
         }

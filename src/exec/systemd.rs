@@ -92,8 +92,9 @@ pub(crate) fn give(start: &Start<'_>, has_private_socket: bool) -> Result<Launch
     };
     if !sockets.is_empty() {
         let mut names = Vec::new();
-        for (socket, GivenSocket { name, .. }) in sockets.iter().zip(&start.plan.sockets) {
-            let number = match name.as_str() {
+        let given = start.plan.sockets.iter().map(|GivenSocket { name, .. }| name.as_str());
+        for (socket, name) in sockets.iter().zip(given.chain([narun_core::traffic::MEMORY])) {
+            let number = match name {
                 STDIN => libc::STDIN_FILENO,
                 name => {
                     names.push(name);

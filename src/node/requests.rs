@@ -23,6 +23,7 @@ use narun_crdt::admission::{Role, Signed, Welcome};
 use narun_crdt::certificate::Settings;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::configuration::Item;
+use narun_crdt::node_settings::IngressPorts;
 use narun_crdt::notification::{Delivery, Target};
 use narun_crdt::roster::AuditEntry;
 use narun_crdt::secret::Reader;
@@ -163,6 +164,7 @@ requests! {
     bool: Response::NodeSet { changed } | Response::TrafficSet { changed } | Response::FileStored { changed }
         | Response::RuleStored { changed } => changed; {
         address_node(node: NodeName, addresses: Vec<String>) = Request::AddressNode { node, addresses };
+        set_ingress(node: NodeName, ports: Option<IngressPorts>) = Request::SetIngress { node, ports };
         drain_node(node: NodeName) = Request::DrainNode { node };
         uncordon_node(node: NodeName) = Request::UncordonNode { node };
         drain_for_shutdown() = Request::DrainForShutdown;

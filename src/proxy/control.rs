@@ -17,6 +17,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 
+use crate::checks::Findings;
+use crate::memory::{Kind, Memory};
 use crate::shared::Shared;
 use crate::statistics;
 use crate::tls::Certificates;
@@ -35,6 +37,7 @@ pub(crate) struct Control {
     shared: Arc<Shared>,
     certificates: Arc<Certificates>,
     received: watch::Sender<Received>,
+    memory: Option<Memory>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,8 +59,18 @@ enum Report {
 }
 
 impl Control {
-    pub(crate) fn new(key: NodeKey, shared: Arc<Shared>, certificates: Arc<Certificates>) -> Arc<Self> {
-        Arc::new(Self { key, shared, certificates, received: watch::Sender::default() })
+    /// Starts with the messages that a crashed predecessor has left in `memory`.
+    pub(crate) fn new(
+        key: NodeKey,
+        shared: Arc<Shared>,
+        certificates: Arc<Certificates>,
+        memory: Option<Memory>,
+    ) -> Arc<Self> {
+        let control = Self { key, shared, certificates, received: watch::Sender::default(), memory };
+        for message in [Kind::Keys, Kind::Table].into_iter().filter_map(|kind| control.memory.as_ref()?.load(kind)) {
+            control.apply(&message);
+        }
+        Arc::new(control)
     }
 
     /// Waits for the first table and the first keys.
@@ -98,23 +111,33 @@ impl Control {
 
     async fn receive(&self, reader: &mut (impl AsyncRead + Unpin), reports: mpsc::Sender<Report>) -> io::Result<()> {
         loop {
-            let report = match minicbor::decode(read(reader).await?.expose()) {
-                Ok(ToProxy::Table(table)) => {
-                    self.shared.set_table(*table);
-                    self.received.send_modify(|received| received.table = true);
-                    Report::Status
-                }
-                Ok(ToProxy::Keys(keys)) => {
-                    self.certificates.load(&keys);
-                    self.shared.set_keys(*keys);
-                    self.received.send_modify(|received| received.keys = true);
-                    Report::Status
-                }
-                Ok(ToProxy::Statistics) => Report::Statistics,
-                Err(_) => continue,
-            };
-            reports.send(report).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+            let message = read(reader).await?;
+            self.shared.note_node();
+            if let Some(report) = self.apply(&message) {
+                reports.send(report).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+            }
         }
+    }
+
+    fn apply(&self, message: &SecretValue) -> Option<Report> {
+        let kind = match minicbor::decode(message.expose()).ok()? {
+            ToProxy::Table(table) => {
+                self.shared.set_table(*table);
+                self.received.send_modify(|received| received.table = true);
+                Kind::Table
+            }
+            ToProxy::Keys(keys) => {
+                self.certificates.load(&keys);
+                self.shared.set_keys(*keys);
+                self.received.send_modify(|received| received.keys = true);
+                Kind::Keys
+            }
+            ToProxy::Statistics => return Some(Report::Statistics),
+        };
+        if let Some(Err(error)) = self.memory.as_ref().map(|memory| memory.save(kind, message.expose())) {
+            eprintln!("cannot keep the table for a restart: {error}");
+        }
+        Some(Report::Status)
     }
 
     async fn report(
@@ -123,10 +146,12 @@ impl Control {
         mut wanted: mpsc::Receiver<Report>,
     ) -> io::Result<()> {
         let (mut drained, mut has_reported_stop) = (self.shared.runs.drained(), false);
+        let mut findings = self.shared.checks.findings.subscribe();
         loop {
             let report = tokio::select! {
                 Some(report) = wanted.recv() => report,
                 _ = drained.changed() => Report::Status,
+                _ = findings.changed() => Report::Status,
                 () = self.shared.workers.shutdown.cancelled(), if !has_reported_stop => {
                     has_reported_stop = true;
                     Report::Status
@@ -148,7 +173,9 @@ impl Control {
             .map(|(backend, _)| (backend.instance.clone(), backend.run))
             .collect();
         let is_stopping = self.shared.workers.shutdown.is_cancelled();
-        Status { drained, challenges: self.certificates.key_authorizations(), is_stopping }
+        let Findings { paths, is_balanced, unfinished } = self.shared.checks.findings.borrow().clone();
+        let challenges = self.certificates.key_authorizations();
+        Status { drained, challenges, is_stopping, paths: Some(Box::new(paths)), is_balanced, unfinished }
     }
 }
 

@@ -20,6 +20,9 @@ use crate::tunnel::{OpenError, TunnelTarget, Tunnels};
 /// A local connection takes microseconds unless the backlog is full. This allows for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often an open request to another node checks whether it should move. Most requests end sooner.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The limit of waiting requests and connections: two seconds' worth at 5,000 requests a second.
 const HELD_MAX: usize = 10_000;
 
@@ -109,6 +112,8 @@ struct Unavailable {
     until: Option<Instant>,
     /// One of the ready runs that were passed over, and why.
     example: Option<(Arc<Run>, Obstacle)>,
+    /// Whether a ready run is on a node that has only just become silent.
+    may_return: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -130,7 +135,8 @@ impl<'a> Search<'a> {
         Self { shared, tunnels, service, port, usage, started, attempts: Attempts::default(), last_failure: None }
     }
 
-    /// Chooses a backend, and waits for one until the service's `holdSeconds` have passed.
+    /// Chooses a backend, and waits for one until the service's `holdSeconds` have passed. It also waits for the end of a
+    /// short outage of the network, as TCP would.
     pub(crate) async fn next(&mut self) -> Result<Lease, Failed> {
         let now = if self.last_failure.is_some() { Instant::now() } else { self.started };
         if let Ok(lease) = self.choose(&self.shared.snapshot(), now) {
@@ -146,6 +152,17 @@ impl<'a> Search<'a> {
         }
         self.last_failure = Some(Box::new((lease.run.clone(), failed)));
         Ok(())
+    }
+
+    /// Waits until the node of a remote run has stalled, and another run could take its request.
+    pub(crate) async fn better_than(&self, run: &Run) {
+        let Some(node) = &run.node else { return std::future::pending().await };
+        loop {
+            tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+            if self.tunnels.is_stalled(node) && self.choose(&self.shared.snapshot(), Instant::now()).is_ok() {
+                return;
+            }
+        }
     }
 
     fn deadline(&self, snapshot: &Snapshot) -> Instant {
@@ -165,14 +182,15 @@ impl<'a> Search<'a> {
             };
             let deadline = self.deadline(&snapshot);
             drop(snapshot);
-            if now >= deadline {
+            let is_late = now >= deadline;
+            if is_late && !(unavailable.may_return && deadline > self.started) {
                 return Err(self.explain(unavailable));
             }
-            let wake = unavailable.until.map_or(deadline, |until| until.min(deadline));
+            let wake = unavailable.until.into_iter().chain((!is_late).then_some(deadline)).min();
             tokio::select! {
                 Ok(()) = snapshots.changed() => {}
                 Ok(()) = peers.changed() => {}
-                () = tokio::time::sleep_until(wake.into()) => {}
+                () = tokio::time::sleep_until(wake.unwrap_or(now).into()), if wake.is_some() => {}
             }
         }
     }
@@ -188,6 +206,7 @@ impl<'a> Search<'a> {
             let obstacle = if run.node.is_none() && address.is_none() {
                 Obstacle::MissingPort
             } else if !is_usable(self.tunnels, run) {
+                unavailable.may_return |= run.node.as_ref().is_some_and(|node| self.tunnels.may_return(node));
                 Obstacle::Silent
             } else if let Some(until) = run.ejected_until(self.port, now) {
                 unavailable.until = Some(unavailable.until.map_or(until, |first| first.min(until)));

@@ -3,9 +3,10 @@
 //! ```text
 //! clients ──▶ ingress ──▶ rules::router ──▶ dial ──▶ a local instance
 //! instances ──▶ relay ──────────────────────▶ └────▶ tunnel ──▶ another proxy ──▶ its local instance
-//! node ──▶ control ──▶ shared (the table, the keys, the runs)
+//! node ──▶ control ──▶ shared (the table, the keys, the runs) ◀── checks
 //! ```
 
+mod checks;
 mod control;
 mod ingress;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -16,6 +17,7 @@ mod relay;
 mod tunnel;
 
 mod access_log;
+mod memory;
 mod runs;
 mod shared;
 mod statistics;
@@ -28,18 +30,19 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::os::fd::{FromRawFd, RawFd};
+use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::process::ExitCode;
 
 use narun_core::ids::NodeKey;
-use narun_core::traffic::socket;
+use narun_core::traffic::{MEMORY, socket};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::control::Control;
 use crate::ingress::Ingress;
+use crate::memory::Memory;
 use crate::shared::Shared;
 use crate::tls::Certificates;
 use crate::tunnel::Tunnels;
@@ -50,8 +53,8 @@ const FIRST_LISTEN_FD: RawFd = 3;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The listening sockets by name.
-type Sockets = BTreeMap<String, std::net::TcpListener>;
+/// The listening sockets and the [`MEMORY`], by name.
+type Sockets = BTreeMap<String, OwnedFd>;
 
 /// Runs the proxy until SIGTERM, and then until its connections have ended.
 pub fn main(key: &str, control_socket: &Path) -> ExitCode {
@@ -94,7 +97,7 @@ fn inherited_sockets() -> Result<Sockets, Error> {
             return Err(format!("the socket `{name}` was not inherited").into());
         }
         // SAFETY: the file descriptor is open, and nothing else owns it, because this process has opened none yet.
-        Ok((name.to_owned(), unsafe { std::net::TcpListener::from_raw_fd(fd) }))
+        Ok((name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
     };
     names.split(':').filter(|name| !name.is_empty()).zip(FIRST_LISTEN_FD..).map(adopt).collect()
 }
@@ -109,7 +112,9 @@ async fn serve(
 ) -> Result<(), Error> {
     let log_writer = access_log::Writer::start(log_output)?;
     let (shared, certificates) = (Shared::new(Workers::start()?), Certificates::new()?);
-    let (tunnels, control) = (Tunnels::new(shared.clone()), Control::new(key, shared.clone(), certificates.clone()));
+    let memory = sockets.remove(MEMORY).map(|file| Memory(file.into()));
+    let tunnels = Tunnels::new(shared.clone());
+    let control = Control::new(key, shared.clone(), certificates.clone(), memory);
     tokio::spawn(control.clone().serve(control_listener));
 
     // Until it is configured, the proxy leaves connections to its predecessor or to the backlog.
@@ -120,13 +125,16 @@ async fn serve(
     }
 
     let mut take = |name: &str| {
-        let adopt = |listener: std::net::TcpListener| {
+        let adopt = |listener: OwnedFd| {
+            let listener = std::net::TcpListener::from(listener);
             listener.set_nonblocking(true)?;
             TcpListener::from_std(listener)
         };
         sockets.remove(name).map(adopt).transpose()
     };
     let (http, https) = (take(socket::HTTP)?, take(socket::HTTPS)?);
+    let listeners = http.iter().chain(&https).filter_map(|listener| listener.local_addr().ok()).collect();
+    tokio::spawn(checks::run(shared.clone(), tunnels.clone(), listeners));
     if http.is_some() || https.is_some() {
         let https_port = https.as_ref().and_then(|listener| listener.local_addr().ok()).map(|address| address.port());
         let log = log_writer.log.clone();

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use narun_core::ids::{InstanceId, NodeName, RunId};
-use narun_core::traffic::{Backend, Place, Port, Table};
+use narun_core::ids::{InstanceId, NodeName, RunId, ServiceName};
+use narun_core::traffic::{Backend, Port, Table, Withdrawal};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::rules::ejection::Ejections;
 
@@ -30,6 +31,11 @@ pub(crate) struct Run {
     pub(crate) node: Option<NodeName>,
     /// Whether the table lists the run, and not as draining.
     is_serving: AtomicBool,
+    is_draining: AtomicBool,
+    /// Whether this node is about to stop, and does not wait for further requests to this remote run.
+    is_closing: AtomicBool,
+    /// Cancelled when the run leaves the table after a drain, which is when it gets its stop signal.
+    pub(crate) signalled: CancellationToken,
     /// The leases that count for balancing.
     load: AtomicU32,
     /// The leases that delay a stop.
@@ -70,6 +76,9 @@ impl Runs {
             id: backend.run,
             node: key.2.clone(),
             is_serving: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            signalled: CancellationToken::new(),
             load: AtomicU32::new(0),
             requests: AtomicU32::new(0),
             ejections: Mutex::default(),
@@ -82,10 +91,25 @@ impl Runs {
     /// Lets exactly the runs that `table` lists as ready get new leases.
     pub(crate) fn set_serving(&self, table: &Table) {
         let backends = table.services.values().flat_map(|upstream| &upstream.backends);
-        let serving: BTreeSet<RunKey> = backends.filter(|backend| !backend.is_draining).map(key).collect();
-        self.known
-            .lock()
-            .retain(|key, run| run.upgrade().map(|run| run.is_serving.store(serving.contains(key), SeqCst)).is_some());
+        let listed: BTreeMap<RunKey, bool> = backends.map(|backend| (key(backend), backend.is_draining)).collect();
+        let is_closing = table.withdrawal == Some(Withdrawal::Closing);
+        self.known.lock().retain(|key, run| {
+            let Some(run) = run.upgrade() else { return false };
+            let is_draining = listed.get(key).copied();
+            run.is_serving.store(is_draining == Some(false), SeqCst);
+            run.is_closing.store(is_closing && run.node.is_some(), Relaxed);
+            if run.is_draining.swap(is_draining == Some(true), Relaxed) && is_draining.is_none() {
+                run.signalled.cancel();
+            }
+            true
+        });
+    }
+
+    /// The services whose remote runs have open requests.
+    pub(crate) fn awaited_remotely(&self) -> BTreeSet<ServiceName> {
+        let runs: Vec<Arc<Run>> = self.known.lock().values().filter_map(Weak::upgrade).collect();
+        let awaited = runs.iter().filter(|run| run.node.is_some() && run.requests.load(SeqCst) > 0);
+        awaited.map(|run| run.instance.service.clone()).collect()
     }
 
     /// Changes when the last request of a withdrawn run ends.
@@ -95,11 +119,7 @@ impl Runs {
 }
 
 fn key(backend: &Backend) -> RunKey {
-    let node = match &backend.place {
-        Place::Local(_) => None,
-        Place::Remote(node) => Some(node.clone()),
-    };
-    (backend.instance.clone(), backend.run, node)
+    (backend.instance.clone(), backend.run, backend.node().cloned())
 }
 
 impl Run {
@@ -132,7 +152,7 @@ impl Lease {
             run.load.fetch_add(1, Relaxed);
         }
         let mut lease = Self { run: run.clone(), address, usage, delays_stop: false };
-        lease.set_delays_stop(usage != Usage::Connection);
+        lease.set_delays_stop(usage != Usage::Connection && !run.is_closing.load(Relaxed));
         // Count, then check. `is_drained` reads in the opposite order, so no request follows a report of a drained run.
         run.is_serving().then_some(lease)
     }

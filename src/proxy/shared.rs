@@ -3,15 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::traffic::{Backend, Keys, Place, Port, Table};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::checks::Checks;
 use crate::rules::router::Router;
 use crate::runs::{Lease, Run, Runs, Usage};
 use crate::statistics::{self, Counters};
 use crate::workers::Workers;
+
+/// A node that is silent for this long hangs. It requests the statistics every three seconds.
+const NODE_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Shared {
     snapshot: watch::Sender<Arc<Snapshot>>,
@@ -22,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) held: AtomicUsize,
     /// The number of connections from the node.
     pub(crate) sessions: AtomicUsize,
+    node_heard_at: Mutex<Instant>,
+    pub(crate) checks: Checks,
 }
 
 /// A table, with its indexes and the state that outlives it.
@@ -50,6 +58,8 @@ impl Shared {
             workers,
             held: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
+            node_heard_at: Mutex::new(Instant::now()),
+            checks: Checks::default(),
         })
     }
 
@@ -60,6 +70,15 @@ impl Shared {
 
     pub(crate) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshot.subscribe()
+    }
+
+    pub(crate) fn note_node(&self) {
+        *self.node_heard_at.lock() = Instant::now();
+    }
+
+    /// Whether the node runs, and so keeps the table up to date.
+    pub(crate) fn has_node(&self) -> bool {
+        self.sessions.load(Ordering::SeqCst) > 0 && self.node_heard_at.lock().elapsed() < NODE_SILENCE_MAX
     }
 
     pub(crate) fn keys(&self) -> watch::Receiver<Arc<Keys>> {

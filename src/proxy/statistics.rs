@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use narun_core::ids::ServiceName;
+use narun_core::paths::{Outcomes, RouteKey, Symptom};
 use narun_core::traffic::{Failure, FailureCause, LATENCY_BOUNDS_MS, Route, RouteStatistics};
 use narun_sys::clock;
 
@@ -24,6 +25,9 @@ pub(crate) struct Counters {
     latencies: [AtomicU64; LATENCY_BOUNDS_MS.len() + 1],
     latency_sum_us: AtomicU64,
     failures: Mutex<BTreeMap<FailureCause, Failure>>,
+    /// The outcomes of forwarded requests since the last check of the paths.
+    succeeded: AtomicU64,
+    failed: Mutex<BTreeMap<Symptom, u64>>,
 }
 
 /// The counters of each of `routes`. A route that was in the previous table continues to count.
@@ -50,7 +54,25 @@ pub(crate) fn report(counters: &[Arc<Counters>]) -> Vec<RouteStatistics> {
     distinct.into_iter().map(report).collect()
 }
 
+/// The outcomes since the last call, of the routes of services that have had any.
+pub(crate) fn take_outcomes(counters: &[Arc<Counters>]) -> BTreeMap<RouteKey, Outcomes> {
+    let take = |counters: &Arc<Counters>| {
+        let failed = std::mem::take(&mut *counters.failed.lock());
+        let outcomes = Outcomes { succeeded: counters.succeeded.swap(0, Relaxed), failed };
+        let (service, host, path) = (outcomes != Outcomes::default()).then(|| counters.key.clone())?;
+        Some((RouteKey { service: service?, host, path }, outcomes))
+    };
+    counters.iter().filter_map(take).collect()
+}
+
 impl Counters {
+    pub(crate) fn count_outcome(&self, failure: Option<Symptom>) {
+        match failure {
+            Some(symptom) => *self.failed.lock().entry(symptom).or_default() += 1,
+            None => _ = self.succeeded.fetch_add(1, Relaxed),
+        }
+    }
+
     pub(crate) fn count_response(&self, status: u16, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let bucket = LATENCY_BOUNDS_MS.partition_point(|&bound| u64::from(bound) * 1_000 < micros);

@@ -4,6 +4,9 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -27,7 +30,11 @@ pub(crate) struct Stream {
     /// Bytes that reads return first.
     pub(crate) ahead: Bytes,
     inner: Inner,
+    reads: Option<ReadCount>,
 }
+
+/// Increases whenever a stream has received bytes.
+pub(crate) type ReadCount = Arc<AtomicU64>;
 
 enum Inner {
     Tcp(TcpStream),
@@ -36,11 +43,15 @@ enum Inner {
 
 impl Stream {
     pub(crate) fn new(inner: impl Io + 'static) -> Self {
-        Self { ahead: Bytes::new(), inner: Inner::Other(Box::new(inner)) }
+        Self { ahead: Bytes::new(), inner: Inner::Other(Box::new(inner)), reads: None }
     }
 
     pub(crate) fn tcp(socket: TcpStream) -> Self {
-        Self { ahead: Bytes::new(), inner: Inner::Tcp(socket) }
+        Self { ahead: Bytes::new(), inner: Inner::Tcp(socket), reads: None }
+    }
+
+    pub(crate) fn count_reads(&mut self) -> ReadCount {
+        self.reads.get_or_insert_default().clone()
     }
 
     /// The socket, if no other layer is above it.
@@ -82,7 +93,9 @@ impl Stream {
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
-            return self.inner().poll_read(cx, buffer);
+            ready!(self.inner().poll_read(cx, buffer))?;
+            self.reads.iter().for_each(|reads| reads.store(reads.load(Relaxed) + 1, Relaxed));
+            return Poll::Ready(Ok(()));
         }
         let len = self.ahead.len().min(buffer.remaining());
         buffer.put_slice(&self.ahead.split_to(len));
@@ -116,6 +129,68 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.inner().poll_shutdown(cx)
+    }
+}
+
+/// Discards what is written after the peer has closed the connection. A program that refuses an upload does that right
+/// after its response, which must still be read.
+pub(crate) struct Discarding<S> {
+    inner: S,
+    is_closed: bool,
+}
+
+impl<S: Io> Discarding<S> {
+    pub(crate) fn new(inner: S) -> Self {
+        Self { inner, is_closed: false }
+    }
+
+    fn unless_closed<T>(
+        &mut self,
+        closed: T,
+        write: impl FnOnce(Pin<&mut S>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
+        if !self.is_closed {
+            match ready!(write(Pin::new(&mut self.inner))) {
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected) => {
+                    self.is_closed = true;
+                }
+                result => return Poll::Ready(result),
+            }
+        }
+        Poll::Ready(Ok(closed))
+    }
+}
+
+impl<S: Io> AsyncRead for Discarding<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+impl<S: Io> AsyncWrite for Discarding<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.unless_closed(bytes.len(), |inner| inner.poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.unless_closed(slices.iter().map(|slice| slice.len()).sum(), |inner| inner.poll_write_vectored(cx, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.unless_closed((), |inner| inner.poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.unless_closed((), |inner| inner.poll_shutdown(cx))
     }
 }
 

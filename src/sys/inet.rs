@@ -6,6 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
 
 /// The IP versions that a socket on `[::]` accepts.
@@ -73,4 +74,19 @@ fn bind_with(address: SocketAddr, kind: SockType, ipv6_only: Option<bool>) -> ni
         socket::listen(&socket, Backlog::MAXCONN)?;
     }
     Ok(socket)
+}
+
+/// Checks that a TCP port accepts connections, without the listening program noticing. Linux is told to delay the last
+/// packet of the handshake, and the connection is reset before that packet is sent (tcp(7), `TCP_QUICKACK`).
+pub async fn probe_unnoticed(address: SocketAddr) -> std::io::Result<()> {
+    use tokio::net::TcpSocket;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    setsockopt(&socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 })?;
+    let off: libc::c_int = 0;
+    // SAFETY: the pointer and the length describe `off`, which outlives the call. nix does not have this option.
+    Errno::result(unsafe {
+        let len = size_of_val(&off) as libc::socklen_t;
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_QUICKACK, (&raw const off).cast(), len)
+    })?;
+    socket.connect(address).await.map(drop)
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use narun_core::ids::{BlobHash, RunId, ServiceName};
+use narun_core::ids::{BlobHash, NodeName, RunId, ServiceName};
+use narun_core::paths::{self, CHECK_INTERVAL, PathWatch};
 use narun_core::plan::LaunchPlan;
-use narun_core::traffic::{Backend, Place, Status, Table};
+use narun_core::traffic::{Backend, Place, Status, Table, Withdrawal};
 use narun_engine::certificates::ForProxy;
 use narun_engine::effect::ProxyControl;
 use narun_engine::input::Input;
@@ -41,6 +42,8 @@ struct Run {
     /// When the last open request to each local run finishes.
     open: BTreeMap<RunId, Instant>,
     is_stopping: bool,
+    watch: PathWatch,
+    checked_at: Instant,
 }
 
 /// The shell of one node process.
@@ -62,7 +65,15 @@ impl HostProxies {
         let (mut state, launch_hash) = (self.lock(), plan.launch_hash);
         let is_needed = state.runs.values().all(|run| run.is_stopping || run.launch_hash != launch_hash);
         self.trace.check(Check::ProxyStays, is_needed, || format!("{:?} on {}", plan.run, self.host));
-        let run = Run { launch_hash, table: None, keys: None, open: BTreeMap::new(), is_stopping: false };
+        let run = Run {
+            launch_hash,
+            table: None,
+            keys: None,
+            open: BTreeMap::new(),
+            is_stopping: false,
+            watch: PathWatch::default(),
+            checked_at: Instant::now(),
+        };
         state.runs.insert(plan.run, run);
     }
 
@@ -97,8 +108,16 @@ impl HostProxies {
         }
     }
 
-    /// Delivers the node's table and the changed statuses. Until the next call, both are in transit.
-    pub(crate) fn exchange(&self) {
+    /// The local runs that this host's proxy offers to other proxies.
+    pub(crate) fn local_runs(&self) -> Option<BTreeSet<RunId>> {
+        let state = self.lock();
+        let run = state.runs.values().find(|run| !run.is_stopping && run.table.is_some())?;
+        Some(backends(&run.table).filter(|it| !it.is_draining && it.node().is_none()).map(|it| it.run).collect())
+    }
+
+    /// Delivers the node's table and the changed statuses. Until the next call, both are in transit. `peer` returns the
+    /// runs of another proxy, if this one reaches it.
+    pub(crate) fn exchange<'a>(&self, peer: impl Fn(&NodeName) -> Option<&'a BTreeSet<RunId>>) {
         let State { runs, node } = &mut *self.lock();
         let Some(link) = node.as_mut().filter(|link| !link.life.is_over() && !link.life.is_stalled()) else { return };
         let Some(table) = &link.table else { return };
@@ -109,8 +128,21 @@ impl HostProxies {
             let is_idle = |id: &RunId| run.open.get(id).is_none_or(|until| *until <= Instant::now());
             let drained = backends(&run.table).filter(|it| it.is_draining && is_idle(&it.run));
             let drained = drained.map(|backend| (backend.instance.clone(), backend.run)).collect();
-            let status =
-                Status { drained, challenges: run.challenges().cloned().collect(), is_stopping: run.is_stopping };
+            if run.checked_at.elapsed() >= CHECK_INTERVAL {
+                run.checked_at = Instant::now();
+                let silent = table.needed_peers().into_iter().filter(|node| peer(node).is_none());
+                let silent = silent.map(|node| (node.clone(), "timed out".to_owned())).collect();
+                let is_offered = |node: &NodeName, it: &Backend| peer(node).is_some_and(|runs| runs.contains(&it.run));
+                run.watch.add(table, paths::Check { silent, ..paths::Check::default() }, is_offered);
+            }
+            let status = Status {
+                drained,
+                challenges: run.challenges().cloned().collect(),
+                is_stopping: run.is_stopping,
+                paths: Some(Box::new(run.watch.paths(table, |node| peer(node).is_some()))),
+                is_balanced: false,
+                unfinished: (table.withdrawal == Some(Withdrawal::Closing)).then(BTreeSet::new),
+            };
             if sent.as_ref() != Some(&status) {
                 self.trace.record(&self.host, &format!("proxy {id:?}: {status:?}"), &[]);
                 link.outbox.put(Input::Proxy(*id, sent.insert(status).clone()));

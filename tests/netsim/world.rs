@@ -368,8 +368,14 @@ impl World {
 
     async fn step(&mut self, span: Duration) {
         tokio::time::sleep(span).await;
+        let open = self.hosts.iter().filter(|host| !host.is_tunnel_closed);
+        let offers: Vec<_> =
+            open.filter_map(|it| Some((it.name.clone(), it.key, it.keeper.proxies().local_runs()?))).collect();
         for host in &mut self.hosts {
-            host.keeper.proxies().exchange();
+            host.keeper.proxies().exchange(|node| {
+                let mut offers = offers.iter().filter(|(name, ..)| name.to_string() == node.as_str());
+                offers.find(|(_, key, _)| !self.fabric.is_cut(host.key, *key)).map(|(.., runs)| runs)
+            });
             match host.ended().await {
                 None | Some(End::Crashed | End::Returned(Err(_) | Ok(Some(_)))) => {}
                 Some(End::Returned(Ok(None))) => {

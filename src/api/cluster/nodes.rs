@@ -6,11 +6,12 @@ use axum::Json;
 use axum::extract::Path;
 
 use narun_client::wire::{
-    self, Departure, HasLeft, Label, Labelled, Left, Node, NodeSet, Part, RemovedNode, SetAddresses,
+    self, Departure, HasLeft, Label, Labelled, Left, Node, NodeSet, Part, RemovedNode, SetAddresses, SetIngress,
 };
 use narun_core::capacity::Capacity;
 use narun_core::ids::NodeName;
 use narun_core::refusal::Refusal;
+use narun_crdt::node_settings::IngressPorts;
 use narun_engine::input::Departing;
 use narun_engine::view::{DrainView, NodeView, View};
 
@@ -51,6 +52,22 @@ pub(crate) async fn address(
 ) -> Result<Json<NodeSet>, ApiError> {
     let node = member(&state, &name)?;
     Ok(Json(NodeSet { node: node.to_string(), changed: state.node.address_node(node.clone(), asked.addresses).await? }))
+}
+
+/// `POST /v1/nodes/{name}/ingress`
+pub(crate) async fn set_ingress(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(SetIngress { http, https, reset }): Body<SetIngress>,
+) -> Result<Json<NodeSet>, ApiError> {
+    let node = member(&state, &name)?;
+    let address = |text: String| {
+        text.parse()
+            .map_err(|_| Refusal::invalid(format!("invalid address `{}`: expected IP:PORT", text.escape_debug())))
+    };
+    let ports = IngressPorts { http: http.map(address).transpose()?, https: https.map(address).transpose()? };
+    let changed = state.node.set_ingress(node.clone(), (!reset).then_some(ports)).await?;
+    Ok(Json(NodeSet { node: node.to_string(), changed }))
 }
 
 /// `POST /v1/nodes/{name}/drain`: responds once the request is durable; `/wait` reports the progress

@@ -13,6 +13,7 @@ use narun_crdt::roster::PendingRevision;
 use narun_describe::words::{self, awaited};
 use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionView, ServiceView, View};
+use narun_engine::view::{Problem, ProblemCode};
 use narun_spec::{Restart, RunMode};
 
 /// For how long a wait without an ID refers to the revision that this node wrote: the default timeout of `--wait`.
@@ -136,6 +137,14 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>
     // Surplus instances must have exited too.
     let surplus = instances().filter(|instance| !instance.wanted && instance.state.has_process());
     reasons.extend(surplus.map(|instance| format!("instance {} has not exited", place(instance))));
+    let is_held_by = |problem: &&Problem| {
+        let is_target = || instances().any(|instance| instance.wanted && instance.node.as_str() == problem.subject);
+        problem.code == ProblemCode::TunnelUnreachable && is_target()
+    };
+    if !reasons.is_empty() {
+        reasons
+            .extend(view.problems.iter().filter(is_held_by).map(|it| format!("node `{}`: {}", it.subject, it.message)));
+    }
     reasons.extend(short(view, service, &ready));
     let desired = service.wanted.iter().map(|wanted| wanted.desired).sum();
     Progress { running: is_once.then_some(running), ..finish(desired, ready.values().sum(), reasons, failed) }

@@ -120,6 +120,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(LEAVE, &[NodeManage], nodes::leave).unnoted(),
         route(LABEL_NODE, &[NodeControl], nodes::label),
         route(ADDRESS_NODE, &[NodeManage], nodes::address),
+        route(SET_INGRESS, &[NodeManage], nodes::set_ingress),
         route(DRAIN_NODE, &[NodeControl], nodes::drain),
         route(UNCORDON_NODE, &[NodeControl], nodes::uncordon),
         route(WAIT_FOR_NODE, &[ClusterRead, NodeControl], nodes::wait),

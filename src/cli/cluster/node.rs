@@ -22,6 +22,7 @@ pub(crate) enum Node {
     Top(super::node_top::Top),
     Label(Label),
     Address(Address),
+    Ingress(super::ingress::SwitchIngress),
     Drain(Drain),
     Uncordon(Uncordon),
     Restart(super::power::Restart),
@@ -125,6 +126,7 @@ impl Node {
                 output.answer(&text::Row::new(&node, &hosts, now), || text::info_text(&node, &hosts, now))
             }
             Self::Top(top) => top.run(connection, output).await,
+            Self::Ingress(ingress) => ingress.run(connection, output).await,
             Self::Label(label) => label.run(connection, output).await,
             Self::Address(Address { node, addresses, clear: _ }) => {
                 let set = connection.client()?.address_node(&node, &SetAddresses { addresses }).await?;

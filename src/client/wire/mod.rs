@@ -244,6 +244,19 @@ pub struct SetAddresses {
     pub addresses: Vec<String>,
 }
 
+/// `POST /v1/nodes/{name}/ingress`. Without an address, the node has no ingress.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+pub struct SetIngress {
+    /// The `IP:PORT` for plain HTTP.
+    pub http: Option<String>,
+    /// The `IP:PORT` for TLS.
+    pub https: Option<String>,
+    /// Ignores both, and returns to the options that the node was started with.
+    pub reset: bool,
+}
+
 /// The query of `DELETE /v1/nodes/{name}` and `POST /v1/leave`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -22,7 +22,7 @@ pub struct Route {
     pub tls: String,
     /// The secret that holds the certificate.
     pub secret: Option<String>,
-    /// `active`, `maintenance`, `conflict` or `no-ingress`.
+    /// `active`, `failing`, `maintenance`, `conflict` or `no-ingress`.
     pub state: String,
     /// The number of ready instances. Null unless the route leads to instances.
     pub ready: Option<u32>,

@@ -148,6 +148,7 @@ pub(super) struct Instance {
     grace_limit: Option<Instant>,
     /// Whether the whole tree was killed.
     is_killed: bool,
+    was_stopped: bool,
     /// Whether the keeper has stopped the program because of its time limit.
     is_timed_out: bool,
     /// The processes that outlived the first process, if no stop was requested.
@@ -221,6 +222,7 @@ impl Instance {
             asked: None,
             grace_limit: None,
             is_killed: false,
+            was_stopped: false,
             is_timed_out: false,
             leftovers: None,
             notice: None,
@@ -688,6 +690,11 @@ impl Instance {
         }
     }
 
+    /// Whether the run was signalled or killed on request.
+    pub(super) fn was_stopped(&self) -> bool {
+        self.was_stopped
+    }
+
     /// When the grace period of a requested stop expires.
     pub(super) fn kill_due(&self) -> Option<Instant> {
         let (_, asked_at) = self.asked.filter(|_| self.is_alive())?;
@@ -728,6 +735,7 @@ impl Instance {
     /// program is running.
     #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn signal(&mut self, number: i32) {
+        self.was_stopped = true;
         self.network.iter().for_each(NetworkHandle::stopping);
         // A program that is already stopping may have restored the default action of its stop signal.
         let is_stopping = self.notified().is_stopping;
@@ -803,6 +811,8 @@ impl Instance {
     /// Kills all of the run's processes.
     #[tracing::instrument(name = "run", skip_all, fields(id = %self.plan.run))]
     pub(super) fn kill_tree(&mut self) {
+        // After the program's exit, this only removes what it has left behind.
+        self.was_stopped |= !self.is_reaped;
         let was_killed = std::mem::replace(&mut self.is_killed, true);
         if let Some(Watched { group, .. }) = &self.tree.group
             && let Err(error) = group.kill()

@@ -2,6 +2,7 @@
 
 mod freeze;
 mod prepared;
+mod proxy;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use narun_core::ids::{InstanceId, RunId};
 use narun_core::plan::{Kept, Notified};
 use narun_core::time::Mono;
 
+use self::proxy::PROXY_GRACE;
 use super::escape::Escapees;
 use super::foreign::ForeignRuns;
 use super::instance::{Instance, Part};
@@ -68,9 +70,6 @@ pub(super) const ECHO_HELD: Duration = Duration::from_millis(20);
 /// How long changes to the requests of programs are collected. A program may send notifications in a tight loop, and
 /// each event costs the node a turn.
 const NOTIFIED_AFTER: Duration = Duration::from_millis(50);
-
-/// How long the proxy may finish its requests to other nodes during a shutdown, after the last instance has exited.
-const PROXY_GRACE: Duration = Duration::from_secs(5);
 
 /// The resources that a keeper starts with.
 pub(super) struct Setup {
@@ -123,6 +122,8 @@ pub(super) struct Keeper {
     ending_by: Option<Instant>,
     /// During shutdown, the grace period of the proxy, until the proxy is asked to stop.
     proxy_grace: Option<Duration>,
+    /// When the proxy was recently restarted.
+    proxy_restarts: Vec<Instant>,
 }
 
 /// What became ready.
@@ -189,6 +190,7 @@ impl Keeper {
             alone_since: Some(Instant::now()),
             ending_by: None,
             proxy_grace: None,
+            proxy_restarts: Vec::new(),
         })
     }
 
@@ -336,15 +338,6 @@ impl Keeper {
         let last = self.kills.last().map_or(now, |(at, _)| *at);
         self.ending_by.get_or_insert(last + PROXY_GRACE + KILL_WAIT_MAX);
         self.proxy_grace = Some(grace_max.min(PROXY_GRACE));
-    }
-
-    /// Stops the proxy as the last step of a shutdown. Instances may need their `connect` addresses until they exit.
-    fn stop_proxy(&mut self, now: Instant) {
-        let is_last = |_: &mut Duration| self.instances.values().all(|one| !one.is_alive() || one.plan().is_proxy());
-        let Some(grace) = self.proxy_grace.take_if(is_last) else { return };
-        for (run, proxy) in self.instances.iter_mut().filter(|(_, one)| one.is_alive()) {
-            self.kills.extend(proxy.stop(now, grace).map(|at| (at, *run)));
-        }
     }
 
     // Signals.

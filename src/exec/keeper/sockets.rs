@@ -9,10 +9,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::SockType;
 
 use narun_core::confinement::Protocol;
-use narun_core::ids::ServiceName;
+use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{GivenSocket, LaunchPlan};
 use narun_core::shell_error::ShellError;
 use narun_core::temporary;
@@ -22,9 +23,12 @@ use narun_sys::inet::{self, Versions};
 
 use crate::systemd::SOCKETS_MAX;
 
-/// The sockets of each service.
 #[derive(Debug, Default)]
-pub(super) struct Sockets(BTreeMap<ServiceName, Vec<(GivenSocket, OwnedFd)>>);
+pub(super) struct Sockets {
+    services: BTreeMap<ServiceName, Vec<(GivenSocket, OwnedFd)>>,
+    /// The [`traffic::MEMORY`] of each run of the proxy.
+    memories: BTreeMap<RunId, OwnedFd>,
+}
 
 impl Sockets {
     /// Opens the plan's missing sockets, and closes those that the service does not need any more. `own` lists the
@@ -37,7 +41,7 @@ impl Sockets {
         if plan.check.is_some() {
             // Check only that nothing outside the service holds the port.
             let is_held = |asked: &GivenSocket| {
-                self.0.get(service).is_some_and(|held| held.iter().any(|(one, _)| same(one, asked)))
+                self.services.get(service).is_some_and(|held| held.iter().any(|(one, _)| same(one, asked)))
             };
             let missing = plan.sockets.iter().filter(|asked| !is_held(asked) && !listens(own, asked));
             let mut missing = missing.into_iter();
@@ -49,11 +53,11 @@ impl Sockets {
         if plan.sockets.is_empty() {
             // A `preDeploy` command has no sockets, but its service may have some.
             if plan.instead.is_empty() {
-                self.0.remove(service);
+                self.services.remove(service);
             }
             return Ok(());
         }
-        let mut held = self.0.remove(service).unwrap_or_default();
+        let mut held = self.services.remove(service).unwrap_or_default();
         held.retain(|(one, _)| plan.sockets.iter().any(|asked| same(one, asked)));
         let mut outcome = Ok(());
         for asked in &plan.sockets {
@@ -69,7 +73,11 @@ impl Sockets {
                 }
             }
         }
-        self.0.insert(service.clone(), held);
+        self.services.insert(service.clone(), held);
+        if plan.is_proxy() && outcome.is_ok() && !self.memories.contains_key(&plan.run) {
+            // A proxy without it waits for its node.
+            self.memories.extend(memfd_create("narun-proxy", MFdFlags::MFD_CLOEXEC).map(|memory| (plan.run, memory)));
+        }
         outcome
     }
 
@@ -85,7 +93,7 @@ impl Sockets {
         let has_port = |held: &[(GivenSocket, OwnedFd)]| {
             held.iter().any(|(one, _)| (one.address.port(), one.protocol) == (asked.address.port(), asked.protocol))
         };
-        if let Some((other, _)) = self.0.iter().find(|(_, held)| has_port(held)) {
+        if let Some((other, _)) = self.services.iter().find(|(_, held)| has_port(held)) {
             return format!("; the port is used by the service `{other}`");
         }
         match listens(own, asked) {
@@ -95,23 +103,31 @@ impl Sockets {
         }
     }
 
-    /// The plan's open sockets, in the plan's order.
+    /// The plan's open sockets, in the plan's order, and then the memory file of a proxy.
     pub(super) fn of(&self, plan: &LaunchPlan) -> Vec<BorrowedFd<'_>> {
-        let held = self.0.get(&plan.instance.service).map_or(&[][..], Vec::as_slice);
+        let held = self.services.get(&plan.instance.service).map_or(&[][..], Vec::as_slice);
         let find =
             |asked: &GivenSocket| held.iter().find(|(one, _)| same(one, asked)).map(|(_, socket)| socket.as_fd());
-        plan.sockets.iter().filter_map(find).collect()
+        plan.sockets.iter().filter_map(find).chain(self.memories.get(&plan.run).map(AsFd::as_fd)).collect()
+    }
+
+    pub(super) fn forget_memory(&mut self, run: RunId) {
+        self.memories.remove(&run);
+    }
+
+    pub(super) fn close(&mut self, service: &ServiceName) {
+        self.services.remove(service);
     }
 
     /// Takes over sockets that another keeper opened. Sockets that the service already has here are newer, and stay.
     pub(super) fn adopt(&mut self, service: ServiceName, sockets: Vec<GivenSocket>, descriptors: Vec<OwnedFd>) {
-        self.0.entry(service).or_insert_with(|| sockets.into_iter().zip(descriptors).collect());
+        self.services.entry(service).or_insert_with(|| sockets.into_iter().zip(descriptors).collect());
     }
 
     /// Closes the sockets of all other services.
     pub(super) fn keep(&mut self, services: &[ServiceName]) {
         let services: BTreeSet<&ServiceName> = services.iter().collect();
-        self.0.retain(|service, _| services.contains(service));
+        self.services.retain(|service, _| services.contains(service));
     }
 }
 

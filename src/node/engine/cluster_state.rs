@@ -44,6 +44,7 @@ use crate::settings::RunSettings;
 use crate::snapshots::SnapshotTable;
 use crate::states::StateTable;
 use crate::traffic::Traffic;
+use crate::traffic::ingress::IngressExit;
 use crate::traffic::names::NameIndex;
 use crate::traffic::proxy::ProxyHealth;
 use crate::transfers::TransferTable;
@@ -118,6 +119,8 @@ pub(crate) struct ClusterState {
     pub(crate) programs: Programs,
     pub(crate) shutdown_drain: ShutdownDrain,
     pub(crate) node_drain: NodeDrain,
+    /// Set together with `node_drain`.
+    pub(crate) ingress_exit: Option<IngressExit>,
     pub(crate) departures: OwnDepartures,
     /// The state of this node's proxy at the end of the last turn.
     pub(crate) proxy: ProxyHealth,

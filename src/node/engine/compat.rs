@@ -115,6 +115,8 @@ pub enum Feature {
     RecoveryKeys,
     /// Earlier versions ignore staged secrets and retiring parts, and never choose `start-first` themselves.
     SafeDeploys,
+    /// Earlier versions drop the ingress ports from the settings of a node.
+    IngressSetting,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -172,6 +174,7 @@ impl Feature {
             | Self::OwnSeries
             | Self::RecoveryKeys
             | Self::SafeDeploys
+            | Self::IngressSetting
             | Self::SharedVolumes => (0, 14),
             Self::SpecField(since) => since,
         }

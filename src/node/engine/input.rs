@@ -20,6 +20,7 @@ use narun_core::traffic::Status;
 use narun_crdt::access::{Grant, TokenRule};
 use narun_crdt::admission::{Role, Signed};
 use narun_crdt::certificate::task::Outcome;
+use narun_crdt::node_settings::IngressPorts;
 use narun_crdt::roster::{AuditEntry, HeldVolume, HostProblem};
 use narun_crdt::secret::Reader;
 use narun_gossip_core::event::{Admit, NetworkEvent};
@@ -331,6 +332,8 @@ pub enum Request {
         /// `HOST:PORT`, best first. If empty, only the node's reported addresses are used.
         addresses: Vec<String>,
     },
+    /// Set the ingress ports of a node. `None` returns to those of its start options.
+    SetIngress { node: NodeName, ports: Option<IngressPorts> },
     /// Start the shutdown drain: other nodes take over what they can. The response is sent once they have.
     DrainForShutdown,
     /// This node is shutting down with all its instances. Nothing more is started. The response is sent once the

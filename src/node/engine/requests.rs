@@ -32,6 +32,7 @@ use crate::secrets::staged::stage_secret;
 use crate::secrets::{ask_for_secret, change_secret, delete_secret, put_secret, renew_secret};
 use crate::services::releases::prepare_builds;
 use crate::settings::settings_request;
+use crate::traffic::ingress::set_ingress;
 use crate::traffic::settings::{set_api_route, set_maintenance};
 use crate::transfers::requests::transfer_request;
 use crate::upgrades::requests::upgrade_request;
@@ -156,6 +157,7 @@ impl Engine {
             Request::Reload { service } => Editor::new(self).reload(&service, out),
             Request::Suspend { service, suspended } => Editor::new(self).suspend(&service, suspended, out),
             Request::LabelNode { node, set, remove } => label_node(&self.cluster, &node, set, &remove, out),
+            Request::SetIngress { node, ports } => set_ingress(&self.cluster, &node, ports, out),
             Request::AddressNode { node, addresses } => address_node(&self.cluster, &node, addresses, out),
             Request::SetMaintenance { service, page } => set_maintenance(&self.cluster, &service, page, out),
             Request::SetApiRoute(route) => set_api_route(&self.cluster, route, out),

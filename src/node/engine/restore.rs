@@ -200,6 +200,7 @@ impl Engine {
             workflows: Workflows::default(),
             shutdown_drain: Default::default(),
             node_drain: Default::default(),
+            ingress_exit: None,
             volumes: Default::default(),
             renames: Default::default(),
             names: Default::default(),

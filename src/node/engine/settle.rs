@@ -83,6 +83,11 @@ impl Engine {
         self.cluster.volumes.settle(self.cluster.now.mono, changes, out);
         self.settle_node_drain(out);
         self.settle_traffic(out);
+        // This node's own paths have changed.
+        if self.dirty.traffic {
+            self.settle_services(out);
+            self.settle_traffic(out);
+        }
         self.tell_ledger(out);
         self.settle_housekeeping(out);
         self.tell_overtaken(out);
@@ -249,7 +254,7 @@ impl Engine {
             http: self.cluster.config.http.map(|address| address.port()),
             http_ip: self.cluster.config.http.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()),
             is_disk_full: self.cluster.host.is_disk_full,
-            proxy: Some(self.cluster.config.proxy.facts),
+            proxy: Some(self.cluster.proxy_facts()),
             is_keeper_silent: self.cluster.runs.health.is_keeper_silent,
             leftover_runs: self.cluster.runs.health.leftovers.clone(),
             decided_ahead: self.cluster.runs.decided_ahead(),
@@ -422,6 +427,7 @@ impl Engine {
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
         let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
         let starts_first = service.is_some_and(|service| self.cluster.starts_first_here(service));
+        let working_ports = service.map(|service| self.cluster.working_ports(service)).unwrap_or_default();
         let around = SettleContext {
             now: self.cluster.now,
             me: self.cluster.me,
@@ -430,6 +436,7 @@ impl Engine {
             assignments: self.cluster.assignments.get(name).unwrap_or(&empty),
             is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
+            working_ports: &working_ports,
             starts_first,
             lease: self.cluster.lease_of(name),
             drain: DrainRules {
@@ -560,7 +567,7 @@ impl ClusterState {
         let is_there = |node: &NodeKey, index| {
             let boot_of = |key: &NodeKey| self.nodes.boot(key);
             let stands = self.nodes.availability(self.now.mono, node) == Availability::Good;
-            stands && self.reports.is_ready(name, node, index, hash, boot_of)
+            stands && self.reports.is_ready(name, node, index, hash, boot_of) && self.paths_follow_to(name, node)
         };
         let elsewhere = |assignment: &&Assignment| {
             let Assignment { index, node, .. } = assignment;

@@ -721,6 +721,14 @@ pub enum ProblemCode {
     RedirectLoop,
     /// No node has ingress for a route.
     NoIngress,
+    /// A path of a route's requests is broken, or a high share of them fails.
+    RouteFailing,
+    /// A path of `connect` to this service is broken.
+    ConnectFailing,
+    /// Other proxies cannot reach that of a node that is up.
+    TunnelUnreachable,
+    /// A proxy cannot reach its own ingress port.
+    IngressFailing,
     /// This node has ingress, but its proxy cannot reach its API.
     ApiNotRouted,
     /// A service or port in `connect` does not exist.
@@ -759,6 +767,10 @@ impl ProblemCode {
             Self::RedirectLoop => ("redirect-loop", "service"),
             Self::NoIngress => ("no-ingress", "service"),
             Self::NoConnectTarget => ("no-connect-target", "service"),
+            Self::RouteFailing => ("route-failing", "service"),
+            Self::ConnectFailing => ("connect-failing", "service"),
+            Self::TunnelUnreachable => ("tunnel-unreachable", "node"),
+            Self::IngressFailing => ("ingress-failing", "node"),
             Self::ApiNotRouted => ("api-not-routed", "node"),
             Self::Retried => ("retrying", "instance"),
             Self::CrashLoop => ("crash-loop", "instance"),

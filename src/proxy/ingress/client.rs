@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -14,7 +14,7 @@ use super::Ingress;
 use super::upstream::Upgraded;
 use crate::rules::forwarded::Peer;
 use crate::rules::framing::HeadScanner;
-use crate::stream::Stream;
+use crate::stream::{ReadCount, Stream};
 
 pub(super) struct Client {
     pub(super) ingress: Arc<Ingress>,
@@ -40,7 +40,8 @@ pub(super) struct Activity {
     pub(super) is_write_blocked: bool,
     /// Whether a request's body was abandoned. An HTTP/1.1 connection cannot be used again then.
     pub(super) has_unread_body: bool,
-    pub(super) is_http2: bool,
+    /// Set for HTTP/2, whose pings only the socket sees.
+    pub(super) http2_reads: Option<ReadCount>,
     /// The other side, once a response has switched protocols.
     pub(super) upgraded: Option<Box<Upgraded>>,
 }
@@ -90,6 +91,8 @@ impl Drop for Busy {
 pub(super) struct Observed {
     pub(super) stream: Stream,
     pub(super) client: Arc<Client>,
+    /// The number of bytes at the start of `stream.ahead` that the scanner has seen.
+    pub(super) scanned: usize,
 }
 
 impl Observed {
@@ -104,11 +107,18 @@ impl Observed {
 impl AsyncRead for Observed {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let poll = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        if buffer.filled().len() > before {
-            self.client.activity().head.feed(&buffer.filled()[before..]);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        let skipped = self.scanned.min(buffer.filled().len() - before);
+        self.scanned -= skipped;
+        let encoded = self.client.activity().head.feed(&buffer.filled()[before + skipped..]);
+        if let Some(encoded) = encoded {
+            buffer.set_filled(before + skipped);
+            let (now, later) = encoded.split_at(encoded.len().min(buffer.remaining()));
+            buffer.put_slice(now);
+            self.stream.unread(later);
+            self.scanned = later.len();
         }
-        poll
+        Poll::Ready(Ok(()))
     }
 }
 

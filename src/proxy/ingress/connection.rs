@@ -88,7 +88,7 @@ pub(super) async fn serve_http1(client: Arc<Client>, mut stream: Stream) {
 }
 
 async fn run_http1(client: &Arc<Client>, stream: Stream) -> (Pause, Stream) {
-    let io = TokioIo::new(Observed { stream, client: client.clone() });
+    let io = TokioIo::new(Observed { stream, client: client.clone(), scanned: 0 });
     let service = service_fn(|request| {
         client.activity().head.open_request();
         respond(client.clone(), request)
@@ -130,8 +130,8 @@ async fn close(mut stream: Stream, pause: Pause) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) async fn serve_http2(client: Arc<Client>, stream: Stream) {
-    client.activity().is_http2 = true;
+pub(super) async fn serve_http2(client: Arc<Client>, mut stream: Stream) {
+    client.activity().http2_reads = Some(stream.count_reads());
     let for_requests = client.clone();
     let mut connection = http2::Builder::new(TokioExecutor::new())
         .max_concurrent_streams(STREAMS_MAX)

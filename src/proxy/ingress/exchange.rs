@@ -1,12 +1,13 @@
 //! One request from its head to the end of its response, for the statistics and the access log. Shell.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use narun_core::traffic::Route;
+use narun_core::paths::Symptom;
+use narun_core::traffic::{FailureCause, Route};
 
 use super::client::{Busy, Client};
 use crate::access_log::Line;
@@ -16,6 +17,9 @@ use crate::statistics::Counters;
 
 /// The status that is recorded if the client leaves before the response, as in nginx.
 const CLIENT_LEFT: u16 = 499;
+
+/// A client that leaves after this long has waited in vain. A browser cancels requests sooner when its user moves on.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// Writes its line when it is dropped.
 pub(super) struct Exchange {
@@ -70,9 +74,24 @@ impl Exchange {
     }
 
     pub(super) fn count_failure(&self, failed: Failed) {
+        if failed.cause != FailureCause::Maintenance {
+            self.count_outcome(Some(Symptom::Proxy(failed.cause)));
+        }
         if let Some(counters) = &self.counters {
             counters.count_failure(failed);
         }
+    }
+
+    /// Records whether the route has worked. Redirects and refusals say nothing about that.
+    pub(super) fn count_outcome(&self, failure: Option<Symptom>) {
+        if let Some(counters) = &self.counters {
+            counters.count_outcome(failure);
+        }
+    }
+
+    /// Whether the client has left in the middle of its upload.
+    fn has_client_fault(&self) -> bool {
+        self.client().activity().has_unread_body
     }
 
     fn count(&mut self, status: u16) {
@@ -87,6 +106,9 @@ impl Drop for Exchange {
     fn drop(&mut self) {
         if self.status.is_none() {
             self.count(CLIENT_LEFT);
+            if self.started.elapsed() >= ABANDONED_AFTER && !self.has_client_fault() {
+                self.count_outcome(Some(Symptom::Abandoned));
+            }
         }
         let Some(line) = &mut self.line else { return };
         let micros = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);

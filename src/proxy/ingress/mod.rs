@@ -11,6 +11,7 @@ mod body;
 mod client;
 mod exchange;
 mod pool;
+mod upload;
 
 use std::io;
 use std::net::IpAddr;

@@ -4,7 +4,9 @@
 //! own proxy reports it as drained only when all tunnels are closed.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::Either;
@@ -18,12 +20,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::body::RequestBody;
 use super::connection::{BUFFER_LEN_MAX, HEAD_LEN_MAX};
+use super::upload::RequestBody;
 use crate::dial::is_usable;
 use crate::runs::Run;
 use crate::shared::Shared;
-use crate::stream::Stream;
+use crate::stream::{Discarding, ReadCount, Stream};
 use crate::tunnel::Tunnels;
 
 /// Node.js closes an idle connection after 5 s. A request that is sent during that close would be lost.
@@ -35,7 +37,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of connections that a thread keeps for one run. Fewer would churn through ports under a heavy load.
 const KEPT_MAX: usize = 1_024;
 
-/// The number of requests on one HTTP/2 connection: the lowest limit that RFC 9113 recommends to servers.
+/// The number of requests on one HTTP/2 connection, unless its server allows fewer.
 const STREAMS_MAX: u32 = 100;
 
 /// The window of a response. The connection's window is the sum, so that a slow client blocks no other client.
@@ -49,9 +51,12 @@ pub(super) struct Connection {
 }
 
 enum Sender {
-    Http1 { requests: http1::SendRequest<RequestBody>, _task: AbortOnDropHandle<hyper::Result<()>> },
-    Http2(http2::SendRequest<RequestBody>),
+    Http1 { requests: http1::SendRequest<RequestBody>, reads: ReadCount, _task: AbortOnDropHandle<hyper::Result<()>> },
+    Http2(http2::SendRequest<RequestBody>, Weak<Mutex<Http2Driver>>),
 }
+
+/// The future of an HTTP/2 connection, which alone knows the server's settings.
+type Http2Driver = http2::Connection<TokioIo<Discarding<Stream>>, RequestBody, TokioExecutor>;
 
 struct Endpoint {
     run: Arc<Run>,
@@ -59,21 +64,33 @@ struct Endpoint {
 }
 
 impl Connection {
-    pub(super) async fn new(stream: Stream, is_http2: bool, file: Option<OwnedSemaphorePermit>) -> hyper::Result<Self> {
-        let io = TokioIo::new(stream);
+    pub(super) async fn new(
+        mut stream: Stream,
+        is_http2: bool,
+        file: Option<OwnedSemaphorePermit>,
+    ) -> hyper::Result<Self> {
+        let reads = stream.count_reads();
+        let io = TokioIo::new(Discarding::new(stream));
         let sender = if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder
                 .initial_stream_window_size(STREAM_WINDOW)
                 .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX);
             builder.max_header_list_size(HEAD_LEN_MAX).max_send_buf_size(BUFFER_LEN_MAX);
-            let (requests, connection) = builder.handshake(io).await?;
-            tokio::spawn(holding(file, connection));
-            Sender::Http2(requests)
+            // The first request waits for the server's limit.
+            builder.initial_max_send_streams(0);
+            let (requests, driver) = builder.handshake(io).await?;
+            let driver = Arc::new(Mutex::new(driver));
+            let sender = Sender::Http2(requests, Arc::downgrade(&driver));
+            tokio::spawn(holding(file, poll_fn(move |cx| Pin::new(&mut *driver.lock()).poll(cx))));
+            sender
         } else {
-            let (requests, connection) = http1::Builder::new().max_buf_size(BUFFER_LEN_MAX).handshake(io).await?;
+            let mut builder = http1::Builder::new();
+            builder.max_buf_size(BUFFER_LEN_MAX).allow_spaces_after_header_name_in_responses(true);
+            let (requests, connection) = builder.handshake(io).await?;
             Sender::Http1 {
                 requests,
+                reads,
                 _task: AbortOnDropHandle::new(tokio::spawn(holding(file, connection.with_upgrades()))),
             }
         };
@@ -87,14 +104,22 @@ impl Connection {
     ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<RequestBody>>>> {
         match &mut self.sender {
             Sender::Http1 { requests, .. } => Either::Left(requests.try_send_request(request)),
-            Sender::Http2(requests) => Either::Right(requests.try_send_request(request)),
+            Sender::Http2(requests, _) => Either::Right(requests.try_send_request(request)),
+        }
+    }
+
+    /// Counts what an HTTP/1.1 instance sends, which includes interim responses.
+    pub(super) fn reads(&self) -> Option<&ReadCount> {
+        match &self.sender {
+            Sender::Http1 { reads, .. } => Some(reads),
+            Sender::Http2(..) => None,
         }
     }
 
     /// Another handle, if the connection can carry several requests at once.
     fn share(&self) -> Option<Self> {
-        let Sender::Http2(requests) = &self.sender else { return None };
-        Some(Self { sender: Sender::Http2(requests.clone()), endpoint: self.endpoint.clone() })
+        let Sender::Http2(requests, driver) = &self.sender else { return None };
+        Some(Self { sender: Sender::Http2(requests.clone(), driver.clone()), endpoint: self.endpoint.clone() })
     }
 }
 
@@ -121,7 +146,7 @@ impl Kept {
     fn is_stale(&self, now: Instant) -> bool {
         let is_closed = match &self.connection.sender {
             Sender::Http1 { requests, .. } => requests.is_closed(),
-            Sender::Http2(requests) => requests.is_closed(),
+            Sender::Http2(requests, _) => requests.is_closed(),
         };
         is_closed || (self.open_requests() == 0 && now >= self.used_at + IDLE_MAX)
     }
@@ -129,7 +154,10 @@ impl Kept {
     fn fits(&self, run: &Arc<Run>, port: &Port, is_http2: bool) -> bool {
         let has_room = match &self.connection.sender {
             Sender::Http1 { requests, .. } => !is_http2 && requests.is_ready(),
-            Sender::Http2(_) => is_http2 && self.open_requests() < STREAMS_MAX as usize,
+            Sender::Http2(_, driver) => {
+                let allowed = || driver.upgrade().map_or(0, |driver| driver.lock().current_max_send_streams());
+                is_http2 && self.open_requests() < allowed().min(STREAMS_MAX as usize)
+            }
         };
         has_room && self.connection.endpoint.as_ref().is_some_and(|it| Arc::ptr_eq(&it.run, run) && it.port == *port)
     }

@@ -12,11 +12,14 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
+use narun_core::paths::Symptom;
 use narun_core::traffic::FailureCause;
+use tokio::sync::Notify;
 
-use super::body::{Relayed, RequestBody, ResponseBody, Source};
+use super::body::{Relayed, ResponseBody, Source};
 use super::client::Client;
 use super::exchange::Exchange;
+use super::upload::RequestBody;
 use super::upstream::{self, Answered, Fault, Upgraded};
 use crate::dial::Failed;
 use crate::rules::refusal::Refusal;
@@ -30,6 +33,9 @@ const STALL_MARGIN: Duration = Duration::from_secs(5);
 
 /// Stands for no limit.
 const STALL_UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// How long an instance has to respond to `Expect` before the body is sent anyway. Many programs ignore that header.
+const CONTINUE_WITHIN: Duration = Duration::from_millis(200);
 
 /// What the table says to do.
 enum Plan {
@@ -49,7 +55,7 @@ pub(super) async fn respond(
 ) -> Result<Response<ResponseBody>, Infallible> {
     let mut exchange = Exchange::new(client);
     let (mut head, body) = request.into_parts();
-    let (is_head, is_http1) = (head.method == Method::HEAD, head.version < Version::HTTP_2);
+    let (is_head, version) = (head.method == Method::HEAD, head.version);
     let body = RequestBody::new(body, exchange.client());
     let result = match plan(&mut exchange, &mut head, body.size_hint().exact()) {
         Ok(Plan::Forward(forward)) => relay(&mut exchange, &forward, Request::from_parts(head, body)).await,
@@ -66,11 +72,16 @@ pub(super) async fn respond(
     exchange.count_response(head.status);
     let body = match rest {
         Rest::Body(source) => {
-            let client = exchange.client();
-            if is_http1 && (client.is_surplus || client.activity().has_unread_body || client.shutdown.is_cancelled()) {
+            let client = exchange.client().clone();
+            let body = ResponseBody { source, exchange: Some(exchange) };
+            let ends_by_closing = version == Version::HTTP_10 && body.size_hint().exact().is_none();
+            let is_last = || client.is_surplus || client.activity().has_unread_body || client.shutdown.is_cancelled();
+            if version < Version::HTTP_2 && (ends_by_closing || is_last()) {
                 head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+                // hyper would add `keep-alive` while it lowers the version.
+                head.version = version;
             }
-            ResponseBody { source, exchange: Some(exchange) }
+            body
         }
         Rest::Upgrade(stream, idle_max, lease) => {
             let client = exchange.client().clone();
@@ -96,7 +107,7 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
     };
     let decision = request::decide(&context, head, body_len);
     let route = decision.route.map(|index| (&table.routes[index], &snapshot.counters[index]));
-    if !matches!(decision.verdict, Ok(RequestDecision::Healthy)) {
+    if !matches!(decision.verdict, Ok(RequestDecision::Health | RequestDecision::Ping)) {
         exchange.describe(head, &origin.client, decision.host.as_ref(), route);
     }
     if client.is_surplus {
@@ -109,7 +120,11 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
             forward.rewrite(head, &client.peer, &origin, body_len)?;
             return Ok(Plan::Forward(forward));
         }
-        RequestDecision::Healthy => page(StatusCode::OK, "text/plain", "ok\n"),
+        RequestDecision::Health => match ingress.shared.checks.health(&ingress.shared, table, client.peer.address) {
+            Some(why) => page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{why}\n")),
+            None => page(StatusCode::OK, "text/plain", "ok\n"),
+        },
+        RequestDecision::Ping => Response::default(),
         RequestDecision::Challenge(key_authorization) => {
             page(StatusCode::OK, "application/octet-stream", key_authorization)
         }
@@ -138,12 +153,17 @@ async fn relay(
         activity.stall_max = activity.stall_max.max(stall_max);
     }
     let mut timer = request.body_mut().limit(forward.body_bytes_max, forward.idle_max);
+    let pings = forward.is_grpc.then(|| exchange.client().activity().http2_reads.clone()).flatten();
+    timer.set_witness(pings.clone());
+    if forward.expects_continue {
+        await_continue(&mut request);
+    }
     let Answered { mut response, connection, lease } = match &forward.to {
         Destination::Service(service, port) => {
             upstream::send_to_service(exchange, (service, port), forward.is_http2, request, &mut timer).await?
         }
         Destination::Api(address) => {
-            Box::pin(upstream::send_to_api(&exchange.client().ingress.shared, *address, request, &mut timer)).await?
+            Box::pin(upstream::send_to_api(&exchange.busy, *address, request, &mut timer)).await?
         }
     };
     let invalid = |detail: &str| {
@@ -153,11 +173,15 @@ async fn relay(
     if framing::check(response.headers(), || false).is_err() {
         return Err(invalid("the response has a Transfer-Encoding other than chunked").into());
     }
+    exchange.count_outcome(response.status().is_server_error().then_some(Symptom::ServerError));
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         headers::remove_hop_by_hop(response.headers_mut());
+        timer.set_witness(pings);
         timer.restart();
-        let relayed = |body| Relayed { body, timer, connection: Some(connection), _lease: lease, is_complete: false };
+        let is_grpc = forward.is_grpc;
+        let relayed =
+            |body| Relayed { body, timer, connection: Some(connection), _lease: lease, is_complete: false, is_grpc };
         return Ok(response.map(|body| Rest::Body(Source::Instance(relayed(body)))));
     }
     let protocol = response.headers().get(UPGRADE).cloned().filter(|_| forward.upgrade.is_some());
@@ -166,6 +190,16 @@ async fn relay(
     headers::remove_hop_by_hop(response.headers_mut());
     headers::set_upgrade(response.headers_mut(), protocol);
     Ok(response.map(|_| Rest::Upgrade(Stream::new(TokioIo::new(upgraded)), forward.idle_max, lease)))
+}
+
+/// Leaves the body with the client until the instance asks for it.
+fn await_continue(request: &mut Request<RequestBody>) {
+    let asked = Arc::new(Notify::new());
+    let for_gate = asked.clone();
+    hyper::ext::on_informational(request, move |_| asked.notify_one());
+    request
+        .body_mut()
+        .wait_for(Box::pin(async move { _ = tokio::time::timeout(CONTINUE_WITHIN, for_gate.notified()).await }));
 }
 
 /// Records a fault, and returns its page.

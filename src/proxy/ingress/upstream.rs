@@ -13,15 +13,15 @@ use narun_core::ids::ServiceName;
 use narun_core::traffic::{FailureCause, Port};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::body::{IdleTimer, RequestBody};
-use super::client::Client;
+use super::client::{Busy, Client};
 use super::exchange::Exchange;
 use super::pool::Connection;
+use super::upload::{IdleTimer, RequestBody};
 use crate::dial::{self, Failed, Search};
 use crate::rules::refusal::Refusal;
 use crate::rules::retry::{self, Outcome};
 use crate::runs::{Lease, Usage};
-use crate::shared::Shared;
+
 use crate::stream::{Stream, splice};
 
 /// Why the proxy answers a request itself.
@@ -53,6 +53,8 @@ enum Unanswered {
     Unsent(Box<Request<RequestBody>>, Failed),
     /// The connection ended after the request may have arrived.
     Lost(Failed),
+    /// An HTTP/2 server has not processed the request (RFC 9113, section 8.7).
+    Refused(Failed),
     Final(Fault),
 }
 
@@ -88,13 +90,28 @@ pub(super) async fn send_to_service(
                 continue;
             }
         };
-        let copy = is_repeatable.then(|| without_body(&request));
+        let mut copy = (is_repeatable || is_http2).then(|| spare(&request));
+        let result = tokio::select! {
+            biased;
+            result = attempt(&mut connection, request, timer, busy) => result,
+            () = search.better_than(&lease.run), if is_repeatable && lease.run.node.is_some() => {
+                Err(Unanswered::Lost(Failed::new(FailureCause::Unreachable, "the instance's host is silent")))
+            }
+        };
+        let may_repeat = match &result {
+            Err(Unanswered::Refused(_)) => copy.as_mut().is_some_and(|copy| copy.body_mut().rewind()),
+            _ => is_repeatable,
+        };
         let (outcome, failed);
-        (request, outcome, failed) = match (attempt(&mut connection, request, timer).await, copy) {
+        (request, outcome, failed) = match (result, copy.filter(|_| may_repeat)) {
             (Ok(response), _) => return Ok(Answered { response, connection, lease: Some(lease) }),
             (Err(Unanswered::Unsent(request, failed)), _) => (*request, Outcome::Unsent, failed),
+            (Err(Unanswered::Refused(failed)), Some(copy)) => (copy, Outcome::Unsent, failed),
             (Err(Unanswered::Lost(failed)), Some(copy)) => (copy, Outcome::Repeatable, failed),
-            (Err(Unanswered::Lost(failed) | Unanswered::Final(Fault::Service(failed))), _) => {
+            (
+                Err(Unanswered::Lost(failed) | Unanswered::Refused(failed) | Unanswered::Final(Fault::Service(failed))),
+                _,
+            ) => {
                 return Err(failed.at(&lease.run).into());
             }
             (Err(Unanswered::Final(fault)), _) => return Err(fault),
@@ -108,20 +125,22 @@ pub(super) async fn send_to_service(
 
 /// The API is local and gets few requests, so each of them has a connection of its own.
 pub(super) async fn send_to_api(
-    shared: &Shared,
+    busy: &Busy,
     address: SocketAddr,
     request: Request<RequestBody>,
     timer: &mut IdleTimer,
 ) -> Result<Answered, Fault> {
     let stream = Stream::tcp(dial::open_local(address).await?);
     // While the node is down, any local program can listen on the API's port, and would get the clients' tokens.
-    if shared.sessions.load(SeqCst) == 0 {
+    if busy.0.ingress.shared.sessions.load(SeqCst) == 0 {
         return Err(Failed::new(FailureCause::Refused, "the node is not running").into());
     }
     let mut connection = Connection::new(stream, false, None).await.map_err(|error| failure(&error))?;
-    match attempt(&mut connection, request, timer).await {
+    match attempt(&mut connection, request, timer, busy).await {
         Ok(response) => Ok(Answered { response, connection, lease: None }),
-        Err(Unanswered::Unsent(_, failed) | Unanswered::Lost(failed)) => Err(failed.into()),
+        Err(Unanswered::Unsent(_, failed) | Unanswered::Lost(failed) | Unanswered::Refused(failed)) => {
+            Err(failed.into())
+        }
         Err(Unanswered::Final(fault)) => Err(fault),
     }
 }
@@ -146,12 +165,16 @@ async fn attempt(
     connection: &mut Connection,
     request: Request<RequestBody>,
     timer: &mut IdleTimer,
+    busy: &Busy,
 ) -> Result<Response<Incoming>, Unanswered> {
+    if let Some(reads) = connection.reads() {
+        timer.set_witness(Some(reads.clone()));
+    }
     timer.restart();
     let result = tokio::select! {
         biased;
         result = connection.send(request) => Some(result),
-        () = poll_fn(|cx| timer.poll_expired(cx)) => None,
+        () = poll_fn(|cx| timer.poll_expired(cx, busy)) => None,
     };
     let mut error = match result {
         Some(Ok(response)) => return Ok(response),
@@ -166,12 +189,20 @@ async fn attempt(
         (Some(request), _) => Unanswered::Unsent(Box::new(request), failed),
         (None, Some(refusal)) if refusal != Refusal::ClientTimeout => Unanswered::Final(refusal.into()),
         (None, _) if error.error().is_parse() => Unanswered::Final(failed.into()),
+        (None, _) if is_unprocessed(error.error()) => Unanswered::Refused(failed),
         (None, _) => Unanswered::Lost(failed),
     })
 }
 
-fn without_body(request: &Request<RequestBody>) -> Request<RequestBody> {
-    let mut copy = Request::new(RequestBody::default());
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let error = error.source().and_then(|source| source.downcast_ref::<h2::Error>()).filter(|error| error.is_remote());
+    error.is_some_and(|error| {
+        error.reason() == Some(if error.is_go_away() { h2::Reason::NO_ERROR } else { h2::Reason::REFUSED_STREAM })
+    })
+}
+
+fn spare(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(request.body().spare());
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();

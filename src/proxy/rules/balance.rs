@@ -1,8 +1,7 @@
 //! The choice among the available backends of a service. Pure.
-
-/// A local run is preferred until it has this many more open requests than a remote run. A hop between hosts costs less
-/// than waiting behind that many requests.
-pub(crate) const REMOTE_PENALTY: u32 = 8;
+//!
+//! A local run wins only among equally loaded ones. A program that serves one request at a time makes the next one wait
+//! much longer than a hop between hosts takes.
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
@@ -17,7 +16,7 @@ pub(crate) struct Candidate {
 pub(crate) struct Choice<T> {
     turn: usize,
     ties: usize,
-    best: Option<((bool, u32), T)>,
+    best: Option<((bool, u32, bool), T)>,
 }
 
 impl<T> Choice<T> {
@@ -27,8 +26,7 @@ impl<T> Choice<T> {
     }
 
     pub(crate) fn offer(&mut self, candidate: Candidate, value: T) {
-        let penalty = if candidate.is_local { 0 } else { REMOTE_PENALTY };
-        let cost = (candidate.has_failed, candidate.load.saturating_add(penalty));
+        let cost = (candidate.has_failed, candidate.load, !candidate.is_local);
         match &self.best {
             Some((best, _)) if cost > *best => return,
             Some((best, _)) if cost == *best => self.ties += 1,

@@ -14,7 +14,7 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The other end of a connection, or the source in its PROXY protocol header.
 pub(crate) struct Peer {
-    address: IpAddr,
+    pub(crate) address: IpAddr,
     text: HeaderValue,
     is_tls: bool,
 }
@@ -23,6 +23,7 @@ pub(crate) struct Peer {
 pub(crate) struct Origin {
     /// The client's address.
     pub(crate) client: HeaderValue,
+    pub(crate) address: IpAddr,
     /// Whether the client used TLS, with this proxy or with a trusted one in front.
     pub(crate) is_secure: bool,
     /// Whether the peer is a trusted proxy.
@@ -51,22 +52,26 @@ impl Peer {
     }
 
     /// Behind trusted proxies, the client is the last address in `X-Forwarded-For` that is not one of theirs. The
-    /// client itself wrote whatever precedes that address.
+    /// client itself wrote whatever precedes that address. Each of them may also have added to `X-Forwarded-Proto`.
     pub(crate) fn origin(&self, headers: &HeaderMap, networks: &[(IpAddr, u8)]) -> Origin {
-        let mut origin = Origin { client: self.text.clone(), is_secure: self.is_tls, is_trusted: false };
+        let mut origin =
+            Origin { client: self.text.clone(), address: self.address, is_secure: self.is_tls, is_trusted: false };
         if !is_trusted(networks, self.address) {
             return origin;
         }
         origin.is_trusted = true;
-        if let Some(proto) = headers.get_all(PROTO).iter().flat_map(tokens).next_back() {
-            origin.is_secure = proto.eq_ignore_ascii_case("https") || proto.eq_ignore_ascii_case("wss");
-        }
         let parse = |text: &str| text.parse().or_else(|_| text.parse().map(|both: SocketAddr| both.ip())).ok();
+        let mut trusted_hops = 1;
         for address in headers.get_all(FOR).iter().flat_map(tokens).rev().map_while(parse) {
-            origin.client = text(address);
+            (origin.client, origin.address) = (text(address), address);
             if !is_trusted(networks, address) {
                 break;
             }
+            trusted_hops += 1;
+        }
+        let trusted_hops = if headers.contains_key(FOR) { trusted_hops } else { usize::MAX };
+        if let Some(proto) = headers.get_all(PROTO).iter().flat_map(tokens).rev().take(trusted_hops).last() {
+            origin.is_secure = proto.eq_ignore_ascii_case("https") || proto.eq_ignore_ascii_case("wss");
         }
         origin
     }

@@ -4,6 +4,9 @@
 //! removes the length and closes the connection afterwards, as RFC 9112, section 6.3 allows. A balancer in front may
 //! have used the length, so [`HeadScanner`] looks for both headers before hyper does. It skips each body to find the
 //! head of a pipelined request. It validates nothing, because hyper ends the connection at the first invalid byte.
+//!
+//! The scanner also finds the bytes of a request line that hyper would refuse, although clients send them and other
+//! proxies forward them.
 
 use hyper::HeaderMap;
 use hyper::header::TRANSFER_ENCODING;
@@ -31,6 +34,7 @@ enum State {
     /// Before the request line, where empty lines are allowed.
     #[default]
     Waiting,
+    RequestLine,
     LineStart,
     /// The bytes that must follow if the line starts with [`LENGTH`] or [`ENCODING`].
     Name(&'static [u8], Header),
@@ -53,7 +57,21 @@ enum Header {
 }
 
 impl HeadScanner {
-    pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
+    /// Returns the bytes with percent-encoding in request lines, if they need any.
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut refused = Vec::new();
+        self.scan(bytes, |left| refused.push(bytes.len() - left - 1));
+        let (mut encoded, mut start) = (refused.first().map(|_| Vec::new())?, 0);
+        for at in refused {
+            encoded.extend([&bytes[start..at], format!("%{:02X}", bytes[at]).as_bytes()].concat());
+            start = at + 1;
+        }
+        Some([&encoded, &bytes[start..]].concat())
+    }
+
+    /// `refused` gets the number of bytes that follow each byte that must be encoded.
+    fn scan(&mut self, mut bytes: &[u8], mut refused: impl FnMut(usize)) {
+        let is_refused = |byte: u8| matches!(byte, b'"' | b'<' | b'>' | b'`');
         loop {
             match self.state {
                 State::Ambiguous => return,
@@ -63,6 +81,13 @@ impl HeadScanner {
                 }
                 State::RestOfLine => {
                     bytes = &bytes[bytes.iter().position(|&byte| byte == b'\n').unwrap_or(bytes.len())..];
+                }
+                State::RequestLine => {
+                    bytes = &bytes
+                        [bytes.iter().position(|&byte| byte == b'\n' || is_refused(byte)).unwrap_or(bytes.len())..];
+                    if bytes.first().copied().is_some_and(is_refused) {
+                        refused(bytes.len() - 1);
+                    }
                 }
                 _ => {}
             }
@@ -81,8 +106,10 @@ impl HeadScanner {
             | (state @ State::Waiting, b'\n') => state,
             (State::Waiting, _) => {
                 (self.length, self.is_chunked) = (None, false);
-                State::RestOfLine
+                State::RequestLine
             }
+            (State::RequestLine, b'\n') => State::LineStart,
+            (State::RequestLine, _) => State::RequestLine,
             (State::LineStart, b'\n') if self.is_chunked && self.length.is_some() => State::Ambiguous,
             (State::LineStart, b'\n') => {
                 self.ahead += 1;
@@ -128,7 +155,10 @@ impl HeadScanner {
 
     /// Whether a part of a head has arrived.
     pub(crate) fn has_started(&self) -> bool {
-        matches!(self.state, State::LineStart | State::Name(..) | State::Length(_) | State::RestOfLine)
+        matches!(
+            self.state,
+            State::RequestLine | State::LineStart | State::Name(..) | State::Length(_) | State::RestOfLine
+        )
     }
 }
 
@@ -161,6 +191,18 @@ mod tests {
         "PUT / HTTP/1.1\ntransfer-encoding:chunked\ncontent-length: x\n\n",
     ];
 
+    #[test]
+    fn only_request_lines_are_encoded() {
+        let request =
+            |query| format!("PUT /?{query} HTTP/1.1\r\nETag: \"a\"\r\nContent-Length: 3\r\n\r\n<b>").repeat(2);
+        for piece_len in 1..200 {
+            let mut scanner = HeadScanner::default();
+            let text = request(r#"q={"a":<1>}"#);
+            let fed = text.as_bytes().chunks(piece_len).flat_map(|piece| scanner.feed(piece).unwrap_or(piece.to_vec()));
+            assert_eq!(String::from_utf8(fed.collect()).unwrap(), request("q={%22a%22:%3C1%3E}"));
+        }
+    }
+
     proptest! {
         #[test]
         fn the_scanner_finds_the_ambiguous_request_however_the_bytes_arrive(
@@ -169,9 +211,9 @@ mod tests {
             piece_len in 1..200usize,
         ) {
             let mut scanner = HeadScanner::default();
-            valid.concat().as_bytes().chunks(piece_len).for_each(|piece| scanner.feed(piece));
+            valid.concat().as_bytes().chunks(piece_len).for_each(|piece| drop(scanner.feed(piece)));
             prop_assert!(scanner.state == State::Waiting);
-            last.as_bytes().chunks(piece_len).for_each(|piece| scanner.feed(piece));
+            last.as_bytes().chunks(piece_len).for_each(|piece| drop(scanner.feed(piece)));
             for at in 0..=valid.len() {
                 scanner.open_request();
                 prop_assert_eq!(scanner.has_length, at == valid.len());

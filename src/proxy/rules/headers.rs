@@ -46,7 +46,7 @@ pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 pub(crate) fn for_instance(headers: &mut HeaderMap, is_http2: bool) {
     let accepts_trailers = has_token(headers, TE, "trailers");
     remove_hop_by_hop(headers);
-    // The proxy answers `Expect` itself. CGI would turn `Proxy` into the variable HTTP_PROXY.
+    // CGI would turn `Proxy` into the variable HTTP_PROXY.
     remove_all(headers, |name| matches!(name, "expect" | "proxy" | "http2-settings"));
     if is_http2 && accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -71,14 +71,16 @@ pub(crate) fn needs_http2(protocol: Protocol, headers: &HeaderMap) -> bool {
     match protocol {
         Protocol::Http1 => false,
         Protocol::Http2 => true,
-        Protocol::Auto => {
-            let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
-            matches!(rest, Some([] | [b'+' | b';', ..]))
-        }
+        Protocol::Auto => is_grpc(headers),
     }
 }
 
-fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    matches!(rest, Some([] | [b'+' | b';', ..]))
+}
+
+pub(crate) fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     headers.get_all(name).iter().flat_map(tokens).any(|found| found.eq_ignore_ascii_case(token))
 }
 

@@ -2,6 +2,8 @@
 
 pub(crate) mod request;
 
+pub(crate) mod health;
+
 // From a connection's first bytes to a route.
 pub(crate) mod framing;
 pub(crate) mod path;

@@ -28,6 +28,10 @@ pub(crate) fn resolve(path: &str) -> Cow<'_, str> {
     Cow::Owned(kept.into_iter().flat_map(|segment| ["/", segment]).collect())
 }
 
+pub(crate) fn has_parent_segment(path: &str) -> bool {
+    path.split('/').any(|segment| dots(segment) == Some(Dots::Parent))
+}
+
 /// The path as the most lenient servers read it, if that differs: nginx decodes `%2F` before it splits the path, some
 /// frameworks split at backslashes, and servlet containers drop `;parameters`.
 pub(crate) fn lenient(path: &str) -> Option<String> {

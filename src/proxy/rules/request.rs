@@ -4,20 +4,17 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use hyper::header::{HOST, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{EXPECT, HOST, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::http::uri::{PathAndQuery, Scheme};
 use hyper::{Method, StatusCode, Uri, Version};
 use narun_core::ids::ServiceName;
-use narun_core::traffic::{Action, Port, Route, Table};
+use narun_core::traffic::{Action, HEALTH_PATH, Port, Route, Table};
 
 use super::forwarded::{Origin, Peer};
 use super::refusal::Refusal;
 use super::router::{Authority, Router};
 use super::{headers, path, redirect};
-
-/// Responds with status 200 for any host and for none, so that a balancer in front can check the proxy.
-pub(crate) const HEALTH_PATH: &str = "/.well-known/narun/health";
 
 /// The path of an HTTP-01 challenge, before its token (RFC 8555, section 8.3).
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -43,7 +40,9 @@ pub(crate) struct Decision {
 }
 
 pub(crate) enum RequestDecision {
-    Healthy,
+    Health,
+    /// `OPTIONS *`, which asks about the server as a whole.
+    Ping,
     Challenge(String),
     Redirect(StatusCode, String),
     Maintenance,
@@ -53,6 +52,9 @@ pub(crate) enum RequestDecision {
 pub(crate) struct Forward {
     pub(crate) to: Destination,
     pub(crate) is_http2: bool,
+    pub(crate) is_grpc: bool,
+    /// Whether the instance is asked before the client sends its body (RFC 9110, section 10.1.1).
+    pub(crate) expects_continue: bool,
     /// The protocol to which the client wants to switch.
     pub(crate) upgrade: Option<HeaderValue>,
     pub(crate) body_bytes_max: Option<u64>,
@@ -73,7 +75,10 @@ pub(crate) enum Destination {
 pub(crate) fn decide(context: &Context<'_>, head: &Parts, body_len: Option<u64>) -> Decision {
     let unrouted = |host, verdict| Decision { host, route: None, verdict };
     if head.uri.path() == HEALTH_PATH {
-        return unrouted(None, Ok(RequestDecision::Healthy));
+        return unrouted(None, Ok(RequestDecision::Health));
+    }
+    if head.method == Method::OPTIONS && head.uri.path() == "*" {
+        return unrouted(None, Ok(RequestDecision::Ping));
     }
     let host = host(head);
     let Some((host, authority)) = host.as_ref().and_then(|host| Some((host, Authority::parse(host.to_str().ok()?)?)))
@@ -171,6 +176,11 @@ impl Routed<'_> {
         Ok(RequestDecision::Forward(Box::new(Forward {
             to,
             is_http2: is_http2 && upgrade.is_none(),
+            is_grpc: is_http2 && headers::is_grpc(&head.headers),
+            expects_continue: !is_http2
+                && head.version == Version::HTTP_11
+                && self.body_len != Some(0)
+                && headers::has_token(&head.headers, EXPECT, "100-continue"),
             upgrade,
             body_bytes_max: route.body_bytes_max,
             idle_max: (route.idle_seconds > 0).then(|| Duration::from_secs(route.idle_seconds.into())),
@@ -219,6 +229,9 @@ impl Forward {
         if body_len.is_none() {
             // Otherwise hyper would drop the body of a GET request.
             head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        if self.expects_continue {
+            head.headers.insert(EXPECT, HeaderValue::from_static("100-continue"));
         }
         if let Some(protocol) = &self.upgrade {
             headers::set_upgrade(&mut head.headers, protocol.clone());

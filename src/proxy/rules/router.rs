@@ -75,7 +75,8 @@ impl Router {
             on_host().find(|&index| allows(index) && covers(&routes[index].path))
         };
         if let Some(lenient) = path::lenient(path)
-            && (path::resolve(&lenient) != lenient.as_str() || first_lenient(&lenient) != found)
+            && (path::has_parent_segment(&lenient)
+                || [&lenient, &*path::resolve(&lenient)].map(first_lenient) != [found; 2])
         {
             return Err(Refusal::AmbiguousPath);
         }

@@ -7,7 +7,7 @@ use narun_core::traffic::{Action, Port, Protocol, Route, Table};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::balance::{Candidate, Choice, REMOTE_PENALTY};
+use super::balance::{Candidate, Choice};
 use super::ejection::{self, Ejections};
 use super::forwarded::{self, Peer};
 use super::preamble::{self, ProxyHeader};
@@ -61,7 +61,7 @@ fn outcome(route: Route, from: &str, version: Version, target: &str, lines: &[&s
         Ok(RequestDecision::Forward(forward)) => forward.rewrite(&mut head, &peer, &origin, Some(0)).unwrap(),
         Ok(RequestDecision::Redirect(status, location)) => return format!("{} {location}", status.as_u16()),
         Ok(RequestDecision::Challenge(text)) => return text,
-        Ok(RequestDecision::Healthy) => return "healthy".into(),
+        Ok(RequestDecision::Health | RequestDecision::Ping) => return "healthy".into(),
         Ok(RequestDecision::Maintenance) => return "maintenance".into(),
         Err(refusal) => return refusal.describe().1.into(),
     }
@@ -113,7 +113,7 @@ fn hosts_are_normalized_or_refused() {
     }
     assert_eq!(get(route("a.test", "/"), "/", &[]), "invalid-host");
     assert_eq!(get(route("a.test", "/"), "/", &["host: a.test", "host: b.test"]), "invalid-host");
-    assert_eq!(get(route("a.test", "/"), request::HEALTH_PATH, &[]), "healthy");
+    assert_eq!(get(route("a.test", "/"), narun_core::traffic::HEALTH_PATH, &[]), "healthy");
     assert!(get(route("a.test", "/"), "http://a.test", &["host: b.test"]).starts_with("/ host: a.test "));
 }
 
@@ -326,8 +326,8 @@ proptest! {
         for other in all.filter(|other| !other.has_failed) {
             prop_assert!(!chosen.has_failed);
             match (chosen.is_local, other.is_local) {
-                (true, false) => prop_assert!(chosen.load <= other.load + REMOTE_PENALTY),
-                (false, true) => prop_assert!(chosen.load + REMOTE_PENALTY <= other.load),
+
+                (false, true) => prop_assert!(chosen.load < other.load),
                 _ => prop_assert!(chosen.load <= other.load),
             }
         }

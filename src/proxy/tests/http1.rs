@@ -67,7 +67,7 @@ async fn expect_is_answered_only_if_the_body_is_wanted() {
     assert_eq!(client.status().await, 100);
     client.send("body").await;
     let mut instance = proxy.accept().await;
-    assert!(!instance.until("body").await.contains("expect"));
+    assert!(instance.until("body").await.contains("expect: 100-continue"));
     instance.send(OK).await;
     assert!(!client.ok().await.contains("close"));
 }
@@ -229,4 +229,60 @@ async fn the_shutdown_finishes_open_requests_and_closes_idle_connections() {
     instance.serve().await;
     assert!(busy.ok().await.contains("connection: close"));
     soon(proxy.task).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_early_response_reaches_a_client_that_is_still_uploading() {
+    let proxy = Proxy::start().await;
+    for _ in 0..20 {
+        let client = proxy.client("PUT / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 99000000\r\n\r\n").await;
+        let (mut reader, mut writer) = tokio::io::split(client.0);
+        let upload = tokio::spawn(async move { while writer.write_all(&[0; 8_192]).await.is_ok() {} });
+        let mut instance = proxy.accept().await;
+        instance.head().await;
+        instance.0.read_u8().await.unwrap();
+        instance.send("HTTP/1.1 413 Too Large\r\nContent-Length : 0\r\n\r\n").await;
+        drop(instance);
+        let mut status = [0; 12];
+        soon(reader.read_exact(&mut status)).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 413");
+        upload.abort();
+    }
+}
+
+#[tokio::test]
+async fn interim_responses_keep_a_request_alive() {
+    let mut proxy = Proxy::start().await;
+    proxy.edit(|table| table.routes[0].idle_seconds = 1).await;
+    let mut client = proxy.client(GET).await;
+    let mut instance = proxy.accept().await;
+    instance.head().await;
+    // The time itself is the subject.
+    for _ in 0..10 {
+        instance.send("HTTP/1.1 102 Processing\r\n\r\n").await;
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    instance.send(OK).await;
+    client.ok().await;
+}
+
+#[tokio::test]
+async fn unusual_targets_are_forwarded() {
+    let proxy = Proxy::start().await;
+    let mut client = proxy.client("OPTIONS * HTTP/1.1\r\nHost: a.test\r\n\r\n").await;
+    assert_eq!(client.status().await, 200);
+    client.send(&GET.replace("GET /", r#"GET /files/.%2Fa?q={"a":<1>}"#)).await;
+    assert!(proxy.accept().await.serve().await.starts_with("GET /files/.%2Fa?q={%22a%22:%3C1%3E} "));
+    client.ok().await;
+}
+
+#[tokio::test]
+async fn a_response_that_ends_by_closing_does_not_say_keep_alive() {
+    let proxy = Proxy::start().await;
+    let mut client = proxy.client("GET / HTTP/1.0\r\nHost: a.test\r\nConnection: keep-alive\r\n\r\n").await;
+    let mut instance = proxy.accept().await;
+    instance.head().await;
+    instance.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n").await;
+    let response = client.rest().await;
+    assert!(response.ends_with("\r\n\r\nok") && !response.contains("keep-alive"), "{response}");
 }

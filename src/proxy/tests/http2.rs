@@ -103,3 +103,63 @@ async fn an_upload_is_not_reset_right_after_an_early_response() {
     eventually(|| frames.is_empty()).await;
     assert!(!frames.is_closed());
 }
+
+#[tokio::test]
+async fn streams_beyond_the_limit_of_a_server_get_another_connection() {
+    let proxy = Proxy::start().await;
+    let mut client = connect(&proxy).await;
+    let Proxy { instance, .. } = proxy;
+    tokio::spawn(async move {
+        let echo =
+            service_fn(|request: Request<Incoming>| async { Ok::<_, Infallible>(Response::new(request.into_body())) });
+        let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        loop {
+            let io = TokioIo::new(instance.accept().await.unwrap().0);
+            tokio::spawn(server.max_concurrent_streams(2).serve_connection(io, echo));
+        }
+    });
+    let mut open = Vec::new();
+    for _ in 0..7 {
+        let (stream, frames) = request("POST", "a.test", "application/grpc");
+        let response = soon(client.send_request(stream)).await.unwrap();
+        assert_eq!(response.status(), 200);
+        open.push((response, frames));
+    }
+    assert_eq!(open.len(), 7);
+}
+
+#[tokio::test]
+async fn a_refused_stream_is_sent_again_with_its_body() {
+    let proxy = Proxy::start().await;
+    let (call, frames) = request("POST", "a.test", "application/grpc");
+    let mut client = connect(&proxy).await;
+    let response = client.send_request(call);
+    frames.unbounded_send(Ok(Frame::data("ping".into()))).unwrap();
+    for is_refused in [true, false] {
+        let mut server = h2::server::handshake(proxy.accept().await.0).await.unwrap();
+        let (request, mut respond) = soon(server.accept()).await.unwrap().unwrap();
+        tokio::spawn(async move { while server.accept().await.is_some() {} });
+        let mut body = request.into_body();
+        assert_eq!(soon(body.data()).await.unwrap().unwrap(), "ping");
+        match is_refused {
+            true => respond.send_reset(h2::Reason::REFUSED_STREAM),
+            false => drop(respond.send_response(Response::new(()), true).unwrap()),
+        }
+    }
+    assert_eq!(soon(response).await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_quiet_grpc_stream_ends_as_unavailable() {
+    let mut proxy = Proxy::start().await;
+    proxy.edit(|table| table.routes[0].idle_seconds = 1).await;
+    let (call, _frames) = request("POST", "a.test", "application/grpc");
+    let mut client = connect(&proxy).await;
+    let response = client.send_request(call);
+    let echo =
+        service_fn(|request: Request<Incoming>| async { Ok::<_, Infallible>(Response::new(request.into_body())) });
+    let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    tokio::spawn(server.serve_connection(TokioIo::new(proxy.accept().await.0), echo));
+    let body = soon(soon(response).await.unwrap().collect()).await.unwrap();
+    assert_eq!(body.trailers().unwrap()["grpc-status"], "14");
+}

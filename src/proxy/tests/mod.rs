@@ -1,6 +1,7 @@
 //! A whole proxy on real sockets. The tests play the node, the clients and the instances.
 
 mod backends;
+mod checks;
 mod http1;
 mod http2;
 mod tls;
@@ -114,13 +115,17 @@ impl Proxy {
         let path = folder.path().join("control");
         let [http, https] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let (http_address, https_address) = (http.local_addr().unwrap(), https.local_addr().unwrap());
-        let sockets = [(socket::HTTP.to_owned(), http), (socket::HTTPS.to_owned(), https)].into();
+        let sockets = [(socket::HTTP.to_owned(), http.into()), (socket::HTTPS.to_owned(), https.into())].into();
         let (log, stop) = (Log::default(), CancellationToken::new());
         let listener = UnixListener::bind(&path).unwrap();
         let key = Identity::from_seed(&SecretValue::new(SEED.to_vec())).unwrap().key();
         let serving = crate::serve(key, listener, sockets, 1_024, log.clone(), stop.clone().cancelled_owned());
         let instance = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let upstream = Upstream { backends: vec![backend(0, instance.local_addr().unwrap())], hold_seconds: 60 };
+        let upstream = Upstream {
+            backends: vec![backend(0, instance.local_addr().unwrap())],
+            hold_seconds: 60,
+            checked: Some(vec![Port::Named("http".into())]),
+        };
         let mut proxy = Self {
             http: http_address,
             https: https_address,
@@ -175,6 +180,14 @@ impl Proxy {
 
     async fn set_keys(&mut self, keys: Keys) -> Status {
         self.apply(ToProxy::Keys(Box::new(keys))).await
+    }
+
+    async fn status_with(&mut self, is_wanted: impl Fn(&Status) -> bool) -> Status {
+        let mut status = self.edit(|_| {}).await;
+        while !is_wanted(&status) {
+            status = self.status().await;
+        }
+        status
     }
 
     async fn statistics(&mut self) -> RouteStatistics {

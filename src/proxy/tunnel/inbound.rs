@@ -1,6 +1,7 @@
 //! Serves the links and tunnels of other proxies. Shell.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use super::Tunnels;
 use super::liveness::TICK;
 use super::wire::{self, Beat, Reply, Request, TunnelTarget};
 use crate::dial::open_local;
-use crate::relay::reset;
-use crate::stream::splice_observed;
+use crate::relay::{carry_connection, reset};
+use crate::runs::Lease;
+use crate::stream::{Discarding, splice};
 
 /// The time for a handshake and its request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,12 +48,15 @@ impl Caller {
         self.revoked.cancel();
     }
 
-    async fn unreachable(&self) {
+    /// Lets a lease delay a stop only while the caller is reachable.
+    async fn hold(&self, mut lease: Lease) -> Infallible {
         let mut links = self.links.subscribe();
         loop {
             let _ = links.wait_for(|count| *count == 0).await;
             if timeout(ABSENCE_MAX, links.changed()).await.is_err() {
-                return;
+                lease.set_delays_stop(false);
+                let _ = links.changed().await;
+                lease.set_delays_stop(true);
             }
         }
     }
@@ -129,7 +134,7 @@ async fn carry(
     target: &TunnelTarget,
 ) -> io::Result<()> {
     let lease = tunnels.shared.admit(&target.instance, target.run, &target.port, target.is_http);
-    let Some(address) = lease.as_ref().and_then(|lease| lease.address) else {
+    let Some((address, lease)) = lease.and_then(|lease| Some((lease.address?, lease))) else {
         return wire::send(tls, &Reply::Refused("the instance is stopping, or does not have the port".into())).await;
     };
     let mut socket = match open_local(address).await {
@@ -137,19 +142,18 @@ async fn carry(
         Err(failed) => return wire::send(tls, &Reply::Refused(failed.detail)).await,
     };
     wire::send(tls, &Reply::Opened).await?;
-    let (mut lease, mut connection) = if target.is_http { (lease, None) } else { (None, lease) };
-    let moved = |from_client| connection.iter_mut().for_each(|lease| lease.set_delays_stop(from_client));
-    let until_revoked = async {
-        if target.is_http {
-            caller.revoked.run_until_cancelled(caller.unreachable()).await;
-            lease.take();
+    let carried = async {
+        if !target.is_http {
+            return carry_connection(tls, &mut socket, lease).await;
         }
-        caller.revoked.cancelled().await;
+        let mut program = Discarding::new(&mut socket);
+        tokio::select! {
+            ended = splice(tls, &mut program, None) => ended,
+            never = caller.hold(lease) => match never {},
+        }
     };
-    let ended = tokio::select! {
-        ended = splice_observed(tls, &mut socket, None, moved) => ended,
-        () = until_revoked => Err(io::ErrorKind::PermissionDenied.into()),
-    };
+    let ended = caller.revoked.run_until_cancelled(carried).await;
+    let ended = ended.unwrap_or_else(|| Err(io::ErrorKind::PermissionDenied.into()));
     // The TLS connection ends without `close_notify`, which the caller takes for a reset.
     ended.inspect_err(|_| reset(&socket))
 }

@@ -95,6 +95,11 @@ impl Link {
             && self.known.lock().serving.get(&run).is_some_and(|instances| instances.contains(instance))
     }
 
+    /// `None` if the peer has never responded.
+    pub(super) fn health(&self) -> Option<Health> {
+        self.known.lock().address.map(|_| *self.health.borrow())
+    }
+
     pub(super) fn failure(&self) -> Option<String> {
         self.known.lock().failure.clone()
     }
@@ -121,7 +126,7 @@ impl Link {
         let unreachable =
             |cause: &str| OpenError::Unreachable(format!("cannot reach the proxy of {}: {cause}", self.node));
         let address = self.known.lock().address.ok_or_else(|| unreachable("it has not responded yet"))?;
-        let is_http = target.is_http;
+
         let opening = async {
             let permit = self.handshakes.acquire().await;
             let mut tls = timeout(RESPONSE_TIMEOUT, self.dial(address, &Request::Tunnel(target))).await??;
@@ -136,7 +141,7 @@ impl Link {
             _ = is_silent => return Err(unreachable("it is silent")),
         };
         match opened {
-            (tls, Reply::Opened) => Ok(Stream::new(tls, self, is_http)),
+            (tls, Reply::Opened) => Ok(Stream::new(tls, self)),
             (_, Reply::Refused(detail)) => Err(OpenError::Refused(detail)),
         }
     }
@@ -223,9 +228,8 @@ impl Link {
         if self.health.send_if_modified(|current| std::mem::replace(current, health) != health) {
             self.changes.send_replace(());
         }
-        // A request can be sent after the peer has stalled, so the streams are judged at every tick.
-        if health > Health::Silent {
-            self.streams.lock().iter().filter_map(Weak::upgrade).for_each(|stream| stream.judge(health));
+        if health == Health::Lost {
+            self.streams.lock().iter().filter_map(Weak::upgrade).for_each(|stream| stream.fail());
         }
     }
 }

@@ -14,7 +14,8 @@ const SILENT_TICKS: u32 = 5;
 /// 1.5 s: long enough for two retransmissions, and short enough that a retry elsewhere still helps the client.
 const STALLED_TICKS: u32 = 15;
 
-/// 20 s: by then the cluster has moved the peer's instances, and clients must reconnect to follow them.
+/// 20 s: TCP has resumed after an outage of 10 s by then. After a longer one, the cluster has moved the peer's
+/// instances, and clients must reconnect to follow them.
 const LOST_TICKS: u32 = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,17 +23,10 @@ pub(super) enum Health {
     Heard,
     /// The peer gets no new requests.
     Silent,
-    /// Requests that wait for a response fail.
+    /// Requests that are safe to repeat move to another instance.
     Stalled,
     /// All tunnels fail.
     Lost,
-}
-
-impl Health {
-    /// Whether a tunnel must fail. Streams and TCP connections survive a short outage.
-    pub(super) fn fails(self, awaits_response: bool) -> bool {
-        self == Self::Lost || (self == Self::Stalled && awaits_response)
-    }
 }
 
 #[derive(Default)]
@@ -58,14 +52,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_first_stops_new_requests_then_waiting_ones_then_everything() {
+    fn silence_first_stops_new_requests_then_moves_repeatable_ones_then_fails_everything() {
         let mut liveness = Liveness::default();
         let history: Vec<Health> = (0..300).map(|_| liveness.tick(false)).collect();
         let first = |test: fn(&Health) -> bool| TICK * (history.iter().position(test).unwrap() as u32 + 1);
         assert!(history.is_sorted());
         assert_eq!(first(|health| *health != Health::Heard), Duration::from_millis(500));
-        assert_eq!(first(|health| health.fails(true)), Duration::from_millis(1_500));
-        assert_eq!(first(|health| health.fails(false)), Duration::from_secs(20));
+        assert_eq!(first(|health| *health == Health::Stalled), Duration::from_millis(1_500));
+        assert_eq!(first(|health| *health == Health::Lost), Duration::from_secs(20));
         assert_eq!(liveness.tick(true), Health::Heard);
         assert_eq!(liveness.tick(false), Health::Heard);
     }

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use self::inbound::{Caller, Handshakes};
 use self::link::Link;
+use self::liveness::Health;
 pub(crate) use self::stream::Stream;
 use self::wire::Serving;
 pub(crate) use self::wire::TunnelTarget;
@@ -94,9 +95,31 @@ impl Tunnels {
         self.links.lock().get(node).is_some_and(|link| link.serves(instance, run))
     }
 
+    pub(crate) fn is_heard(&self, node: &NodeName) -> bool {
+        self.health(node) == Some(Health::Heard)
+    }
+
+    /// Whether the node's proxy has been silent for so long that another instance would respond sooner.
+    pub(crate) fn is_stalled(&self, node: &NodeName) -> bool {
+        self.health(node).is_none_or(|health| health >= Health::Stalled)
+    }
+
+    /// Whether the node's proxy has only just become silent, as in a short outage of the network.
+    pub(crate) fn may_return(&self, node: &NodeName) -> bool {
+        matches!(self.health(node), Some(Health::Silent | Health::Stalled))
+    }
+
+    fn health(&self, node: &NodeName) -> Option<Health> {
+        self.links.lock().get(node)?.health()
+    }
+
     /// Why the node's proxy cannot be reached, if the last attempt failed.
     pub(crate) fn failure(&self, node: &NodeName) -> Option<String> {
         self.links.lock().get(node)?.failure()
+    }
+
+    pub(crate) fn why_silent(&self, node: &NodeName) -> String {
+        self.failure(node).unwrap_or_else(|| format!("the proxy of {node} does not respond"))
     }
 
     /// Changes whenever a result of [`Self::is_usable`] may have changed.

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
@@ -13,7 +13,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::link::Link;
-use super::liveness::Health;
 
 pub(crate) struct Stream {
     tls: TlsStream<TcpStream>,
@@ -24,22 +23,16 @@ pub(crate) struct Stream {
 /// The part of a stream that its link sees.
 #[derive(Default)]
 pub(super) struct State {
-    is_http: bool,
-    /// Whether bytes were sent since the last ones arrived.
-    has_sent: AtomicBool,
     has_failed: AtomicBool,
     reader: AtomicWaker,
     writer: AtomicWaker,
 }
 
 impl State {
-    /// Fails the stream if the peer's health calls for it.
-    pub(super) fn judge(&self, health: Health) {
-        if health.fails(self.is_http && self.has_sent.load(Relaxed)) {
-            self.has_failed.store(true, SeqCst);
-            self.reader.wake();
-            self.writer.wake();
-        }
+    pub(super) fn fail(&self) {
+        self.has_failed.store(true, SeqCst);
+        self.reader.wake();
+        self.writer.wake();
     }
 
     fn unless_failed<T>(
@@ -59,8 +52,8 @@ impl State {
 }
 
 impl Stream {
-    pub(super) fn new(tls: TlsStream<TcpStream>, link: Arc<Link>, is_http: bool) -> Self {
-        let state = Arc::new(State { is_http, ..State::default() });
+    pub(super) fn new(tls: TlsStream<TcpStream>, link: Arc<Link>) -> Self {
+        let state = Arc::default();
         link.watch_over(&state);
         Self { tls, link, state }
     }
@@ -71,7 +64,6 @@ impl AsyncRead for Stream {
         let before = buffer.filled().len();
         let poll = Pin::new(&mut self.tls).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.state.has_sent.store(false, Relaxed);
             // On a saturated path, heartbeats wait behind these bytes.
             self.link.note_heard();
             return poll;
@@ -90,7 +82,6 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.state.has_sent.store(true, Relaxed);
         let poll = Pin::new(&mut self.tls).poll_write_vectored(cx, slices);
         self.state.unless_failed(&self.state.writer, cx, poll)
     }

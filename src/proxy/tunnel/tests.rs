@@ -74,7 +74,7 @@ fn table(place: Place, name: &str, peer: Peer) -> Table {
     let backend = Backend { instance: instance(), run: RUN, place, is_draining: false };
     let target = ServiceAddress { service: instance().service, port: Port::Named("sql".into()) };
     Table {
-        services: [(instance().service, Upstream { backends: vec![backend], hold_seconds: 60 })].into(),
+        services: [(instance().service, Upstream { backends: vec![backend], hold_seconds: 60, checked: None })].into(),
         peers: [(node(name), peer)].into(),
         addresses: [(Ipv4Addr::LOCALHOST, target)].into(),
         ..Table::default()
@@ -208,21 +208,23 @@ async fn a_reset_is_not_passed_on_as_the_end_of_the_data() {
 }
 
 #[tokio::test]
-async fn silence_fails_waiting_requests_but_not_streams() {
+async fn a_short_silence_fails_nothing() {
     let pair = Pair::start().await;
-    let ((mut request, _a), (mut events, mut source)) = (pair.open(true).await, pair.open(true).await);
+    let ((mut request, mut server), (mut events, mut source)) = (pair.open(true).await, pair.open(true).await);
     let (mut sql, mut database) = pair.open(false).await;
     pair.is_silent.send_replace(true);
     for tunnel in [&mut request, &mut sql] {
         tunnel.write_u8(3).await.unwrap();
         tunnel.flush().await.unwrap();
     }
-    assert_eq!(request.read_u8().await.unwrap_err().kind(), io::ErrorKind::HostUnreachable);
+    until(|| pair.near.tunnels.is_stalled(&node("far"))).await;
     assert!(!pair.is_usable());
 
     pair.is_silent.send_replace(false);
     source.write_u8(4).await.unwrap();
     assert_eq!((database.read_u8().await.unwrap(), events.read_u8().await.unwrap()), (3, 4));
+    server.write_u8(5).await.unwrap();
+    assert_eq!((server.read_u8().await.unwrap(), request.read_u8().await.unwrap()), (3, 5));
     until(|| pair.is_usable()).await;
 }
 
@@ -280,4 +282,15 @@ async fn a_removed_member_loses_its_tunnels_and_cannot_return() {
     pair.far.edit(|table| table.peers.clear());
     assert!(tunnel.read_u8().await.is_err() && program.read_u8().await.is_err());
     until(|| !pair.is_usable() && pair.near.tunnels.failure(&node("far")).is_some()).await;
+}
+
+#[tokio::test]
+async fn a_quiet_connection_is_closed_after_the_stop_signal() {
+    let pair = Pair::start().await;
+    let (mut client, mut program) = pair.connect().await;
+    program.write_u8(2).await.unwrap();
+    assert_eq!(client.read_u8().await.unwrap(), 2);
+    pair.far.edit(|table| table.services.values_mut().for_each(|upstream| upstream.backends[0].is_draining = true));
+    pair.far.edit(|table| table.services.clear());
+    assert_eq!((program.read(&mut [0]).await.unwrap(), client.read(&mut [0]).await.unwrap()), (0, 0));
 }

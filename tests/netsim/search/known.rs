@@ -47,13 +47,6 @@ pub(super) const KNOWN: &[Known] = &[
         seed: 7401,
     },
     Known {
-        name: "a closed tunnel port is no problem",
-        checks: &[Check::RouteFailuresAreReported],
-        symptoms: &["meets a closed tunnel"],
-        needs: &["closed tunnel"],
-        seed: 4104,
-    },
-    Known {
         name: "a token deletes or replaces the secret of the external account at the CA",
         checks: &[Check::TokensStayWithinGrants],
         symptoms: &["Secret eab", "the settings of an administrator use that"],

@@ -211,9 +211,10 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
         Request::ChangeAcme(_) => Response::AcmeSettings(Box::default()),
         Request::RenewCertificate { .. } => Response::RenewalRequested,
         Request::LabelNode { .. } => Response::Labelled { labels: [].into(), changed: true },
-        Request::AddressNode { .. } | Request::DrainNode { .. } | Request::UncordonNode { .. } => {
-            Response::NodeSet { changed: true }
-        }
+        Request::AddressNode { .. }
+        | Request::SetIngress { .. }
+        | Request::DrainNode { .. }
+        | Request::UncordonNode { .. } => Response::NodeSet { changed: true },
         Request::RemoveNode { .. } => Response::Removed { existed: true },
         Request::Leave { .. } => Response::Left,
         Request::CreateToken(_) => Response::TokenMade { expires: Wall(1_000) },

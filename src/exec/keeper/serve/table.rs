@@ -91,7 +91,7 @@ impl Keeper {
         self.kills.extend(probed_until.map(|until| (until, run)));
     }
 
-    fn try_launch(&mut self, plan: LaunchPlan) -> Result<(), ShellError> {
+    pub(super) fn try_launch(&mut self, plan: LaunchPlan) -> Result<(), ShellError> {
         if self.ending_by.is_some() {
             return Err(temporary!("the keeper is shutting down"));
         }
@@ -420,7 +420,9 @@ impl Keeper {
             StateChange::Over(ended) => {
                 self.end_beside(run);
                 tracing::info!(instance = name, %run, code = ended.code, signal = ended.signal, "exited");
-                self.tell(Event::Exited { run, ended, report });
+                if !self.restart_proxy(run, &ended) {
+                    self.tell(Event::Exited { run, ended, report });
+                }
             }
             StateChange::Failed(error) if let Some(plan) = self.prepared.take_fallback(&run) => {
                 tracing::debug!(instance = name, %run, error, "cannot use the prepared run; starting it again");
@@ -435,6 +437,7 @@ impl Keeper {
                     tracing::warn!(instance = name, %run, error, "launch failed");
                 }
                 self.instances.remove(&run);
+                self.setup.context.sockets.forget_memory(run);
                 self.tell(not_started(run, is_check, error));
             }
             StateChange::Launched => unreachable!("only `read_report` returns `Launched`"),

@@ -243,7 +243,7 @@ impl List<'_> {
                 self.new_secret(&NewSecret::unchanged(name.clone()));
             }
             Request::AskForSecret { .. }
-            | Request::AddressNode { .. }
+            | Request::AddressNode { .. } | Request::SetIngress { .. }
             | Request::Upgrades(_)
             | Request::ChangeAcme(_)
             | Request::BackupTargets(_)

@@ -136,6 +136,7 @@ impl ClusterState {
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(path_note(known, &spec, &new.images));
         notes.extend(self.why_stops_first(&spec));
+        notes.extend(self.ingress_note(&spec));
         notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
         notes.extend(self.freeze_note(&spec, &new.images));

@@ -100,7 +100,7 @@ impl Certificates {
 impl Certificates {
     pub(super) fn settle_serving(&mut self, cluster: &ClusterState, out: &mut Out) {
         let is_ingress = cluster.certificates.ingress.contains(&cluster.me);
-        let has_https = is_ingress && cluster.config.proxy.facts.https.is_some();
+        let has_https = is_ingress && cluster.proxy_facts().https.is_some();
         self.start_inspections(cluster, has_https, out);
         let own = self.load_certificates(cluster, has_https);
         let (challenges, ready) = if is_ingress { self.open_orders(cluster) } else { Default::default() };

@@ -179,7 +179,7 @@ impl ClusterState {
     }
 }
 
-fn list(names: &BTreeSet<&NodeName>) -> String {
+pub(crate) fn list(names: &BTreeSet<&NodeName>) -> String {
     let shown: Vec<String> = names.iter().take(NAMED_MAX).map(|name| format!("`{name}`")).collect();
     let more = if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
     format!("{}{more}", shown.join(", "))

@@ -236,7 +236,7 @@ impl Engine {
     /// Marks this node as having caught up with what the others reported while it was down.
     pub(crate) fn catch_up(&mut self) {
         if !std::mem::replace(&mut self.cluster.caught_up, true) {
-            self.dirty.copies = true;
+            (self.dirty.copies, self.dirty.traffic) = (true, true);
             self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
             self.dirty.services.extend(self.cluster.reports.reported_services().cloned());
         }
@@ -371,6 +371,12 @@ impl Engine {
                 if record.node == self.cluster.me {
                     self.components.links.mark_dirty();
                 }
+            }
+            About::Paths => {
+                (self.dirty.nodes, self.dirty.traffic) = (true, true);
+                // Their updates may wait for a path.
+                let proxied = self.cluster.instances.services().filter(|name| self.cluster.is_proxied(name));
+                self.dirty.services.extend(proxied.cloned());
             }
             About::AuditEntries => self.dirty.audit_entries = true,
             About::Certificates => self.components.certificates.mark_dirty(),

@@ -11,7 +11,7 @@ use narun_core::refusal::Refusal;
 use narun_crdt::admission::Admission;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content;
-use narun_crdt::node_settings::{Drained, NodeSettings, is_address};
+use narun_crdt::node_settings::{Drained, IngressPorts, NodeSettings, is_address};
 use narun_crdt::roster::{HeldVolume, InstanceReport, State};
 use narun_spec::{Placement, check_label};
 
@@ -54,6 +54,11 @@ impl NodeSettingsTable {
     /// The addresses that users have set for a node.
     pub(crate) fn addresses(&self, node: &NodeKey) -> &[String] {
         self.of.get(node).map_or(&[], |settings| &settings.addresses)
+    }
+
+    /// The ingress ports that a user has set for a node.
+    pub(crate) fn ingress(&self, node: &NodeKey) -> Option<IngressPorts> {
+        self.of.get(node)?.ingress
     }
 
     /// The volumes that a node must delete.
@@ -193,6 +198,7 @@ impl ClusterState {
             discarded: Vec::new(),
             purged: Vec::new(),
             undeleted: Vec::new(),
+            ingress: None,
         })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, NodeKey, ServiceName, VolumeId};
+use narun_core::paths::Paths;
 use narun_core::plan::LaunchPlan;
 use narun_crdt::certificate::{OwnCertificates, ReadyOrders};
 use narun_crdt::failure::Failure;
@@ -25,6 +26,7 @@ pub(crate) struct Reports {
     holders: BTreeMap<BlobHash, BTreeSet<NodeKey>>,
     catalogs: BTreeMap<NodeKey, CatalogReport>,
     links: BTreeMap<NodeKey, Links>,
+    paths: BTreeMap<NodeKey, Paths>,
     ready_orders: BTreeMap<NodeKey, ReadyOrders>,
     own_certificates: BTreeMap<NodeKey, OwnCertificates>,
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
@@ -50,6 +52,7 @@ pub(crate) enum About {
     Holdings(Vec<BlobHash>),
     Catalog,
     Links,
+    Paths,
     Certificates,
     /// The volumes of these services.
     Volumes(BTreeSet<ServiceName>),
@@ -82,6 +85,9 @@ impl Reports {
         } else if record.subject == Subject::links() {
             set(&mut self.links, node, decode::<Links>(record));
             About::Links
+        } else if record.subject == Subject::paths() {
+            set(&mut self.paths, node, decode(record));
+            About::Paths
         } else if record.subject == Subject::ready_orders() {
             set(&mut self.ready_orders, node, decode(record));
             About::Certificates
@@ -135,6 +141,7 @@ impl Reports {
         }
         self.catalogs.remove(node);
         self.links.remove(node);
+        self.paths.remove(node);
         self.ready_orders.remove(node);
         self.own_certificates.remove(node);
         self.take_volumes(*node, Vec::new());
@@ -202,6 +209,11 @@ impl Reports {
     /// The nodes' reports on their connections.
     pub(crate) fn links(&self) -> &BTreeMap<NodeKey, Links> {
         &self.links
+    }
+
+    /// What the nodes' proxies have found out about their paths.
+    pub(crate) fn paths(&self) -> &BTreeMap<NodeKey, Paths> {
+        &self.paths
     }
 
     /// The orders of certificates that a node is ready for.

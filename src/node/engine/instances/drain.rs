@@ -27,6 +27,7 @@ use super::supervisor::{Act, Desired, Supervisor};
 use crate::effect::{Effect, Response};
 use crate::out::Out;
 use crate::traffic::LocalRun;
+use crate::traffic::ingress::{IngressExit, NOTICED_WITHIN};
 use crate::traffic::proxy::Proxies;
 use crate::{ClusterState, Engine};
 
@@ -128,10 +129,11 @@ pub(super) fn retire_found(
     }
 }
 
-/// The port that must accept connections before an instance is ready: that of its first route, or with `awaitPort` its
-/// first one. Uptime alone would let an update replace every instance of a program that starts slowly, and a health
-/// check can pass while the program listens elsewhere. A port in `sockets` always accepts connections.
-pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
+/// The ports that must accept connections before an instance is ready: that of its first route, or with `awaitPort` its
+/// first one, and those that are `working` on the instances that it replaces. Uptime alone would let an update replace
+/// every instance of a program that starts slowly, and a health check can pass while the program listens elsewhere. A
+/// port in `sockets` always accepts connections.
+pub(super) fn awaited_ports(spec: &ServiceSpec, working: &[Port]) -> Vec<Port> {
     let is_held = |port: &Port| {
         spec.sockets.iter().any(|socket| match port {
             Port::Named(name) => socket.name == *name,
@@ -142,24 +144,27 @@ pub(super) fn awaited_port(spec: &ServiceSpec) -> Option<Port> {
         Target::Forward { port, .. } => port.clone().or_else(|| spec.default_port()),
         Target::Redirect { .. } => None,
     });
-    ports.next().or_else(|| spec.default_port().filter(|_| spec.updates.awaits_port)).filter(|port| !is_held(port))
+    let first = ports.next().or_else(|| spec.default_port().filter(|_| spec.updates.awaits_port));
+    let others = working.iter().filter(|port| first.as_ref() != Some(port));
+    first.iter().chain(others).filter(|port| !is_held(port)).cloned().collect()
 }
 
-/// The probe of the [`awaited_port`].
-pub(super) fn startup_probe(spec: &ServiceSpec, one: &Supervisor, name: RunId) -> Option<PortProbe> {
-    let port = match awaited_port(spec)? {
-        Port::Number(number) => number,
-        Port::Named(name) => one.ports().iter().find(|port| port.name == name)?.inner()?,
+/// The probe of one of the [`awaited_ports`].
+pub(super) fn startup_probe(spec: &ServiceSpec, port: &Port, one: &Supervisor, name: RunId) -> Option<PortProbe> {
+    let number = match port {
+        Port::Number(number) => *number,
+        Port::Named(name) => one.ports().iter().find(|port| port.name == *name)?.inner()?,
     };
     let within = Duration::from_secs(Timing::default().timeout_seconds);
     // The probe uses the same address as the proxy.
     let address = Some(one.address().unwrap_or(Ipv4Addr::LOCALHOST).into());
-    let (pid, accepts_any_port) = (one.pid()?, !spec.forwards_requests());
+    let is_only_awaited = spec.updates.awaits_port && spec.default_port().as_ref() == Some(port);
+    let (pid, accepts_any_port) = (one.pid()?, is_only_awaited && !spec.forwards_requests());
     Some(PortProbe {
         name,
         pid,
         address,
-        port,
+        port: number,
         path: None,
         headers: Vec::new(),
         other_host: None,
@@ -228,6 +233,21 @@ impl Engine {
 
     fn drain_node_instances(&mut self, why: NodeDrain) {
         self.cluster.node_drain = why;
+        self.cluster
+            .ingress_exit
+            .get_or_insert(IngressExit::Announced { until: self.cluster.now.mono + NOTICED_WITHIN });
+        self.dirty.traffic = true;
+        self.close_ingress();
+    }
+
+    /// Starts the drains once no load balancer sends new clients.
+    fn close_ingress(&mut self) {
+        let Some(IngressExit::Announced { until }) = self.cluster.ingress_exit else { return };
+        if self.components.proxies.is_balanced() && self.cluster.now.mono < until {
+            return;
+        }
+        self.cluster.ingress_exit = Some(IngressExit::Closing { since: self.cluster.now.mono });
+        self.dirty.traffic = true;
         // Targets of `connect` keep accepting connections, which open requests may need.
         let is_routed = |name: &&ServiceName| {
             self.cluster.services.get(name).is_some_and(|it| !it.current.spec.traffic.routes.is_empty())
@@ -244,12 +264,20 @@ impl Engine {
         if matches!(self.cluster.node_drain, NodeDrain::No | NodeDrain::Ended) {
             return None;
         }
-        let open =
-            self.cluster.instances.draining().filter(|(id, run, _)| !self.components.proxies.is_drained(id, *run));
-        open.map(|(.., until)| until).filter(|until| *until > self.cluster.now.mono).min()
+        let (cluster, proxies) = (&self.cluster, &self.components.proxies);
+        let since = match cluster.ingress_exit? {
+            IngressExit::Announced { until } => return Some(until),
+            IngressExit::Closing { since } => since,
+        };
+        let local = cluster.instances.draining().filter(|(id, run, _)| !proxies.is_drained(id, *run));
+        let routed = cluster.services.iter().filter(|it| it.current.spec.forwards_requests());
+        let unfinished = routed.filter(|it| cluster.proxy_facts().is_ingress() && proxies.has_unfinished(&it.name));
+        let remote = unfinished.filter_map(|service| Some(since + cluster.drain_time(&service.name)?));
+        local.map(|(.., until)| until).chain(remote).filter(|until| *until > cluster.now.mono).min()
     }
 
     pub(crate) fn settle_node_drain(&mut self, out: &mut Out) {
+        self.close_ingress();
         match self.cluster.node_drain {
             NodeDrain::Ending(request) if self.node_drain_deadline().is_none() => {
                 self.cluster.node_drain = NodeDrain::Ended;
@@ -261,7 +289,8 @@ impl Engine {
                 if !self.cluster.departures.is_departing(&self.cluster.me)
                     && self.cluster.nodes.is_member(&self.cluster.me) =>
             {
-                self.cluster.node_drain = NodeDrain::No;
+                (self.cluster.node_drain, self.cluster.ingress_exit) = (NodeDrain::No, None);
+                self.dirty.traffic = true;
                 self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));
             }
             NodeDrain::Leaving => {}

@@ -29,6 +29,7 @@ use narun_core::plan::{self, GivenSecret, Kept, LaunchPlan, PortProbe, ProcessEv
 use narun_core::ports::GivenPort;
 use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
+use narun_core::traffic::Port;
 use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
 use narun_ledger_core::run::Fence;
 use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing, Volume};
@@ -77,7 +78,7 @@ pub(crate) struct Instances {
     /// The probes in progress, by probe ID.
     probes: BTreeMap<RunId, InstanceId>,
     /// The probes that follow those with the same ID, if these pass.
-    port_probes: BTreeMap<RunId, PortProbe>,
+    port_probes: BTreeMap<RunId, Vec<PortProbe>>,
     inspections: Inspections,
     /// The services whose listening sockets must stay open.
     listening: BTreeSet<ServiceName>,
@@ -97,6 +98,8 @@ pub(crate) struct SettleContext<'a> {
     pub(crate) assignments: &'a [Assignment],
     /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
     pub(crate) lingering: &'a BTreeSet<u32>,
+    /// The ports that work on the instances that the current revision replaces.
+    pub(crate) working_ports: &'a [Port],
     /// Whether a new run starts before the run that it replaces stops.
     pub(crate) starts_first: bool,
     /// The lease's expiry time and fence, for a singleton whose lease this node holds.
@@ -125,6 +128,8 @@ struct Version<'a> {
     executable: bool,
     /// Why there is nothing to execute.
     trouble: Option<String>,
+    /// The ports that must accept connections before an instance is ready.
+    awaited: Vec<Port>,
 }
 
 impl<'a> Version<'a> {
@@ -133,6 +138,7 @@ impl<'a> Version<'a> {
         Self {
             rev,
             program,
+            awaited: drain::awaited_ports(&rev.spec, &[]),
             executable: program.is_some_and(|program| (around.is_executable)(rev, &program)),
             trouble: match program {
                 Some(program) => (around.trouble)(rev, &program),
@@ -143,7 +149,7 @@ impl<'a> Version<'a> {
 
     fn desired(&self) -> Desired {
         let checked = self.rev.checked_spec();
-        let is_startup_check = checked.health.is_none() && drain::awaited_port(&checked).is_some();
+        let is_startup_check = checked.health.is_none() && !self.awaited.is_empty();
         let health = checked.health.as_ref().map(|health| health.timing);
         Desired {
             target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
@@ -192,7 +198,8 @@ struct Asked<'a> {
 impl<'a> Asked<'a> {
     /// Computes the state for the instances in `here`.
     fn of(service: &'a Service, here: &BTreeMap<u32, Supervisor>, around: &SettleContext<'_>) -> Self {
-        let current = Version::of(&service.current, &service.name, around);
+        let awaited = drain::awaited_ports(&service.current.spec, around.working_ports);
+        let current = Version { awaited, ..Version::of(&service.current, &service.name, around) };
         let some_outdated = here.values().any(|one| one.target().launch_hash != service.current.launch_hash);
         Self {
             service,
@@ -260,8 +267,10 @@ impl Instances {
                 }
             }
             ProcessEvent::Checked { run, error }
-                if let Some(probe) = self.port_probes.remove(&run).filter(|_| error.is_none()) =>
+                if let Some(mut rest) = self.port_probes.remove(&run).filter(|_| error.is_none())
+                    && let Some(probe) = rest.pop() =>
             {
+                self.port_probes.insert(run, rest);
                 out.act(Effect::Probe(probe));
                 Concerns::Nobody
             }
@@ -513,7 +522,9 @@ impl Instances {
             let id = InstanceId { service: name.clone(), index };
             if let Some(rev) = asked.as_ref().and_then(|asked| asked.satisfied_by(one.target().launch_hash)) {
                 one.stop_by(stop_of(rev));
-                one.expect_probes(rev.checked_spec().health.is_some() || drain::awaited_port(&rev.spec).is_some());
+                one.expect_probes(
+                    rev.checked_spec().health.is_some() || !drain::awaited_ports(&rev.spec, &[]).is_empty(),
+                );
             }
             let choice = match (&asked, assignments.get(&index)) {
                 (Some(asked), Some(assignment)) => {
@@ -572,10 +583,15 @@ impl Instances {
                 Some(Act::Probe(name)) => {
                     let choice = choice.expect("only what is wanted is probed");
                     if let Some(probe) = probe(&choice.version, &id, one, name, around) {
-                        let port =
-                            drain::startup_probe(&choice.version.rev.spec, one, name).filter(|_| !one.is_ready());
-                        let is_other = |port: &PortProbe| !matches!(&probe, Effect::Probe(it) if it.port == port.port);
-                        self.port_probes.extend(port.filter(is_other).map(|port| (name, port)));
+                        let Version { rev, awaited, .. } = &choice.version;
+                        // A health check tries `::1` too, but a proxy does not.
+                        let is_covered = |port: &PortProbe| {
+                            let is_exact = |it: &PortProbe| it.address == port.address || port.accepts_any_port;
+                            matches!(&probe, Effect::Probe(it) if it.port == port.port && is_exact(it))
+                        };
+                        let ports = awaited.iter().rev().filter(|_| !one.is_ready());
+                        let ports = ports.filter_map(|port| drain::startup_probe(&rev.spec, port, one, name));
+                        self.port_probes.insert(name, ports.filter(|port| !is_covered(port)).collect());
                         out.act(probe);
                         self.probes.insert(name, id.clone());
                     }
@@ -906,7 +922,7 @@ fn probe(
 ) -> Option<Effect> {
     let checked = version.rev.checked_spec();
     let Some(Health { probe, timing }) = &checked.health else {
-        return drain::startup_probe(&version.rev.spec, one, name).map(Effect::Probe);
+        return drain::startup_probe(&version.rev.spec, version.awaited.first()?, one, name).map(Effect::Probe);
     };
     let within = Duration::from_secs(timing.timeout_seconds);
     let at = |port: u16, path: Option<&String>, request: &HttpRequest| {

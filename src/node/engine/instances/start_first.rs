@@ -83,6 +83,7 @@ impl ClusterState {
             let mut reported = self.reports.report(name, &node).into_iter().flat_map(|report| &report.instances);
             let one = reported.find(|one| one.index == assignment.index).filter(|_| is_up);
             one.is_some_and(|one| self.reports.is_ready(name, &node, one.index, one.launch_hash, boot_of))
+                && self.paths_follow_to(name, &node)
         };
         // Drains and constraints have their own rules.
         let must_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));

@@ -112,6 +112,7 @@ impl ClusterState {
         notes.extend(volumes.notes(&spec.name));
         notes.extend(crate::volumes::path_note(known, spec, images));
         notes.extend(self.why_stops_first(spec));
+        notes.extend(self.ingress_note(spec));
         notes.extend(crate::runs::overlap_note(spec));
         notes.extend(self.host_network_note(spec, images, false));
         notes.extend(self.freeze_note(spec, images));

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
+use narun_core::ids::NodeKey;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::plan::LaunchPlan;
 use narun_core::ports::filled;
@@ -127,6 +128,21 @@ impl ClusterState {
     pub(crate) fn callers_of<'a>(&'a self, target: &'a ServiceName) -> impl Iterator<Item = &'a ServiceName> {
         let callers = self.traffic.callers.get(target).into_iter().flatten();
         callers.filter(move |caller| self.connects_of(caller).any(|entry| entry.service == *target))
+    }
+
+    /// The ports of a service to which the `connect` of a service that is not stopped leads.
+    pub(super) fn connected_ports<'a>(&'a self, target: &'a ServiceName) -> impl Iterator<Item = Port> {
+        let callers =
+            self.callers_of(target).filter(|it| self.services.get(it).is_some_and(|it| !it.current.revision.stopped));
+        let entries = callers.flat_map(|caller| self.connects_of(caller)).filter(move |entry| entry.service == *target);
+        entries.filter_map(|entry| self.port_of(entry).ok())
+    }
+
+    /// Whether a node reports an instance that connects to a service.
+    pub(super) fn connects_from(&self, node: &NodeKey, target: &ServiceName) -> bool {
+        let mut there = self.callers_of(target).filter(|caller| self.reports.report(caller, node).is_some());
+        there
+            .any(|caller| self.connects_of(caller).any(|entry| entry.service == *target && self.port_of(entry).is_ok()))
     }
 
     /// The entries of `connect` of the programs that this node runs, or may have to start at any moment.

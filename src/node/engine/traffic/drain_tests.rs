@@ -26,7 +26,7 @@ impl Node {
     }
 
     /// Like `serve`, with this result for every probe.
-    fn serve_with(&mut self, error: Option<&str>) -> Vec<LaunchPlan> {
+    pub(super) fn serve_with(&mut self, error: Option<&str>) -> Vec<LaunchPlan> {
         let mut launched: Vec<LaunchPlan> = Vec::new();
         for _ in 0..15 {
             self.obey_keeping(|effect| !matches!(effect, Effect::MakeExecutable(_) | Effect::Check(_)));

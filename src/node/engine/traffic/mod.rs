@@ -4,6 +4,8 @@
 //! - `connect` gives programs the addresses of the services that they connect to.
 //! - `settings` stores maintenance mode and the route of the API.
 //! - `table` derives the table of this node's proxy, and `proxy` runs that proxy.
+//! - `ingress` opens a node's ports, and withdraws the node from load balancers.
+//! - `paths` and `failures` act on what the proxies have found out about their paths.
 //! - `view` lists the routes and their problems.
 //!
 //! The routes of a service are those of its current revision, so a deploy or a rollback changes them at once. A part of
@@ -12,7 +14,10 @@
 
 mod claims;
 pub(crate) mod connect;
+mod failures;
+pub(crate) mod ingress;
 pub(crate) mod names;
+mod paths;
 pub(crate) mod proxy;
 mod proxy_plan;
 pub(crate) mod settings;
@@ -21,6 +26,8 @@ pub mod view;
 
 #[cfg(test)]
 mod drain_tests;
+#[cfg(test)]
+mod path_tests;
 #[cfg(test)]
 mod proxy_tests;
 #[cfg(test)]

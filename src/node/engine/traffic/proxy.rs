@@ -17,12 +17,13 @@ use rand::RngExt;
 
 use narun_core::backoff::Backoff;
 use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
+use narun_core::paths::Paths;
 use narun_core::plan::{GivenSocket, Kept, ProcessEvent, Stop};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
-use narun_core::traffic::{Backend, LocalPorts, Place, Status, Table};
-use narun_crdt::roster::HostProblem;
+use narun_core::traffic::{Backend, LocalPorts, Place, Status, Table, Withdrawal};
+use narun_crdt::roster::{HostProblem, Subject};
 
 use super::proxy_plan;
 use crate::ClusterState;
@@ -43,6 +44,10 @@ const UNNEEDED_FOR: Duration = Duration::from_secs(10);
 
 /// How long a proxy may take to respond to its first table before that is a problem. It needs milliseconds.
 const RESPONDS_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long this node must be cut off before its health path fails. By then, the other ingress nodes have reported
+/// whether they have the same failure.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// The runs of the proxy, and what they were last sent.
 #[derive(Debug, Default)]
@@ -65,6 +70,9 @@ pub(crate) struct Proxies {
     table: Option<Arc<Table>>,
     /// Whether the table is held back until the node has caught up.
     is_held_back: bool,
+    is_cut_off: bool,
+    /// When the health path starts to fail for that reason.
+    withdraws_at: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -95,7 +103,10 @@ pub(crate) struct ProxyHealth {
 
 impl Component for Proxies {
     fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
-        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by].into_iter().flatten().min()
+        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by, self.withdraws_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 
@@ -121,6 +132,32 @@ impl Proxies {
         self.runs.values().all(|proxy| proxy.status.as_ref().is_some_and(|status| status.drained.contains(&run)))
     }
 
+    /// The status of the run that accepts connections.
+    fn serving(&self) -> Option<&Status> {
+        let runs = self.runs.values().filter(|run| !run.is_retiring && run.status.is_some());
+        runs.max_by_key(|run| run.since)?.status.as_ref()
+    }
+
+    fn paths(&self) -> Option<&Paths> {
+        self.serving()?.paths.as_deref()
+    }
+
+    /// Whether a load balancer may still send clients to this node.
+    pub(crate) fn is_balanced(&self) -> bool {
+        self.serving().is_some_and(|status| status.is_balanced)
+    }
+
+    /// Whether requests from before [`Withdrawal::Closing`] may still be open to a service on another node.
+    pub(crate) fn has_unfinished(&self, service: &ServiceName) -> bool {
+        let is_remote = || {
+            let upstream = self.table.as_ref().and_then(|table| table.services.get(service));
+            upstream.is_some_and(|upstream| upstream.backends.iter().any(|backend| backend.node().is_some()))
+        };
+        let statuses = self.runs.values().filter_map(|run| run.status.as_ref());
+        let mut able = statuses.filter(|status| status.paths.is_some());
+        able.any(|status| status.unfinished.as_ref().map_or_else(is_remote, |services| services.contains(service)))
+    }
+
     /// The ACME challenges that every run answers, among the runs that accept connections.
     pub(crate) fn challenges(&self) -> BTreeSet<String> {
         let statuses = self.runs.values().filter(|run| !run.is_retiring).filter_map(|run| run.status.as_ref());
@@ -135,7 +172,7 @@ impl Proxies {
         let (message, hint) = match self.failure.as_ref()? {
             Failure::NotStarted(error) => (
                 format!("the proxy {state}: {error}"),
-                "free the port, or restart the node with another `--ingress-http`, `--ingress-https` or \
+                "free the port, choose another with `narun node ingress`, or restart the node with another \
                  `--tunnel-port`; ports below 1024 require root or CAP_NET_BIND_SERVICE"
                     .to_owned(),
             ),
@@ -277,6 +314,7 @@ impl Proxies {
     pub(crate) fn look_at_proxy(&mut self, cluster: &ClusterState, out: &mut Out) {
         let now = cluster.now.mono;
         out.dirty.traffic |= self.retry_at.take_if(|at| *at <= now).is_some();
+        out.dirty.traffic |= self.withdraws_at.take_if(|at| *at <= now).is_some();
         if self.refused_until.take_if(|at| *at <= now).is_some() {
             self.refused.clear();
             out.dirty.traffic = true;
@@ -302,6 +340,10 @@ impl Proxies {
         self.is_held_back = !cluster.caught_up && self.runs.values().any(|run| run.is_adopted);
         if !self.is_held_back {
             self.settle_proxy_runs(cluster, out);
+            // An adopted run reports in a moment, and a failure must not seem to have ended until then.
+            if self.serving().is_some() || !self.runs.values().any(|run| run.is_adopted && !run.is_retiring) {
+                out.publish(cluster, Subject::paths(), self.paths());
+            }
         }
         Some(self.wanted.is_some())
     }
@@ -321,9 +363,9 @@ impl Proxies {
             (self.keys, self.table) = (None, None);
             return;
         }
-        let table = cluster.table_with_drains();
+        let table = Table { withdrawal: self.withdrawal(cluster), ..cluster.table_with_drains() };
         if is_needed {
-            self.wanted = Some(proxy_plan::sockets(&cluster.config));
+            self.wanted = Some(proxy_plan::sockets(&cluster.config, cluster.proxy_facts()));
             self.unneeded_at = None;
         } else if self.wanted.is_some() {
             self.unneeded_at.get_or_insert(cluster.now.mono + UNNEEDED_FOR);
@@ -341,6 +383,16 @@ impl Proxies {
         if self.table.as_deref() != Some(&table) {
             out.act_first(Effect::Proxy(ProxyControl::Table(self.table.insert(Arc::new(table)).clone())));
         }
+    }
+
+    fn withdrawal(&mut self, cluster: &ClusterState) -> Option<Withdrawal> {
+        let is_ingress = cluster.proxy_facts().is_ingress();
+        let is_cut_off = is_ingress && self.paths().is_some_and(|own| cluster.is_cut_off(own));
+        if std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off {
+            self.withdraws_at = is_cut_off.then(|| cluster.now.mono + CUT_OFF_AFTER);
+        }
+        let cut_off = (is_cut_off && self.withdraws_at.is_none()).then_some(Withdrawal::CutOff);
+        cluster.withdrawal().filter(|_| is_ingress).or(cut_off)
     }
 
     /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.

@@ -7,7 +7,7 @@ use narun_core::confinement::{Confinement, Group, Landlock, Protocol, Reach};
 use narun_core::ids::{BlobHash, NodeKey, RunId};
 use narun_core::layout::Layout;
 use narun_core::plan::{GivenSocket, Identity, LaunchPlan, Stop};
-use narun_core::proxy::proxy_instance;
+use narun_core::proxy::{ProxyFacts, proxy_instance};
 use narun_core::traffic::{CONTROL_SOCKET, PROXY_COMMAND, socket};
 use narun_spec::workflow::STEP_PROGRAM;
 
@@ -21,12 +21,12 @@ const NOBODY: u32 = 65_534;
 const GRACE_MS: u64 = 365 * 24 * 3_600_000;
 
 /// The listening sockets of a proxy.
-pub(super) fn sockets(config: &EngineConfig) -> Vec<GivenSocket> {
+pub(super) fn sockets(config: &EngineConfig, facts: ProxyFacts) -> Vec<GivenSocket> {
     let settings = &config.proxy;
     let all = [
-        (socket::HTTP, settings.facts.http),
-        (socket::HTTPS, settings.facts.https),
-        (socket::TUNNEL, Some(SocketAddr::new(settings.tunnel_ip, settings.facts.tunnel_port))),
+        (socket::HTTP, facts.http),
+        (socket::HTTPS, facts.https),
+        (socket::TUNNEL, Some(SocketAddr::new(settings.tunnel_ip, facts.tunnel_port))),
         // The keeper binds this socket to the loopback device.
         (socket::CONNECT, Some((Ipv4Addr::UNSPECIFIED, settings.connect_port).into())),
         // Only root can give instances their own networks.

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use narun_core::confinement::Protocol;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName};
 use narun_core::ports::GivenPort;
-use narun_core::traffic::{Action, Backend, Ingress, LocalPorts, Peer, Place, Port, Route, Table, Upstream};
+use narun_core::traffic::{Action, Backend, LocalPorts, Peer, Place, Port, Route, Table, Upstream};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::traffic::{self as declared, Target, Tls};
 use narun_spec::{Placement, ServiceSpec};
@@ -40,25 +40,22 @@ impl ClusterState {
 
     /// Whether this node has ingress, or runs a program that is reached or connects through a proxy.
     pub(crate) fn needs_proxy(&self) -> bool {
-        self.config.proxy.facts.is_ingress()
+        self.proxy_facts().is_ingress()
             || self.connects_here().next().is_some()
             || self.instances.services().any(|name| self.is_proxied(name))
     }
 
     /// The table without the node's settings for ingress.
     pub(crate) fn proxy_table(&self) -> Table {
-        let routes = if self.config.proxy.facts.is_ingress() { self.routes() } else { Vec::new() };
-        let (addresses, names) = (self.addresses_here(), self.named_services());
-        let forwards = routes.iter().filter(|route| matches!(route.action, Action::Forward { .. }));
-        let called: BTreeSet<&ServiceName> = (forwards.filter_map(|route| route.service.as_ref()))
-            .chain(addresses.values().map(|address| &address.service))
-            .chain(names.values())
-            .collect();
+        let routes = if self.proxy_facts().is_ingress() { self.routes() } else { Vec::new() };
+        let pages = if routes.is_empty() { BTreeMap::new() } else { self.traffic.pages.clone() };
+        let (addresses, names, peers) = (self.addresses_here(), self.named_services(), self.proxy_peers());
+        let table = Table { routes, peers, addresses, names, pages, ..Table::default() };
+        let called = table.called();
         let served = self.instances.services().filter(|name| !called.contains(name) && self.is_proxied(name));
         let upstream = |name: &ServiceName| Some((name.clone(), self.upstream(name, called.contains(name))?));
         let services = called.iter().copied().chain(served).filter_map(upstream).collect();
-        let pages = if routes.is_empty() { BTreeMap::new() } else { self.traffic.pages.clone() };
-        Table { routes, services, peers: self.proxy_peers(), addresses, names, pages, ingress: Ingress::default() }
+        Table { services, ..table }
     }
 
     /// The proxies of all other members. A proxy that is missing here is refused.
@@ -137,7 +134,8 @@ impl ClusterState {
         }
         // No instance of a stopped service is worth waiting for.
         let hold_seconds = if service.wants_instances() { service.current.spec.traffic.hold_seconds } else { 0 };
-        Some(Upstream { backends, hold_seconds })
+        let checked = service.wants_instances().then(|| self.used_ports(service).into_iter().collect());
+        Some(Upstream { backends, hold_seconds, checked })
     }
 
     fn remote_backends(&self, service: &Service) -> Vec<Backend> {
@@ -173,7 +171,7 @@ fn local_ports(run: &LocalRun, spec: &ServiceSpec, current: &ServiceSpec) -> Loc
 }
 
 /// The ports to which the routes of a specification forward.
-fn routed_ports(spec: &ServiceSpec) -> impl Iterator<Item = (&declared::Route, Port)> {
+pub(super) fn routed_ports(spec: &ServiceSpec) -> impl Iterator<Item = (&declared::Route, Port)> {
     spec.traffic.routes.iter().filter_map(|route| match &route.target {
         Target::Forward { port, .. } => Some((route, port.clone().or_else(|| spec.default_port())?)),
         Target::Redirect { .. } => None,

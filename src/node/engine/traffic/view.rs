@@ -7,6 +7,7 @@ use narun_spec::traffic::{Route, Target, Tls};
 
 use super::claims::location;
 use super::connect::port_text;
+use super::ingress::TURN_ON;
 use crate::ClusterState;
 use crate::view::{Problem, ProblemCode};
 
@@ -30,6 +31,8 @@ pub struct RouteView {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RouteState {
     Active,
+    /// A path of its requests is broken, or a high share of them fails.
+    Failing,
     Maintenance,
     /// An earlier claim holds the host and path.
     Conflict,
@@ -42,6 +45,7 @@ impl RouteState {
     pub fn word(self) -> &'static str {
         match self {
             Self::Active => "active",
+            Self::Failing => "failing",
             Self::Maintenance => "maintenance",
             Self::Conflict => "conflict",
             Self::NoIngress => "no-ingress",
@@ -76,6 +80,7 @@ impl ClusterState {
             true => RouteState::Active,
             false => RouteState::NoIngress,
         };
+        let failures = self.traffic_failures();
         let of_services = self.traffic.declared().map(|(spec, route)| {
             let Route { host, path, methods, target, tls, .. } = route.clone();
             let (port, redirect) = match target {
@@ -90,7 +95,9 @@ impl ClusterState {
                 }
                 state => state,
             };
-            RouteView { host, path, methods, service: Some(spec.name.clone()), port, redirect, tls, state }
+            let view = RouteView { host, path, methods, service: Some(spec.name.clone()), port, redirect, tls, state };
+            let fails = state == RouteState::Active && self.failure_of_route(&failures, &view).is_some();
+            if fails { RouteView { state: RouteState::Failing, ..view } } else { view }
         });
         let api = self.traffic.api.clone().map(|(host, tls)| RouteView {
             host,
@@ -109,7 +116,7 @@ impl ClusterState {
 
     /// One problem of each kind for each service. The messages name no other service, which a token may not see.
     pub(crate) fn traffic_problems(&self, routes: &[RouteView]) -> Vec<Problem> {
-        let (mut problems, mut reported) = (Vec::new(), BTreeSet::new());
+        let (mut problems, mut reported) = (self.path_problems(routes), BTreeSet::new());
         let mut report = |subject: &str, code: ProblemCode, message: String, hint: &str| {
             if reported.insert((subject.to_owned(), code.clone())) {
                 problems.push(Problem { subject: subject.to_owned(), code, message, hint: hint.to_owned() });
@@ -118,7 +125,7 @@ impl ClusterState {
         for route @ RouteView { host, path, service, tls, state, .. } in routes {
             let subject = service.as_ref().map_or(host.as_str(), ServiceName::as_str);
             let not_served = |why: &str| format!("the route `{}` is not served: {why}", location(host, path));
-            let own = &self.config.proxy;
+
             match state {
                 RouteState::Conflict => {
                     let hint = "remove one of the two routes; `narun route list` shows both";
@@ -126,9 +133,11 @@ impl ClusterState {
                 }
                 RouteState::NoIngress => {
                     let why = format!("no node has ingress for {}", if *tls == Tls::Off { "HTTP" } else { "HTTPS" });
-                    report(subject, ProblemCode::NoIngress, not_served(&why), "start a node with `--ingress`");
+                    report(subject, ProblemCode::NoIngress, not_served(&why), TURN_ON);
                 }
-                RouteState::Active if service.is_none() && own.facts.is_ingress() && own.api.is_none() => {
+                RouteState::Active
+                    if service.is_none() && self.proxy_facts().is_ingress() && self.config.proxy.api.is_none() =>
+                {
                     let text = not_served("this node has ingress, but its API does not listen on loopback");
                     let hint = "start the node with `--http 127.0.0.1:7471`";
                     report(self.config.name.as_str(), ProblemCode::ApiNotRouted, text, hint);
@@ -138,7 +147,7 @@ impl ClusterState {
                     let hint = "add a route for the path in `redirect`, or change `redirect`";
                     report(subject, ProblemCode::RedirectLoop, text, hint);
                 }
-                RouteState::Active | RouteState::Maintenance => {}
+                RouteState::Active | RouteState::Failing | RouteState::Maintenance => {}
             }
         }
         for caller in self.traffic.targets.keys().filter_map(|name| self.services.get(name)) {

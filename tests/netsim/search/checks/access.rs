@@ -16,7 +16,7 @@ use crate::search::runs::Run;
 use crate::world::World;
 
 /// The requests that the manual reserves for the role `admin`.
-const RESERVED: [Kind; 15] = [
+const RESERVED: [Kind; 16] = [
     Kind::CreateToken,
     Kind::RevokeToken,
     Kind::PutTokenRule,
@@ -26,6 +26,7 @@ const RESERVED: [Kind; 15] = [
     Kind::Leave,
     Kind::RemoveNode,
     Kind::AddressNode,
+    Kind::SetIngress,
     Kind::Upgrades,
     Kind::Settings,
     Kind::Notify,

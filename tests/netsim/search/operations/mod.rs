@@ -164,6 +164,7 @@ operations! {
         Nodes 4 nodes::uncordon [UncordonNode];
         Nodes 2 nodes::label [LabelNode];
         Nodes 1 nodes::set_address [AddressNode];
+        Nodes 1 nodes::set_ingress [SetIngress];
         Nodes 2 nodes::reboot [DrainForShutdown, End];
         Upgrades 10 nodes::upgrade [Upgrades];
 

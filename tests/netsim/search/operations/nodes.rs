@@ -1,11 +1,13 @@
 //! Operations on nodes that stay members.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
 use narun_core::release::Blob;
+use narun_crdt::node_settings::IngressPorts;
 use narun_crdt::upgrade::Action;
 use narun_engine::input::Request;
 use narun_engine::upgrades::{NewUpgrade, UpgradeRequest};
@@ -34,6 +36,17 @@ pub(super) async fn label(mut user: User) -> Option<()> {
 pub(super) async fn set_address(mut user: User) -> Option<()> {
     let (node, address) = (user.any_node(), user.dares(0.5).then(|| "192.0.2.1:7470".to_owned()));
     user.ask(Request::AddressNode { node, addresses: address.into_iter().collect() }).await
+}
+
+/// Moves the ports of a node with ingress, or resets them.
+pub(super) async fn set_ingress(mut user: User) -> Option<()> {
+    let node = user.any_node();
+    let view = user.view();
+    let facts = view.nodes.iter().find(|it| it.name == node)?.proxy?;
+    let moved = |address: Option<SocketAddr>, port| address.map(|address| SocketAddr::new(address.ip(), port));
+    let ports =
+        user.dares(0.5).then(|| IngressPorts { http: moved(facts.http, 8080), https: moved(facts.https, 8443) });
+    user.ask(Request::SetIngress { node, ports }).await
 }
 
 /// What the node does when its host shuts down.
