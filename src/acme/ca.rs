@@ -6,7 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, ExternalAccountKey,
-    Identifier, NewAccount, NewOrder, OrderStatus, Problem,
+    Identifier, NewAccount, NewOrder, OrderStatus, Problem, RevocationRequest,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use zeroize::Zeroizing;
@@ -16,7 +16,7 @@ use narun_core::secret_value::SecretValue;
 use narun_crdt::certificate::task::{Outcome, TaskError, covers};
 use narun_crdt::certificate::{Cause, Challenge, Method, Order, Settings};
 
-use crate::http::{Http, check_url};
+use crate::http::{Connections, Http, check_url};
 use crate::pem::{self, Bundle};
 use crate::{failure, now, wall};
 
@@ -28,8 +28,12 @@ const POLL_LONGEST: Duration = Duration::from_secs(5);
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Creates an account, and returns its credentials.
-pub(crate) async fn register(settings: &Settings, key: Option<SecretValue>) -> Result<SecretValue, TaskError> {
-    let http = connect(settings).await?;
+pub(crate) async fn register(
+    connections: &Connections,
+    settings: &Settings,
+    key: Option<SecretValue>,
+) -> Result<SecretValue, TaskError> {
+    let http = connect(connections, settings).await?;
     let external = match settings.external_account.as_ref().zip(key) {
         Some((external, key)) => {
             let text = format!("the secret `{}` is not a key in base64url", external.secret);
@@ -65,12 +69,12 @@ fn contact(settings: &Settings) -> Option<String> {
     settings.email.as_ref().map(|email| format!("mailto:{email}"))
 }
 
-async fn connect(settings: &Settings) -> Result<Http, TaskError> {
+async fn connect(connections: &Connections, settings: &Settings) -> Result<Http, TaskError> {
     let unavailable = |message| failure(Cause::Unavailable, message);
     // The library panics on a URL that it cannot parse.
     let uri = settings.directory().parse().map_err(|error| unavailable(format!("invalid directory: {error}")))?;
     check_url(&uri, false).map_err(|error| unavailable(error.to_string()))?;
-    Http::new(settings).await.map_err(|error| unavailable(error.to_string()))
+    Http::new(connections, settings).await.map_err(|error| unavailable(error.to_string()))
 }
 
 /// An account whose CA has returned its directory.
@@ -81,8 +85,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) async fn open(settings: Settings, credentials: &SecretValue) -> Result<Self, TaskError> {
-        let http = connect(&settings).await?;
+    pub(crate) async fn open(
+        connections: &Connections,
+        settings: Settings,
+        credentials: &SecretValue,
+    ) -> Result<Self, TaskError> {
+        let http = connect(connections, &settings).await?;
         let credentials = serde_json::from_slice(credentials.expose());
         let credentials = credentials.map_err(|_| failure(Cause::UnknownAccount, "the account's key is corrupt"))?;
         let account = Account::builder_with_http(Box::new(http.clone())).from_credentials(credentials).await;
@@ -91,12 +99,20 @@ impl Session {
     }
 
     pub(crate) async fn place(&self, host: &str, method: Method, replaces: Option<&str>) -> Result<Outcome, TaskError> {
-        let failed = |error: Error| explained(&self.http, &error);
         // The address may have changed since the account was created. That must not delay a certificate.
         let contact = contact(&self.settings);
-        if let Err(error) = self.account.update_contacts(contact.as_deref().as_slice()).await {
+        let updated = self.account.update_contacts(contact.as_deref().as_slice()).await;
+        if let Err(error) = &updated {
             tracing::debug!(%error, "cannot update the contact address of the ACME account");
         }
+        // A CA may also refuse a single order as unauthorized, but only a closed account cannot be updated either.
+        let is_closed = updated.as_ref().is_err_and(is_unauthorized);
+        let failed = |error: Error| match explained(&self.http, &error) {
+            explained if is_closed && is_unauthorized(&error) => {
+                TaskError { cause: Cause::UnknownAccount, ..explained }
+            }
+            explained => explained,
+        };
         let identifiers = [Identifier::Dns(host.to_owned())];
         let new = || match &self.settings.profile {
             Some(profile) => NewOrder::new(&identifiers).profile(profile),
@@ -155,6 +171,25 @@ impl Session {
             order.refresh().await.map_err(failed)?;
         }
         issued(host, &order.certificate().await.map_err(failed)?.unwrap_or_default(), key)
+    }
+
+    pub(crate) async fn revoke(&self, chain: &str) -> Result<Outcome, TaskError> {
+        let certificates = pem::certificates(chain.as_bytes()).map_err(|error| failure(Cause::Rejected, error))?;
+        let certificate = certificates.first().ok_or_else(|| failure(Cause::Rejected, "the chain is empty"))?;
+        self.ended("revoke a certificate", self.account.revoke(&RevocationRequest { certificate, reason: None }).await)
+    }
+
+    pub(crate) async fn deactivate(&self) -> Result<Outcome, TaskError> {
+        self.ended("close the previous ACME account", self.account.clone().deactivate().await)
+    }
+
+    fn ended(&self, what: &str, result: Result<(), Error>) -> Result<Outcome, TaskError> {
+        let error = result.err().map(|error| explained(&self.http, &error));
+        match &error {
+            Some(error) => tracing::warn!(error = error.message, "cannot {what}"),
+            None => tracing::info!("the CA has agreed to {what}"),
+        }
+        error.map_or(Ok(Outcome::Ended), Err)
     }
 
     pub(crate) async fn window(&self, chain: &str) -> Result<Outcome, TaskError> {
@@ -240,6 +275,10 @@ fn kind(problem: &Problem) -> &str {
     problem.r#type.as_deref().and_then(|kind| kind.strip_prefix("urn:ietf:params:acme:error:")).unwrap_or_default()
 }
 
+fn is_unauthorized(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if kind(problem) == "unauthorized")
+}
+
 fn is_about_validation(problem: &Problem) -> bool {
     matches!(kind(problem), "connection" | "dns" | "tls" | "incorrectResponse" | "rejectedIdentifier")
 }
@@ -276,5 +315,5 @@ fn explained(http: &Http, error: &Error) -> TaskError {
         }
         (other, _) => failure(by_status, other),
     };
-    TaskError { retry_after: last.and_then(|last| last.retry_after), ..error }
+    TaskError { retry_after: last.and_then(|last| last.retry_after), is_unreachable: last.is_none(), ..error }
 }

@@ -71,7 +71,9 @@ async fn fixture(script: Script) -> Fixture {
     });
     let vault = Vault::generate();
     let key = NewKey { name: settings.account(), version: 1, recipients: vec![vault.recipient().to_owned()] };
-    let outcome = run(&vault, Task::Register { settings: settings.clone(), external_key: None, key }).await;
+    let outcome =
+        run(&vault, &Connections::default(), Task::Register { settings: settings.clone(), external_key: None, key })
+            .await;
     let Outcome::Key(bytes) = outcome else { panic!("{outcome:?}") };
     let credentials = Sealed { name: settings.account(), version: 1, bytes };
     Fixture { vault, account: Account { settings, credentials }, orders }
@@ -80,7 +82,7 @@ async fn fixture(script: Script) -> Fixture {
 impl Fixture {
     async fn place(&self, replaces: Option<String>) -> Outcome {
         let (account, host) = (self.account.clone(), "shop.test".to_owned());
-        run(&self.vault, Task::Place { account, host, method: Method::Http01, replaces }).await
+        run(&self.vault, &Connections::default(), Task::Place { account, host, method: Method::Http01, replaces }).await
     }
 }
 
@@ -139,7 +141,7 @@ async fn the_renewal_window_is_that_of_the_ca() {
         (200, "Retry-After: 21600\r\n", json!({ "suggestedWindow": window }))
     })
     .await;
-    let outcome = run(&vault, Task::FetchWindow { account, chain: chain() }).await;
+    let outcome = run(&vault, &Connections::default(), Task::FetchWindow { account, chain: chain() }).await;
     let Outcome::Window { window: Some((start, end)), wait: Some(wait) } = outcome else { panic!("{outcome:?}") };
     assert_eq!((Ok(start), end.since(start).as_secs()), ("2030-01-01T00:00:00Z".parse(), 2 * 86_400));
     assert!((21_000..=21_600).contains(&wait.as_secs()));

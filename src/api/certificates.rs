@@ -36,6 +36,11 @@ pub(crate) async fn renew(
     Ok(Json(RenewalRequested { host }))
 }
 
+/// `POST /v1/acme/rotate`
+pub(crate) async fn rotate(State(state): State<ApiState>) -> Result<Json<AcmeSettings>, ApiError> {
+    Ok(Json(told_settings(state.node.rotate_certificates().await?)))
+}
+
 /// `GET /v1/acme`
 pub(crate) async fn settings(State(state): State<ApiState>) -> Json<AcmeSettings> {
     Json(told_settings(state.node.view().certificates.settings.clone()))

@@ -20,6 +20,7 @@ const ROOT_FILE_LEN_MAX: u64 = 1 << 20;
 pub(crate) enum Certificate {
     List(List),
     Renew(Renew),
+    Rotate(Rotate),
     Settings(Settings),
 }
 
@@ -41,6 +42,15 @@ pub(crate) struct Renew {
     /// Host of a route
     host: String,
 }
+
+/// Replace the ACME account and the keys of all certificates from the CA
+///
+/// Use this command after an ingress node was compromised. narun creates a new account, closes the old one, and orders a
+/// new certificate for each host. Each old certificate is served until its successor exists, and is revoked a minute
+/// later. JSON keys: those of `certificate settings`.
+#[derive(Args, Debug)]
+#[command(after_long_help = "Example:\n  narun certificate rotate")]
+pub(crate) struct Rotate {}
 
 /// Show or change where and how the cluster orders certificates
 ///
@@ -85,6 +95,12 @@ impl Certificate {
                 let requested = client.renew_certificate(&host).await?;
                 output.answer(&requested, || {
                     format!("renewal of `{}` requested; `narun certificate list` shows the result\n", requested.host)
+                })
+            }
+            Self::Rotate(Rotate {}) => {
+                let settings = client.rotate_certificates().await?;
+                output.answer(&settings, || {
+                    "all keys are being replaced; `narun certificate list` shows the result\n".to_owned()
                 })
             }
             Self::Settings(Settings { directory, email, root, profile, eab_id, eab_secret }) => {

@@ -12,4 +12,6 @@ methods! {
     acme_settings() -> AcmeSettings = SHOW_ACME_SETTINGS.at([]);
     /// Changes some of the settings, and returns all of them.
     change_acme_settings(change: &AcmeSettings) -> AcmeSettings = CHANGE_ACME_SETTINGS.at([]).body(change);
+    /// Replaces the account and all keys, and revokes the old certificates. Returns the settings.
+    rotate_certificates() -> AcmeSettings = ROTATE_CERTIFICATES.at([]);
 }

@@ -195,6 +195,7 @@ endpoints! {
     RENEW_CERTIFICATE "renew-certificate" POST "/v1/certificates/{name}/renew" gives<RenewalRequested>;
     SHOW_ACME_SETTINGS "show-acme-settings" GET "/v1/acme" gives<AcmeSettings>;
     CHANGE_ACME_SETTINGS "change-acme-settings" POST "/v1/acme" takes<AcmeSettings> gives<AcmeSettings>;
+    ROTATE_CERTIFICATES "rotate-certificates" POST "/v1/acme/rotate" gives<AcmeSettings>;
     SHOW_TRAFFIC "show-traffic" GET "/v1/services/{name}/traffic" gives<ServiceTraffic>;
     SET_MAINTENANCE "set-maintenance" POST "/v1/services/{name}/maintenance" takes<Maintenance> gives<RoutesSet>;
     EXPLAIN "explain" GET "/v1/why/{thing}" gives<Vec<Finding>>;

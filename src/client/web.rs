@@ -5,8 +5,8 @@
 //! the HTTP proxy that `HTTPS_PROXY`, `HTTP_PROXY` or `ALL_PROXY` names, unless `NO_PROXY` lists the host.
 
 use std::error::Error;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
@@ -59,43 +59,75 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 pub struct Web {
     tls: TlsConnector,
     proxies: Arc<Proxies>,
+    idle: Option<Arc<Mutex<Vec<Idle>>>>,
+}
+
+/// How long a connection is kept for another request. Servers keep theirs for longer.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+
+/// A connection to an HTTPS server after a complete response.
+struct Idle {
+    authority: String,
+    sender: Sender,
+    since: Instant,
 }
 
 impl Web {
     pub fn trusting(roots: Vec<CertificateDer<'static>>) -> Result<Self, String> {
-        Ok(Self { tls: connector(roots)?, proxies: Arc::new(Proxies::new(|name| std::env::var(name).ok())) })
+        let proxies = Arc::new(Proxies::new(|name| std::env::var(name).ok()));
+        Ok(Self { tls: connector(roots)?, proxies, idle: None })
+    }
+
+    /// Lets [`request`](Self::request) use a connection again. A request may then arrive twice, because it is repeated
+    /// if the server closes such a connection.
+    #[must_use]
+    pub fn reusing_connections(self) -> Self {
+        Self { idle: Some(Arc::default()), ..self }
     }
 
     /// Sends a request with an absolute URL, and returns the response whatever its status. The caller sets the time
     /// limit.
     pub async fn request(&self, request: Request<Vec<u8>>, len_max: usize) -> Result<Response<Bytes>, String> {
-        let (head, body) = self.stream(request).await?.into_parts();
+        let authority = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let idle = self.idle.as_ref().filter(|_| request.uri().scheme_str() == Some("https"));
+        let kept = idle.and_then(|idle| {
+            let mut idle = idle.lock().ok()?;
+            idle.retain(|it| it.since.elapsed() < IDLE_MAX && !it.sender.is_closed());
+            let at = idle.iter().rposition(|it| it.authority == authority)?;
+            Some(idle.remove(at).sender)
+        });
+        let again = match kept {
+            Some(sender) => exchange(sender, start(request.uri()), request.clone()).await.ok(),
+            None => None,
+        };
+        let (sender, response) = match again {
+            Some(exchanged) => exchanged,
+            None => self.send(request).await.map_err(|error| error.to_string())?,
+        };
+        let (head, body) = response.into_parts();
         let body = Limited::new(body, len_max).collect().await.map_err(|error| error.to_string())?;
+        if let Some(Ok(mut idle)) = idle.map(|idle| idle.lock()) {
+            idle.push(Idle { authority, sender, since: Instant::now() });
+        }
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
     /// Like [`request`](Self::request), but returns before the body has arrived.
     pub async fn stream(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, String> {
-        self.send(request).await.map_err(|error| error.to_string())
+        self.send(request).await.map(|(_, response)| response).map_err(|error| error.to_string())
     }
 
-    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, WebError> {
-        let (head, body) = request.into_parts();
-        let (mut sender, request) = self.open(&head.uri).await?;
-        let mut request = request.method(head.method).body(full(body)).map_err(failed)?;
-        request.headers_mut().extend(head.headers);
-        sender.send_request(request).await.map_err(failed)
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<(Sender, Response<Incoming>), WebError> {
+        let (sender, started) = self.open(request.uri()).await?;
+        exchange(sender, started, request).await
     }
 
     /// Connects to the server of a URL or to its proxy, and starts a request for it.
     async fn open(&self, uri: &Uri) -> Result<(Sender, Builder), WebError> {
-        let (Some(authority), Some(scheme @ ("http" | "https"))) = (uri.authority(), uri.scheme_str()) else {
+        let (Some(_), Some(scheme @ ("http" | "https"))) = (uri.authority(), uri.scheme_str()) else {
             return Err(invalid());
         };
-        let request = Request::builder()
-            .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
-            .header(HOST, authority.as_str())
-            .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")));
+        let request = start(uri);
         let Some(proxy) = self.proxies.choose(uri).map_err(failed)? else {
             return Ok((self.connect(uri).await?, request));
         };
@@ -129,6 +161,27 @@ impl Web {
         let name = ServerName::try_from(host_of(uri).to_owned()).map_err(failed)?;
         shake_hands(self.tls.connect(name, stream).await.map_err(failed)?).await.map_err(failed)
     }
+}
+
+/// Starts a request that goes straight to its server.
+fn start(uri: &Uri) -> Builder {
+    Request::builder()
+        .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
+        .header(HOST, uri.authority().map_or("", |authority| authority.as_str()))
+        .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")))
+}
+
+async fn exchange(
+    mut sender: Sender,
+    started: Builder,
+    request: Request<Vec<u8>>,
+) -> Result<(Sender, Response<Incoming>), WebError> {
+    let (head, body) = request.into_parts();
+    let mut request = started.method(head.method).body(full(body)).map_err(failed)?;
+    request.headers_mut().extend(head.headers);
+    sender.ready().await.map_err(failed)?;
+    let response = sender.send_request(request).await.map_err(failed)?;
+    Ok((sender, response))
 }
 
 fn failed(error: impl Error) -> WebError {
@@ -173,7 +226,7 @@ async fn send_json(url: &str, bearer: Option<&str>, json: Option<String>) -> Res
     }
     let request = request.body(json.unwrap_or_default().into_bytes()).map_err(failed)?;
     let web = Web::trusting(Vec::new()).map_err(WebError::NoResponse)?;
-    Ok(successful(web.send(request).await?)?.into_body())
+    Ok(successful(web.send(request).await?.1)?.into_body())
 }
 
 /// The CAs that this host trusts.
@@ -200,7 +253,7 @@ mod tests {
 
     fn through(proxy: &str) -> Web {
         let proxies = Arc::new(Proxies::new(|name| (name == "ALL_PROXY").then(|| proxy.to_owned())));
-        Web { tls: connector(Vec::new()).unwrap(), proxies }
+        Web { tls: connector(Vec::new()).unwrap(), proxies, idle: None }
     }
 
     /// Sends a request through a proxy that responds with this status. Returns the result, the head of the request that
@@ -216,7 +269,7 @@ mod tests {
             stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await.unwrap();
             (head.to_lowercase(), stream.read_u8().await.ok())
         };
-        let client = async { web.send(Request::get(url).body(Vec::new()).unwrap()).await.map(|it| it.status()) };
+        let client = async { web.send(Request::get(url).body(Vec::new()).unwrap()).await.map(|it| it.1.status()) };
         let (result, (head, next)) = tokio::join!(client, proxy);
         (result, head, next)
     }

@@ -40,6 +40,9 @@ pub mod socket {
 /// table. The keeper holds it, so a proxy that it restarts needs no node.
 pub const MEMORY: &str = "memory";
 
+/// Returns [`Table::proof`]. It is among the paths of ACME challenges, which other proxies in front pass on.
+pub const PROOF_PATH: &str = "/.well-known/acme-challenge/narun-self-check";
+
 /// The path for the health checks of load balancers, on every host and on none.
 pub const HEALTH_PATH: &str = "/.well-known/narun/health";
 
@@ -94,6 +97,9 @@ pub struct Table {
     /// Why the health path fails, if it does.
     #[n(7)]
     pub withdrawal: Option<Withdrawal>,
+    /// A text that all proxies of this cluster have, so that a node can tell whether a host name leads to one of them.
+    #[cbor(n(8), default)]
+    pub proof: String,
 }
 
 impl Table {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 
-use narun_core::ids::{BlobHash, SecretName};
+use narun_core::ids::{BlobHash, NodeKey, SecretName};
 use narun_core::time::Wall;
 
 use crate::document::{Content, RevisionId};
@@ -59,6 +59,9 @@ pub struct Settings {
     pub profile: Option<String>,
     #[n(4)]
     pub external_account: Option<ExternalAccount>,
+    /// How many times a user has had all keys replaced.
+    #[cbor(n(5), default)]
+    pub rotations: u32,
 }
 
 /// An account at the CA that the ACME account is bound to (RFC 8555, section 7.3.4).
@@ -77,10 +80,11 @@ impl Settings {
         self.directory.as_deref().unwrap_or(LETS_ENCRYPT)
     }
 
-    /// The name of the account's key. Each CA and each external account has its own.
+    /// The name of the account's key. Each CA, each external account and each rotation has its own.
     pub fn account(&self) -> SecretName {
         let external = self.external_account.as_ref().map_or("", |external| &external.id);
-        let hash = BlobHash::of(format!("{} {external}", self.directory()).as_bytes());
+        let rotation = if self.rotations == 0 { String::new() } else { format!(" {}", self.rotations) };
+        let hash = BlobHash::of(format!("{} {external}{rotation}", self.directory()).as_bytes());
         SecretName::internal(KEY_AREA, &format!("account-{}", hash.short()))
     }
 
@@ -114,6 +118,12 @@ pub struct Record {
     /// Whether that request has yet to be fulfilled.
     #[n(7)]
     pub is_requested: bool,
+    /// The [`Settings::rotations`] that the issuer has seen.
+    #[cbor(n(8), default)]
+    pub rotations: u32,
+    /// The chain of a certificate that is revoked once it has been replaced.
+    #[n(9)]
+    pub to_revoke: Option<String>,
 }
 
 impl Record {
@@ -258,6 +268,12 @@ pub struct Failure {
     /// The revision of the settings. Other settings are tried at once.
     #[n(8)]
     pub settings: Option<RevisionId>,
+    /// When it happened. `None` from 0.13.
+    #[n(9)]
+    pub at: Option<Wall>,
+    /// The issuers that could not reach the CA. The role goes to another node.
+    #[cbor(n(10), default)]
+    pub avoided: Vec<NodeKey>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]

@@ -339,4 +339,12 @@ pub struct DeliveryError {
     pub message: String,
     /// How long the receiver has asked to wait.
     pub retry_after: Option<Duration>,
+    /// Whether some recipients have the message, so that it must not be sent again.
+    pub is_partial: bool,
+}
+
+impl DeliveryError {
+    pub fn new(message: impl ToString) -> Self {
+        Self { message: message.to_string(), retry_after: None, is_partial: false }
+    }
 }

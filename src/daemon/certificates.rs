@@ -12,18 +12,18 @@ use narun_secrets::vault::Vault;
 
 pub(crate) struct CertificateTasks {
     pub(crate) vault: Arc<Vault>,
+    pub(crate) connections: Arc<narun_acme::Connections>,
     pub(crate) inputs: mpsc::Sender<Input>,
 }
 
 impl Certificates for CertificateTasks {
     fn start(&mut self, id: u64, task: Task) {
-        let (vault, inputs) = (self.vault.clone(), self.inputs.clone());
+        let (vault, connections, inputs) = (self.vault.clone(), self.connections.clone(), self.inputs.clone());
         tokio::spawn(async move {
             // The library panics on some malformed responses, and the engine needs an outcome even then.
-            let outcome = tokio::spawn(async move { narun_acme::run(&vault, task).await }).await;
+            let outcome = tokio::spawn(async move { narun_acme::run(&vault, &connections, task).await }).await;
             let outcome = outcome.unwrap_or_else(|_| {
-                let message = "cannot process the CA's response".to_owned();
-                Outcome::Failed(TaskError { cause: Cause::Rejected, message, retry_after: None })
+                Outcome::Failed(TaskError::new(Cause::Rejected, "cannot process the CA's response"))
             });
             // Fails only if the runtime has stopped.
             let _ = inputs.send(Input::Certified { id, outcome: Box::new(outcome) }).await;

@@ -21,9 +21,7 @@ impl Notifier for NotifierTasks {
             let target = delivery.address.name.clone();
             // The engine needs an outcome even if a library panics on a response.
             let outcome = tokio::spawn(async move { narun_notify::send(&vault, delivery).await }).await;
-            let outcome = outcome.unwrap_or_else(|_| {
-                Err(DeliveryError { message: "cannot process the response".to_owned(), retry_after: None })
-            });
+            let outcome = outcome.unwrap_or_else(|_| Err(DeliveryError::new("cannot process the response")));
             if let Err(error) = &outcome {
                 tracing::debug!(%target, error = error.message, "cannot send a notification");
             }

@@ -249,6 +249,7 @@ pub(crate) async fn start_engine(
         upgrades: Box::new(upgrades),
         processes: parts.keeper.clone(),
         certificates: Box::new(crate::certificates::CertificateTasks {
+            connections: Arc::default(),
             vault: vault.clone(),
             inputs: cx.inputs.clone(),
         }),

@@ -263,6 +263,7 @@ requests! {
     Vec<Problem>: Response::Problems(problems) => problems; { problems() = Request::Problems; }
     Settings: Response::AcmeSettings(settings) => *settings; {
         change_acme(change: SettingsChange) = Request::ChangeAcme(Box::new(change));
+        rotate_certificates() = Request::RotateCertificates;
     }
     Delivery: Response::TestMessage(delivery) => *delivery; {
         test_message(name: TargetName) = Request::Notify(Box::new(notifications::Request::Test(name)));

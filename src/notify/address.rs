@@ -122,6 +122,12 @@ impl Address {
     }
 }
 
+/// The name in `?ehlo=NAME`, if that is the whole query.
+pub(crate) fn greeting(url: &Url) -> Option<&str> {
+    let is_name = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-'));
+    url.query()?.strip_prefix("ehlo=").filter(|name| !name.is_empty()).filter(is_name)
+}
+
 fn parse_url(text: &str) -> Result<Url, Refusal> {
     let expected = format!("expected `https://`, `http://`, `smtp://`, `smtps://` or `{PLAIN_SMTP}://` and a host");
     if text.len() > URL_LEN_MAX || text.contains(|c: char| c.is_whitespace() || c.is_control()) {
@@ -137,7 +143,7 @@ fn parse_url(text: &str) -> Result<Url, Refusal> {
         return Err(Refusal::invalid("invalid URL: expected a port after `:`"));
     }
     // These would cut a password short, and show its start as the host.
-    let has_rest = !url.path().trim_matches('/').is_empty() || url.query().is_some();
+    let has_rest = !url.path().trim_matches('/').is_empty() || (url.query().is_some() && greeting(&url).is_none());
     if url.fragment().is_some() || (url.scheme().starts_with("smtp") && has_rest) {
         return Err(Refusal::invalid(
             "invalid URL: unexpected `#`, `/` or `?`; in a password, write them as %23, %2F and %3F",

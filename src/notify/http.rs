@@ -43,7 +43,7 @@ pub(crate) async fn send(format: Format, address: &Address, message: &Message) -
     }
     let retry_after = retry_after(response.headers(), SystemTime::now());
     let note = if status.is_redirection() { "; narun follows no redirects" } else { "" };
-    Err(DeliveryError { message: format!("HTTP status {status}{note}"), retry_after })
+    Err(DeliveryError { message: format!("HTTP status {status}{note}"), retry_after, is_partial: false })
 }
 
 /// Builds the request. `now` is the Unix time.

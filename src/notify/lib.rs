@@ -38,5 +38,5 @@ pub async fn send(vault: &Vault, Delivery { format, address, message }: Delivery
 }
 
 fn failure(message: impl Display) -> DeliveryError {
-    DeliveryError { message: message.to_string(), retry_after: None }
+    DeliveryError::new(message)
 }

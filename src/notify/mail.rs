@@ -1,15 +1,18 @@
 //! Sends a message as a mail. Shell.
 
+use lettre::address::Envelope;
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 
 use narun_core::permanent;
 use narun_core::shell_error::ShellError;
 use narun_crdt::notification::{DeliveryError, Message};
 
-use crate::address::{Address, PLAIN_SMTP, credentials, mailbox};
+use crate::address::{Address, PLAIN_SMTP, credentials, greeting, mailbox};
 use crate::{failure, text};
 
 /// The space for the notices, in bytes. It holds the largest message.
@@ -28,11 +31,47 @@ pub(crate) async fn send(address: &Address, message: &Message) -> Result<(), Del
     if let Some((user, password)) = credentials(&url) {
         server = server.credentials(Credentials::new(user, password));
     }
-    server.build::<Tokio1Executor>().send(mail).await.map(drop).map_err(|error| match error.status() {
-        // The server's text may repeat the login or the recipients.
-        Some(code) => failure(format!("the mail server responded with the code {code}")),
-        None => failure(error),
+    let from = mail.envelope().from().cloned();
+    let name = greeting(&url).map(str::to_owned).or_else(own_name);
+    let name = name.or_else(|| Some(from.as_ref()?.domain().to_owned())).map(ClientId::Domain).unwrap_or_default();
+    let (server, text) = (server.hello_name(name).build::<Tokio1Executor>(), mail.formatted());
+    // The library gives up at the first refused recipient, so a refused group is halved.
+    let (mut groups, mut refused, mut is_partial) = (vec![mail.envelope().to()], Vec::new(), false);
+    while let Some(group) = groups.pop() {
+        match server.send_raw(&Envelope::new(from.clone(), group.to_vec()).map_err(failure)?, &text).await {
+            Ok(_) => is_partial = true,
+            Err(error) if group.len() > 1 && may_be_about_a_recipient(&error) => {
+                let (first, second) = group.split_at(group.len() / 2);
+                groups.extend([second, first]);
+            }
+            Err(error) => refused.push((group, explained(&error))),
+        }
+    }
+    let Some((_, why)) = refused.first() else { return Ok(()) };
+    if !is_partial {
+        return Err(failure(why));
+    }
+    let names: Vec<String> = refused.iter().flat_map(|(group, _)| *group).map(|to| format!("`{to}`")).collect();
+    Err(DeliveryError {
+        is_partial,
+        ..failure(format!("only the other recipients get mail, not {}: {why}", names.join(", ")))
     })
+}
+
+/// The host's name, if it is a full one, as the greeting requires (RFC 5321, section 4.1.4).
+fn own_name() -> Option<String> {
+    let name = nix::unistd::gethostname().ok()?.into_string().ok();
+    name.filter(|name| name.contains('.') && !name.ends_with(".localdomain"))
+}
+
+/// The codes of section 4.3.2 for `RCPT`. Others, such as that of a refused login, are not worth another attempt.
+fn may_be_about_a_recipient(error: &Error) -> bool {
+    error.status().is_some_and(|code| matches!(u16::from(code), 450..=452 | 501 | 550..=554))
+}
+
+/// The server's text may repeat the login.
+fn explained(error: &Error) -> String {
+    error.status().map_or_else(|| error.to_string(), |code| format!("the mail server responded with the code {code}"))
 }
 
 async fn tls_of(host: String, roots: Option<String>) -> Result<TlsParameters, DeliveryError> {

@@ -107,3 +107,43 @@ fn a_mail_has_the_id_of_its_message() {
     let mail = mail::mail(&parsed(&given).unwrap().0, &message(1, "x")).unwrap().formatted();
     assert!(String::from_utf8(mail).unwrap().contains("Message-ID: <msg_1@example.org>\r\n"));
 }
+
+#[tokio::test]
+async fn a_refused_recipient_is_named_and_the_others_get_the_mail_once() {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("smtp+plain://{}?ehlo=n1.example.org", listener.local_addr().unwrap());
+    let (delivered, mut deliveries) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        loop {
+            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            let (mut lines, mut recipients, mut is_data) = (BufReader::new(reader).lines(), Vec::new(), false);
+            writer.write_all(b"220 mail\r\n").await.unwrap();
+            while let Ok(Some(line)) = lines.next_line().await {
+                assert!(!line.starts_with("EHLO") || line == "EHLO n1.example.org", "{line}");
+                recipients.extend(line.strip_prefix("RCPT TO:").map(str::to_owned));
+                let reply = match line.as_str() {
+                    "." => {
+                        recipients.drain(..).for_each(|to| delivered.send(to).unwrap());
+                        "250 ok"
+                    }
+                    _ if is_data => continue,
+                    "DATA" => "354 go on",
+                    _ if line.contains("<gone@") => "550 no such user",
+                    _ => "250 ok",
+                };
+                is_data = line == "DATA";
+                let _ = writer.write_all(format!("{reply}\r\n").as_bytes()).await;
+            }
+        }
+    });
+    let to = ["a@example.org", "gone@example.org", "b@example.org", "c@example.org"].map(str::to_owned);
+    let given = Given { url: &url, from: Some("narun@example.org"), to: &to, ..Given::default() };
+    let error = mail::send(&Address::parse(&given, [7; 32]).unwrap().0, &message(1, "down")).await.unwrap_err();
+    assert!(
+        error.is_partial && error.message.contains("`gone@example.org`") && error.message.contains("550"),
+        "{error:?}"
+    );
+    let received: Vec<String> = std::iter::from_fn(|| deliveries.try_recv().ok()).collect();
+    assert_eq!(received, ["<a@example.org>", "<b@example.org>", "<c@example.org>"]);
+}

@@ -15,6 +15,7 @@ mod traces;
 
 mod outbox;
 mod receiver;
+mod split;
 
 use std::collections::BTreeMap;
 use std::fs;

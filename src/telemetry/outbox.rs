@@ -1,9 +1,11 @@
 //! A queue of compressed requests on disk, one file each, and their delivery. Shell.
 //!
 //! OTLP allows a retry only after 429, 502, 503 and 504. narun also keeps a request after other failures, such as an
-//! expired token, because an operator can fix their causes. It drops only a request whose content is to blame.
+//! expired token, because an operator can fix their causes. It drops only a request whose content is to blame:
+//! one that the receiver calls invalid, or that keeps failing while the next one passes.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -15,7 +17,7 @@ use narun_core::backoff::doubled;
 use narun_node::host_watch::has_space;
 use narun_sys::blocking;
 
-use crate::receiver::{Receiver, gzip};
+use crate::receiver::{Failure, Receiver, gzip};
 
 /// The size at which an outbox takes no more requests. That is about twenty million log lines.
 const LEN_MAX: u64 = 512 << 20;
@@ -34,6 +36,9 @@ const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(500), Duration:
 
 /// How often an idle outbox updates its problems.
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// After this many errors of the receiver for one request, the next request shows whether that one is to blame.
+const SUSPECTED_AFTER: u32 = 3;
 
 const PARTIAL_NAME: &str = "partial";
 
@@ -113,50 +118,66 @@ impl Outbox {
     /// Sends the requests in order, for ever.
     pub(crate) async fn deliver(&self, mut receiver: Receiver) {
         let (mut queue, (first_pause, longest_pause)) = (self.queue.subscribe(), RETRY_AFTER);
-        let mut pause = first_pause;
+        let (mut pause, mut errors) = (first_pause, 0);
+        // What is left of the two oldest files.
+        let mut unsent: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
         loop {
-            let oldest = queue.borrow_and_update().files.front().copied();
-            let Some((number, len)) = oldest else {
+            let oldest: Vec<u64> = queue.borrow_and_update().files.iter().take(2).map(|(number, _)| *number).collect();
+            let Some(&number) = oldest.first() else {
                 tokio::select! {
                     _ = queue.changed() => {}
                     () = receiver.pause(IDLE_LOOK_EVERY) => {}
                 }
                 continue;
             };
-            if let Err(wanted) = self.deliver_one(number, &mut receiver).await {
-                receiver.pause(wanted.unwrap_or_default().max(pause)).await;
-                pause = doubled(pause, 1, longest_pause);
-                continue;
+            let others_pass = match oldest.get(1).filter(|_| errors >= SUSPECTED_AFTER) {
+                Some(&next) => self.deliver_one(next, &mut unsent, &mut receiver).await.is_ok(),
+                None => false,
+            };
+            match self.deliver_one(number, &mut unsent, &mut receiver).await {
+                Ok(()) => (pause, errors) = (first_pause, 0),
+                Err(failure) if others_pass && failure.is_server_error() => {
+                    receiver.lost(&failure.cause());
+                    unsent.get_mut(&number).map(Vec::pop);
+                    (pause, errors) = (first_pause, 0);
+                }
+                Err(failure) => {
+                    errors = if failure.is_server_error() { errors + 1 } else { 0 };
+                    receiver.pause(failure.retry_after().unwrap_or_default().max(pause)).await;
+                    pause = doubled(pause, 1, longest_pause);
+                }
             }
-            pause = first_pause;
-            let path = self.path(number);
-            // A file that remains is sent again after a restart.
-            drop(blocking(move || fs::remove_file(path)).await);
-            self.queue.send_modify(|queue| {
-                queue.files.pop_front();
-                queue.len -= len;
-            });
         }
     }
 
-    /// Fails if the request must be sent again, with the pause that the receiver has requested.
-    async fn deliver_one(&self, number: u64, receiver: &mut Receiver) -> Result<(), Option<Duration>> {
+    /// Sends what is left of a file, and then removes the file.
+    async fn deliver_one(
+        &self,
+        number: u64,
+        unsent: &mut BTreeMap<u64, Vec<Vec<u8>>>,
+        receiver: &mut Receiver,
+    ) -> Result<(), Failure> {
         let path = self.path(number);
-        let body = match blocking(move || fs::read(path)).await {
-            Ok(body) => body,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read a queued OTLP request");
-                return Err(None);
-            }
-        };
-        let Err(failure) = receiver.send(body).await else { return Ok(()) };
-        // A server that is no OTLP receiver may also respond with 400, but it does so for an empty request too.
-        if failure.is_invalid() && receiver.send(gzip(&[])).await.is_ok() {
-            receiver.lost(&failure.cause());
-            return Ok(());
+        if let Entry::Vacant(entry) = unsent.entry(number) {
+            let path = path.clone();
+            entry.insert(match blocking(move || fs::read(path)).await {
+                Ok(body) => vec![body],
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read a queued OTLP request");
+                    return Err(Failure::Unsent(error.to_string()));
+                }
+            });
         }
-        Err(failure.retry_after())
+        receiver.send_all(unsent.entry(number).or_default()).await?;
+        unsent.remove(&number);
+        // A file that remains is sent again after a restart.
+        drop(blocking(move || fs::remove_file(path)).await);
+        self.queue.send_modify(|queue| {
+            let at = queue.files.iter().position(|(known, _)| *known == number);
+            queue.len -= at.and_then(|at| queue.files.remove(at)).map_or(0, |(_, len)| len);
+        });
+        Ok(())
     }
 
     fn path(&self, number: u64) -> PathBuf {

@@ -2,11 +2,13 @@
 //!
 //! No text of a response is logged or shown, because it could repeat a header.
 
+use std::io::Read;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
+use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::{Request, StatusCode};
@@ -23,6 +25,7 @@ use narun_sys::blocking;
 
 use crate::Exporter;
 use crate::proto::Response;
+use crate::split::halves;
 
 /// The time limit of a request. OpenTelemetry's exporters allow 10 s, for smaller requests.
 const SENT_WITHIN: Duration = Duration::from_secs(20);
@@ -38,6 +41,9 @@ const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 
 /// How long rejected data remains a problem, so that an operator sees it.
 const LOSS_SHOWN_FOR: Duration = Duration::from_secs(600);
+
+/// A request above this size is also halved after status 400, which some receivers use for their size limit.
+const HALVED_ABOVE: usize = 64 << 10;
 
 /// Why the receiver does not have a request.
 #[derive(Debug)]
@@ -69,8 +75,13 @@ pub(crate) fn gzip(body: &[u8]) -> Vec<u8> {
 
 impl Failure {
     /// Whether the receiver blames the request's content.
-    pub(crate) fn is_invalid(&self) -> bool {
+    fn is_invalid(&self) -> bool {
         matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+
+    /// Whether the receiver has failed in a way that OTLP does not expect to pass.
+    pub(crate) fn is_server_error(&self) -> bool {
+        matches!(self, Self::Status { status, .. } if status.is_server_error() && !matches!(status.as_u16(), 502..=504))
     }
 
     pub(crate) fn retry_after(&self) -> Option<Duration> {
@@ -102,8 +113,34 @@ impl Receiver {
         Self { exporter: exporter.clone(), signal, web: None, settings, failing, losing }
     }
 
-    /// Sends a compressed request.
-    pub(crate) async fn send(&mut self, body: Vec<u8>) -> Result<(), Failure> {
+    /// Sends compressed requests from the last to the first, and leaves those that must be sent again. A request that is
+    /// too large is halved, and one that is invalid is dropped.
+    pub(crate) async fn send_all(&mut self, requests: &mut Vec<Vec<u8>>) -> Result<(), Failure> {
+        while let Some(body) = requests.pop() {
+            let Err(failure) = self.send(body.clone()).await else { continue };
+            // A server that is no OTLP receiver may also respond with 400, but it does so for an empty request too.
+            if !failure.is_invalid() || self.send(gzip(&[])).await.is_err() {
+                requests.push(body);
+                return Err(failure);
+            }
+            let is_too_large = matches!(failure, Failure::Status { status: StatusCode::PAYLOAD_TOO_LARGE, .. });
+            let halve = move || {
+                let mut request = Vec::new();
+                GzDecoder::new(&body[..])
+                    .read_to_end(&mut request)
+                    .ok()
+                    .filter(|len| is_too_large || *len > HALVED_ABOVE)?;
+                Some(halves(&request)?.map(|half| gzip(&half)))
+            };
+            match blocking(halve).await {
+                Some([first, second]) => requests.extend([second, first]),
+                None => self.lost(&failure.cause()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, body: Vec<u8>) -> Result<(), Failure> {
         self.settings = self.exporter.view().settings.clone();
         let sent = self.post(body).await;
         let (problem, since) = &mut self.failing;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use narun_core::time::Wall;
-use narun_crdt::certificate::task::{Inspected, NewKey, Outcome, Sealed, Task, TaskError};
+use narun_crdt::certificate::task::{Inspected, Location, NewKey, Outcome, Sealed, Task, TaskError};
 use narun_crdt::certificate::{Cause, Challenge, Description};
 use narun_engine::input::Input;
 use narun_node::shells::Certificates;
@@ -82,8 +82,13 @@ impl Authority {
         let outcome = match task {
             Task::CreateKey(new) => key(new),
             Task::Inspect(sealed) => inspect(sealed, now),
+            Task::Locate { host: domain, .. } => {
+                let is_here = !state.troubles.contains(&Trouble::Misdirected(domain));
+                Outcome::Located(Location { addresses: vec![[192, 0, 2, u8::from(is_here)].into()], is_here })
+            }
             _ if state.troubles.contains(&Trouble::UnreachableFrom(host.to_owned())) => {
-                return (TIMEOUT, failed(Cause::Unavailable, "timed out"));
+                let error = TaskError { is_unreachable: true, ..TaskError::new(Cause::Unavailable, "timed out") };
+                return (TIMEOUT, Outcome::Failed(error));
             }
             _ if state.troubles.contains(&Trouble::Down) => failed(Cause::Unavailable, "status 503"),
             Task::Register { key: new, .. } => key(new),
@@ -94,6 +99,7 @@ impl Authority {
                 Outcome::Placed { url, challenge: Some(challenge) }
             }
             Task::Complete { host: domain, order, .. } => state.complete(&domain, order.url, now),
+            Task::Revoke { .. } | Task::Deactivate(_) => Outcome::Ended,
             Task::FetchWindow { .. } => Outcome::Window { window: None, wait: None },
         };
         (RESPONDS_IN, outcome)
@@ -120,7 +126,7 @@ impl State {
 }
 
 fn failed(cause: Cause, message: &str) -> Outcome {
-    Outcome::Failed(TaskError { cause, message: message.to_owned(), retry_after: None })
+    Outcome::Failed(TaskError::new(cause, message))
 }
 
 fn description(serial: String, now: Wall) -> Description {

@@ -54,7 +54,7 @@ impl Notifier for SimNotifier {
             return;
         }
         let mut state = self.receiver.state();
-        let refused = DeliveryError { message: "connection refused".to_owned(), retry_after: None };
+        let refused = DeliveryError::new("connection refused");
         let outcome = if state.is_unreachable { Err(refused) } else { Ok(()) };
         state.received.extend(outcome.is_ok().then_some(delivery));
         self.outbox.put_after(RESPONDS_IN, Input::Notified { id, outcome });

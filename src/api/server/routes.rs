@@ -178,6 +178,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route(RENEW_CERTIFICATE, &[ServiceControl], certificates::renew),
         route(SHOW_ACME_SETTINGS, &[ClusterRead, ServiceRead, NodeManage], certificates::settings),
         route(CHANGE_ACME_SETTINGS, &[NodeManage], certificates::change_settings),
+        route(ROTATE_CERTIFICATES, &[NodeManage], certificates::rotate),
         route(SHOW_TRAFFIC, &[ServiceRead], traffic::show).on("service"),
         route(SET_MAINTENANCE, &[ServiceControl], traffic::set_maintenance).on("service"),
         route(EXPLAIN, &[ServiceRead], why::explain),

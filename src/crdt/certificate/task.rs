@@ -1,17 +1,21 @@
 //! The work on certificates that the engine hands to its shell, and the results. Pure: keys are always encrypted here.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use narun_core::ids::SecretName;
 use narun_core::time::Wall;
 
-use super::{Cause, Challenge, Description, Method, Order, Settings};
+use super::{Cause, Challenge, Description, Method, Order, Settings, one_line};
 
 /// One version of a secret, encrypted for this node.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub struct Sealed {
+    #[n(0)]
     pub name: SecretName,
+    #[n(1)]
     pub version: u32,
+    #[cbor(n(2), with = "minicbor::bytes")]
     pub bytes: Vec<u8>,
 }
 
@@ -50,6 +54,12 @@ pub enum Task {
     Complete { account: Account, host: String, order: Order, key: Sealed },
     /// Request the period in which a certificate should be renewed.
     FetchWindow { account: Account, chain: String },
+    /// Revoke a certificate.
+    Revoke { account: Account, chain: String },
+    /// Close an account for good.
+    Deactivate(Account),
+    /// Resolve a host name, and request [`PROOF_PATH`](narun_core::traffic::PROOF_PATH) there, as a CA would.
+    Locate { host: String, proof: String },
     /// Check a user's certificate and key.
     Inspect(Sealed),
 }
@@ -72,7 +82,19 @@ pub enum Outcome {
         wait: Option<Duration>,
     },
     Inspected(Box<Inspected>),
+    /// A certificate is revoked, or an account is closed.
+    Ended,
+    Located(Location),
     Failed(TaskError),
+}
+
+/// Where a host name leads, as seen from this node.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Location {
+    /// Sorted; empty if the name does not resolve.
+    pub addresses: Vec<IpAddr>,
+    /// Whether a proxy of this cluster has responded on port 80.
+    pub is_here: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,6 +103,14 @@ pub struct TaskError {
     pub message: String,
     /// The CA's `Retry-After`.
     pub retry_after: Option<Duration>,
+    /// Whether the CA has not responded at all.
+    pub is_unreachable: bool,
+}
+
+impl TaskError {
+    pub fn new(cause: Cause, message: &str) -> Self {
+        Self { cause, message: one_line(message), retry_after: None, is_unreachable: false }
+    }
 }
 
 /// A user's certificate whose key matches.

@@ -117,6 +117,8 @@ pub enum Feature {
     SafeDeploys,
     /// Earlier versions drop the ingress ports from the settings of a node.
     IngressSetting,
+    /// Earlier issuers would keep using the previous account.
+    KeyRotation,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -174,6 +176,7 @@ impl Feature {
             | Self::OwnSeries
             | Self::RecoveryKeys
             | Self::SafeDeploys
+            | Self::KeyRotation
             | Self::IngressSetting
             | Self::SharedVolumes => (0, 14),
             Self::SpecField(since) => since,

@@ -7,6 +7,7 @@ use narun_core::time::Mono;
 
 use crate::ClusterState;
 use crate::out::Out;
+use crate::restore::Stored;
 use crate::view::Problem;
 
 /// How often a component is settled in one turn. The next turn does the rest.
@@ -76,4 +77,12 @@ components! {
     proxies: crate::traffic::proxy::Proxies,
     upgrades: crate::upgrades::Upgrades,
     notifications: crate::notifications::Notifications,
+}
+
+impl Components {
+    pub(crate) fn restored(stored: &Stored) -> Self {
+        let mut components = Self::default();
+        components.certificates.restore(stored);
+        components
+    }
 }

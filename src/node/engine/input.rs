@@ -252,6 +252,8 @@ pub enum Request {
     ChangeAcme(Box<SettingsChange>),
     /// Order a new certificate for a host.
     RenewCertificate { host: String },
+    /// Replace the ACME account and the keys of all certificates from the CA.
+    RotateCertificates,
     /// Change a run-time setting.
     Settings(Box<crate::settings::Request>),
     /// Add, delete or test a target of notifications.

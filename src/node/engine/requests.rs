@@ -14,6 +14,7 @@ use crate::backups::requests::backup_target_request;
 use crate::blobs::containers::image_request;
 use crate::blobs::references::release_revisions;
 use crate::catalog::audit::publish_audit;
+use crate::certificates::rotation::rotate_certificates;
 use crate::certificates::settings::{change_acme, renew_certificate};
 use crate::cluster::addresses::to_dial;
 use crate::cluster::node_settings::{address_node, drain_node, label_node, uncordon_node};
@@ -126,6 +127,7 @@ impl Engine {
             Request::ChangeAcme(change) => change_acme(&self.cluster, *change, out),
             Request::Settings(request) => settings_request(&self.cluster, *request, out),
             Request::Notify(request) => self.components.notifications.notify_request(&self.cluster, *request, out),
+            Request::RotateCertificates => rotate_certificates(&self.cluster, out),
             Request::RenewCertificate { host } => renew_certificate(&self.cluster, &host, out),
             Request::AskForSecret { name, .. } => ask_for_secret(&self.cluster, &name, out),
             Request::DeleteSecret { name, force } => delete_secret(&self.cluster, &name, force, survey, out),

@@ -219,7 +219,7 @@ impl Engine {
         };
         let mut engine = Engine {
             cluster,
-            components: Components::default(),
+            components: Components::restored(stored),
             boot_before,
             rng,
             stamped: 0,

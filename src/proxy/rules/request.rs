@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{PathAndQuery, Scheme};
 use hyper::{Method, StatusCode, Uri, Version};
 use narun_core::ids::ServiceName;
-use narun_core::traffic::{Action, HEALTH_PATH, Port, Route, Table};
+use narun_core::traffic::{Action, HEALTH_PATH, PROOF_PATH, Port, Route, Table};
 
 use super::forwarded::{Origin, Peer};
 use super::refusal::Refusal;
@@ -89,6 +89,9 @@ pub(crate) fn decide(context: &Context<'_>, head: &Parts, body_len: Option<u64>)
         return unrouted(Some(host.clone()), Err(Refusal::InvalidTarget));
     }
     let path = path::resolve(head.uri.path());
+    if path == PROOF_PATH {
+        return unrouted(Some(host.clone()), Ok(RequestDecision::Challenge(context.table.proof.clone())));
+    }
     let token = path.strip_prefix(CHALLENGE_PATH);
     if let Some(key_authorization) = token.and_then(|token| (context.challenge)(&authority.host, token)) {
         return unrouted(Some(host.clone()), Ok(RequestDecision::Challenge(key_authorization)));

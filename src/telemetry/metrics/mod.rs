@@ -23,7 +23,7 @@ pub(crate) async fn export(exporter: &Exporter, mut receiver: Receiver) {
             OfResource::new(&view, "narun", id.into_iter().chain(host(&view)), metrics).encode_into(&mut request);
             gzip(&request)
         });
-        let wanted = receiver.send(body.await).await.err().and_then(|failure| failure.retry_after());
+        let wanted = receiver.send_all(&mut vec![body.await]).await.err().and_then(|failure| failure.retry_after());
         receiver.pause(interval.max(wanted.unwrap_or_default())).await;
     }
 }

@@ -24,33 +24,10 @@ impl Known {
     }
 }
 
-pub(super) const KNOWN: &[Known] = &[
-    Known {
-        name: "a user's certificate is dropped before the CA has issued its successor",
-        checks: &[Check::CertificatesStay],
-        symptoms: &[".cert`"],
-        needs: &["services::deploy_web"],
-        seed: 6449,
-    },
-    Known {
-        name: "no certificate is ordered soon after the DNS record is corrected",
-        checks: &[Check::NoProblemRemains],
-        symptoms: &["certificate-failing", "the challenge got no response"],
-        needs: &["wrong DNS"],
-        seed: 6024,
-    },
-    Known {
-        name: "the issuer's role stays with a node that cannot reach the CA",
-        checks: &[Check::RoutesServe],
-        symptoms: &["while another node cannot reach the CA"],
-        needs: &["CA firewall"],
-        seed: 7401,
-    },
-    Known {
-        name: "a token deletes or replaces the secret of the external account at the CA",
-        checks: &[Check::TokensStayWithinGrants],
-        symptoms: &["Secret eab", "the settings of an administrator use that"],
-        needs: &["tokens::create", "traffic::change_acme"],
-        seed: 4280,
-    },
-];
+pub(super) const KNOWN: &[Known] = &[Known {
+    name: "a token deletes or replaces the secret of the external account at the CA",
+    checks: &[Check::TokensStayWithinGrants],
+    symptoms: &["Secret eab", "the settings of an administrator use that"],
+    needs: &["tokens::create", "traffic::change_acme"],
+    seed: 4280,
+}];

@@ -208,7 +208,7 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
         Request::PutFile(_) => Response::FileStored { changed: true },
         Request::ChangeSecret(_) => Response::SecretStored { version: 1 },
         Request::RenewSecret { .. } => Response::SecretRenewed { sealing: 1 },
-        Request::ChangeAcme(_) => Response::AcmeSettings(Box::default()),
+        Request::ChangeAcme(_) | Request::RotateCertificates => Response::AcmeSettings(Box::default()),
         Request::RenewCertificate { .. } => Response::RenewalRequested,
         Request::LabelNode { .. } => Response::Labelled { labels: [].into(), changed: true },
         Request::AddressNode { .. }

@@ -245,7 +245,7 @@ impl List<'_> {
             Request::AskForSecret { .. }
             | Request::AddressNode { .. } | Request::SetIngress { .. }
             | Request::Upgrades(_)
-            | Request::ChangeAcme(_)
+            | Request::ChangeAcme(_) | Request::RotateCertificates
             | Request::BackupTargets(_)
             | Request::Snapshots(crate::snapshots::Request::Adopt(_) | crate::snapshots::Request::ReportDamage(..))
             | Request::Settings(_)

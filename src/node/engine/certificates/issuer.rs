@@ -19,10 +19,10 @@ use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::{Account, NewKey, Outcome, Task, TaskError};
-use narun_crdt::certificate::{Cause, Issued, KEY_AREA, Order, Record, id_of, one_line};
+use narun_crdt::certificate::{Cause, Failure, Issued, KEY_AREA, Order, Record, id_of};
 use narun_crdt::secret::Reader;
 
-use super::{Certificates, timing};
+use super::{Certificates, rotation, timing};
 use crate::ClusterState;
 use crate::certificates::CertificateTable;
 use crate::cluster::Availability;
@@ -30,13 +30,19 @@ use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
 use crate::secrets::{Readability, put_secret};
 
-/// How many orders are open at once, apart from those in backoff, and how many tasks run. Each task sends a few
-/// requests a second, and Let's Encrypt accepts hundreds.
+/// How many orders are open at once, apart from those in backoff, and how many tasks run. They are placed one at a time,
+/// so that only one meets a rate limit.
 const AT_ONCE: usize = 8;
 
 /// How long an order waits for a live ingress node whose proxy does not answer its challenge. After that the proxy
 /// counts as unreachable, so that one broken node cannot let all certificates expire.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// After this many failures in a row without a response, another node becomes the issuer.
+const UNREACHABLE_MAX: u32 = 2;
+
+/// After this many errors of the CA in a row, an order is given up for a new one.
+const ORDER_ERRORS_MAX: u32 = 3;
 
 /// How long a key that no record names is kept after its creation, because its record may still be on its way.
 const UNUSED_KEY_KEPT: Duration = Duration::from_secs(600);
@@ -46,6 +52,8 @@ pub(super) struct Issuer {
     running: BTreeMap<u64, Running>,
     /// When to request each host's renewal window again. A new issuer requests them all.
     windows_due: BTreeMap<String, Mono>,
+    /// Until when no certificate is revoked and no account is closed, after a failure of the CA.
+    ends_again_at: Wall,
 }
 
 /// A task that has no outcome yet. A host has at most one.
@@ -62,8 +70,11 @@ enum Purpose {
     Account(Unsealed),
     /// The key with this internal name.
     Key(String, Unsealed),
-    Order,
+    Placement,
+    Completion,
     Window,
+    Revocation,
+    Deactivation(SecretName),
 }
 
 /// A new secret without its value.
@@ -88,6 +99,14 @@ impl Issuer {
     pub(super) fn take(&mut self, id: u64) -> Option<Running> {
         self.running.remove(&id)
     }
+
+    pub(super) fn works_on(&self, host: &str) -> bool {
+        self.running.values().any(|running| running.record.host == host)
+    }
+
+    fn runs(&self, is_wanted: impl Fn(&Purpose) -> bool) -> bool {
+        self.running.values().any(|running| is_wanted(&running.purpose))
+    }
 }
 
 impl CertificateTable {
@@ -100,17 +119,16 @@ impl CertificateTable {
         record.failure.as_ref().map(|failure| timing::retry_at(failure, self.in_force())).unwrap_or_default()
     }
 
-    /// The records with a failure that all hosts would have.
-    pub(super) fn general_failures(&self) -> impl Iterator<Item = &Record> {
-        let is_general = |record: &&Record| {
-            record.failure.as_ref().is_some_and(|it| matches!(it.cause, Cause::Unavailable | Cause::Registration))
-        };
-        self.ordered().filter_map(|host| self.records.get(host)).filter(is_general)
+    /// The records that have failed before they had an order, so that other hosts may fail in the same way.
+    pub(super) fn unplaced(&self) -> impl Iterator<Item = (&Record, &Failure)> {
+        let records = self.ordered().filter_map(|host| self.records.get(host));
+        records.filter(|record| record.order.is_none()).filter_map(|record| Some((record, record.failure.as_ref()?)))
     }
 
-    /// Until when the CA is left alone.
+    /// Until when no order is placed.
     fn paused_until(&self) -> Wall {
-        self.general_failures().map(|record| self.retry_at(record)).max().unwrap_or_default()
+        let pauses = self.unplaced().map(|(record, it)| timing::pauses_others_until(it, self.retry_at(record)));
+        pauses.max().unwrap_or_default()
     }
 
     /// The record with a user's new request for a renewal, if there is one.
@@ -127,13 +145,20 @@ impl CertificateTable {
 impl Certificates {
     pub(super) fn settle_issuer(&mut self, cluster: &ClusterState, out: &mut Out) {
         self.delete_unused_certificates(cluster, out);
+        self.close_former_account(cluster, out);
         let now = cluster.now.wall;
         let busy: BTreeSet<&String> = self.issuer.running.values().map(|running| &running.record.host).collect();
-        // Open orders come first, and failing hosts last, so that they delay no others.
+        let limited = cluster.certificates.unplaced().filter(|(_, failure)| failure.cause == Cause::RateLimited);
+        let limited: BTreeSet<&str> = limited.map(|(record, _)| domain_of(&record.host)).collect();
+        // Open orders come first. Failing hosts and those of a limited domain come last, so that they delay no others.
         let rank = |host: &String| {
             let record = cluster.certificates.records.get(host);
             let failures = record.and_then(|it| it.failure.as_ref()).map(|it| it.rejections.saturating_add(it.outages));
-            (record.is_none_or(|record| record.order.is_none()), failures, host.clone())
+            (
+                record.is_none_or(|record| record.order.is_none()),
+                (failures, limited.contains(domain_of(host))),
+                host.clone(),
+            )
         };
         let hosts: BTreeSet<_> = cluster
             .certificates
@@ -151,13 +176,14 @@ impl Certificates {
         let mut open = hosts.iter().filter(|(.., host)| is_open(host)).count() + busy.len();
         let paused_until = cluster.certificates.paused_until();
         for (has_no_order, _, host) in hosts {
-            let blank = Record { host, ..Record::default() };
+            let blank = Record { host, rotations: cluster.certificates.settings.rotations, ..Record::default() };
             let record = cluster.certificates.records.get(&blank.host).unwrap_or(&blank);
             let has_room = self.issuer.running.len() < AT_ONCE && (!has_no_order || open < AT_ONCE);
             match self.next_step(cluster, record, paused_until) {
                 Step::Wait(until) => until.into_iter().for_each(|until| self.wake_at(until)),
                 Step::Write(record) => write_record(&record, out),
                 _ if !has_room => {}
+                Step::Run(_, Purpose::Placement) if self.issuer.runs(|it| matches!(it, Purpose::Placement)) => {}
                 step => {
                     open += usize::from(has_no_order);
                     self.start_step(cluster, record.clone(), step, out);
@@ -168,11 +194,13 @@ impl Certificates {
 
     fn next_step(&self, cluster: &ClusterState, record: &Record, paused_until: Wall) -> Step {
         let now = cluster.now.wall;
-        if let Some(record) = cluster.certificates.with_request(record) {
+        if let Some(record) = cluster.certificates.with_request(record).or_else(|| cluster.certificates.rotated(record))
+        {
             return Step::Write(Box::new(record));
         }
         let order_at = if record.order.is_some() { now } else { cluster.order_at(record) };
-        let retry_at = cluster.certificates.retry_at(record).max(paused_until);
+        let retry_at = cluster.certificates.retry_at(record);
+        let retry_at = if record.order.is_some() { retry_at } else { retry_at.max(paused_until) };
         if order_at > now {
             return self.window_step(cluster, record, order_at, paused_until);
         } else if retry_at > now {
@@ -210,22 +238,41 @@ impl Certificates {
             }
             (Some(_), _) => return Step::Write(Box::new(Record { order: None, ..record.clone() })),
         };
-        Step::Run(Box::new(task), Purpose::Order)
+        Step::Run(Box::new(task), if record.order.is_some() { Purpose::Completion } else { Purpose::Placement })
     }
 
     /// The step for a certificate that is not due before `order_at`.
     fn window_step(&self, cluster: &ClusterState, record: &Record, order_at: Wall, paused_until: Wall) -> Step {
         let wait = self.issuer.windows_due.get(&record.host).map(|due| due.since(cluster.now.mono));
-        let window_at = cluster.now.wall.plus(wait.unwrap_or_default()).max(paused_until);
-        if window_at > cluster.now.wall {
-            return Step::Wait(Some(order_at.min(window_at)));
+        let window_at = cluster.now.wall.plus(wait.unwrap_or_default());
+        let revocation = rotation::revocation(record).map(|(chain, at)| (chain, at.max(self.issuer.ends_again_at)));
+        let revocation = revocation.filter(|(_, at)| *at <= window_at);
+        let at = revocation.map_or(window_at, |(_, at)| at).max(paused_until);
+        if at > cluster.now.wall {
+            return Step::Wait(Some(order_at.min(at)));
         }
-        match (&record.issued, cluster.readability(&cluster.certificates.settings.account())) {
-            (Some(issued), Readability::Readable(credentials)) => {
-                let account = Account { settings: cluster.certificates.settings.clone(), credentials };
+        match (cluster.account(&cluster.certificates.settings.account()), revocation, &record.issued) {
+            (Some(account), Some((chain, _)), _) => {
+                Step::Run(Box::new(Task::Revoke { account, chain: chain.clone() }), Purpose::Revocation)
+            }
+            (Some(account), None, Some(issued)) => {
                 Step::Run(Box::new(Task::FetchWindow { account, chain: issued.chain.clone() }), Purpose::Window)
             }
             _ => Step::Wait(Some(order_at)),
+        }
+    }
+
+    /// Closes an account from before a rotation, once its successor exists.
+    fn close_former_account(&mut self, cluster: &ClusterState, out: &mut Out) {
+        let Some(account) = cluster.certificates.former_accounts().find_map(|name| cluster.account(&name)) else {
+            return;
+        };
+        let has_successor = cluster.account(&cluster.certificates.settings.account()).is_some();
+        if self.issuer.ends_again_at > cluster.now.wall {
+            self.wake_at(self.issuer.ends_again_at);
+        } else if has_successor && !self.issuer.runs(|purpose| matches!(purpose, Purpose::Deactivation(_))) {
+            let purpose = Purpose::Deactivation(account.credentials.name.clone());
+            self.start_step(cluster, Record::default(), Step::Run(Box::new(Task::Deactivate(account)), purpose), out);
         }
     }
 
@@ -252,8 +299,8 @@ impl Certificates {
 
     /// The task that creates the account. `None` while it waits, or another host's task creates the account.
     fn registration(&self, cluster: &ClusterState) -> Result<Option<(Task, Purpose)>, TaskError> {
-        let (issuer, settings) = (&self.issuer, &cluster.certificates.settings);
-        if issuer.running.values().any(|running| matches!(running.purpose, Purpose::Account(_))) {
+        let settings = &cluster.certificates.settings;
+        if self.issuer.runs(|purpose| matches!(purpose, Purpose::Account(_))) {
             return Ok(None);
         }
         let external_key =
@@ -264,7 +311,7 @@ impl Certificates {
                 Some((name, Readability::Missing)) => {
                     let message =
                         format!("`{}` cannot read the external account's secret `{name}`", cluster.config.name);
-                    return Err(TaskError { cause: Cause::Registration, message, retry_after: None });
+                    return Err(TaskError::new(Cause::Registration, &message));
                 }
             };
         let (key, unsealed) = cluster.new_key(settings.account())?;
@@ -275,10 +322,24 @@ impl Certificates {
         let (Running { mut record, directory, purpose }, at) = (running, cluster.now.wall);
         // Another issuer may be at work. It gets the same result from the CA.
         let is_current = cluster.certificates.records.get(&record.host).is_none_or(|known| *known == record);
-        if !is_current || !cluster.holds_issuer_lease() || directory != cluster.certificates.settings.directory() {
+        // On an overloaded host the lease can lapse during every task, and a certificate or an account is not lost then.
+        let is_finished = match (&purpose, &outcome) {
+            (Purpose::Account(key), Outcome::Key(_)) => !cluster.secrets.all().contains_key(&key.name),
+            (_, outcome) => matches!(outcome, Outcome::Issued { .. }),
+        };
+        let may_write = cluster.holds_issuer_lease() || is_finished;
+        if !is_current || !may_write || directory != cluster.certificates.settings.directory() {
             return;
         }
         match (purpose, outcome) {
+            (Purpose::Revocation | Purpose::Deactivation(_), Outcome::Failed(error))
+                if matches!(error.cause, Cause::Unavailable | Cause::RateLimited) =>
+            {
+                self.issuer.ends_again_at = at.plus(rotation::ENDED_AGAIN_AFTER);
+                return;
+            }
+            (Purpose::Revocation, _) => record.to_revoke = None,
+            (Purpose::Deactivation(name), _) => return out.delete_document(&DocKey::secret(&name)),
             (Purpose::Window, outcome) => return self.window_fetched(cluster, record, outcome, out),
             (_, Outcome::Failed(error)) => return order_failed(cluster, record, error, out),
             (Purpose::Account(key), Outcome::Key(sealed)) => match store_key(cluster, key, sealed, out) {
@@ -289,17 +350,17 @@ impl Certificates {
                 Ok(()) => record.next_key = Some(name),
                 Err(error) => return order_failed(cluster, record, error, out),
             },
-            (Purpose::Order, Outcome::Placed { url, challenge }) => {
+            (Purpose::Placement, Outcome::Placed { url, challenge }) => {
                 record.method = challenge.as_ref().map_or(record.method, |challenge| challenge.method);
                 record.order = Some(Order { url, directory, challenge, at });
             }
-            (Purpose::Order, Outcome::Issued { chain, description }) => {
+            (Purpose::Completion, Outcome::Issued { chain, description }) => {
                 let Some(key) = record.next_key.take() else { return };
                 let issued = Some(Issued { chain, key, description, directory, at, window: None });
                 record = Record { issued, order: None, failure: None, is_requested: false, ..record };
                 self.issuer.windows_due.remove(&record.host);
             }
-            (Purpose::Account(_) | Purpose::Key(..) | Purpose::Order, _) => return,
+            (Purpose::Account(_) | Purpose::Key(..) | Purpose::Placement | Purpose::Completion, _) => return,
         }
         write_record(&record, out);
     }
@@ -350,8 +411,29 @@ fn order_failed(cluster: &ClusterState, mut record: Record, error: TaskError, ou
             out.delete_document(&DocKey::secret(&cluster.certificates.settings.account()));
         }
     }
-    record.failure = Some(timing::failure(&record, error, cluster.now.wall, cluster.certificates.in_force()));
-    write_record(&record, out);
+    let is_unreachable = error.is_unreachable;
+    let mut failure = timing::failure(&record, error, cluster.now.wall, cluster.certificates.in_force());
+    if is_unreachable {
+        failure.message = format!("on `{}`: {}", cluster.config.name, failure.message);
+    }
+    if is_unreachable && failure.outages.is_multiple_of(UNREACHABLE_MAX) {
+        failure.avoided.retain(|node| *node != cluster.me && cluster.nodes.is_member(node));
+        // Once all have failed, the next round begins.
+        if cluster.possible_issuers().all(|it| it == cluster.me || failure.avoided.contains(&it) || !cluster.is_up(&it))
+        {
+            failure.avoided.clear();
+        }
+        failure.avoided.push(cluster.me);
+    }
+    record
+        .order
+        .take_if(|_| !is_unreachable && failure.outages > 0 && failure.outages.is_multiple_of(ORDER_ERRORS_MAX));
+    write_record(&Record { failure: Some(failure), ..record }, out);
+}
+
+/// The last two labels of a host, which most hosts that share a rate limit have in common.
+fn domain_of(host: &str) -> &str {
+    host.rmatch_indices('.').nth(1).map_or(host, |(at, _)| &host[at + 1..])
 }
 
 fn store_key(cluster: &ClusterState, key: Unsealed, sealed: Vec<u8>, out: &mut Out) -> Result<(), TaskError> {
@@ -368,7 +450,8 @@ pub(crate) fn restore_certificate(
     key: SealedSecret,
     out: &mut Out,
 ) -> Result<(), Refusal> {
-    let record = cluster.certificates.records.get(&host).cloned().unwrap_or(Record { host, ..Record::default() });
+    let blank = Record { host, rotations: cluster.certificates.settings.rotations, ..Record::default() };
+    let record = cluster.certificates.records.get(&blank.host).cloned().unwrap_or(blank);
     if record.issued.is_none() {
         put_secret(cluster, key, out)?;
         write_record(&Record { issued: Some(issued), order: None, failure: None, ..record }, out);
@@ -376,7 +459,7 @@ pub(crate) fn restore_certificate(
     Ok(())
 }
 
-fn write_record(record: &Record, out: &mut Out) {
+pub(super) fn write_record(record: &Record, out: &mut Out) {
     out.put_document(&DocKey::certificate(&id_of(&record.host)), record.encode());
 }
 
@@ -402,6 +485,11 @@ impl ClusterState {
         self.certificates.ingress.iter().copied().filter(is_reachable)
     }
 
+    fn account(&self, name: &SecretName) -> Option<Account> {
+        let Readability::Readable(credentials) = self.readability(name) else { return None };
+        Some(Account { settings: self.certificates.settings.clone(), credentials })
+    }
+
     fn new_key(&self, name: SecretName) -> Result<(NewKey, Unsealed), TaskError> {
         let (version, readers) = self.next_sealing(&plain_secret(name.clone())).map_err(unstored)?;
         let (readers, recipients) = readers.into_iter().unzip();
@@ -420,6 +508,7 @@ impl ClusterState {
             .values()
             .flat_map(Record::keys)
             .chain([self.certificates.settings.account()])
+            .chain(self.certificates.former_accounts())
             .collect();
         let unused = keys.filter(|(name, _)| !used.contains(name));
         unused.map(|(name, key)| (key.updated.plus(UNUSED_KEY_KEPT), DocKey::secret(name))).collect()
@@ -431,6 +520,5 @@ fn plain_secret(name: SecretName) -> NewSecret {
 }
 
 fn unstored(refusal: Refusal) -> TaskError {
-    let message = one_line(&format!("cannot store a key: {refusal}"));
-    TaskError { cause: Cause::Unavailable, message, retry_after: None }
+    TaskError::new(Cause::Unavailable, &format!("cannot store a key: {refusal}"))
 }

@@ -3,9 +3,12 @@
 //! One ingress node holds a lease and is the `issuer`. It stores each step of an order in the catalog, so that its
 //! successor continues the order and its backoff. `timing` has the rules for renewals and retries. Every ingress node
 //! does the `serving`: it gives certificates and challenges to its proxy, and checks users' own certificates.
-//! `settings` handles users' requests, and `view` reports.
+//! `self_check` ends a backoff when a name has moved, `rotation` replaces all keys, `settings` handles users' other
+//! requests, and `view` reports.
 
 mod issuer;
+pub(crate) mod rotation;
+mod self_check;
 mod serving;
 pub(crate) mod settings;
 mod timing;
@@ -78,6 +81,7 @@ pub(crate) struct Certificates {
     /// The number of tasks so far, which is the last one's ID.
     tasks: u64,
     issuer: issuer::Issuer,
+    self_checks: self_check::SelfChecks,
     serving: serving::Serving,
     shown: view::Shown,
 }
@@ -199,6 +203,11 @@ impl Component for Certificates {
         self.due = None;
         self.settle_serving(cluster, out);
         if is_issuer {
+            let has_written = self.settle_self_checks(cluster, out);
+            // A record may just have been written, and its next step must see that.
+            self.is_dirty = has_written;
+        }
+        if is_issuer && !self.is_dirty {
             self.settle_issuer(cluster, out);
         }
         self.settle_issuer_lease(cluster, out);
@@ -235,7 +244,7 @@ impl Certificates {
     /// Hands a task to the shell, and returns its ID. The issuer's tasks wait until what led to them is durable.
     fn start(&mut self, task: Task, out: &mut Out) -> u64 {
         self.tasks += 1;
-        let act = if matches!(task, Task::Inspect(_)) { Out::act } else { Out::act_when_durable };
+        let act = if matches!(task, Task::Inspect(_) | Task::Locate { .. }) { Out::act } else { Out::act_when_durable };
         act(out, Effect::Certify { id: self.tasks, task: Box::new(task) });
         self.tasks
     }
@@ -248,9 +257,10 @@ fn issuer_lease() -> ServiceName {
 impl Certificates {
     pub(crate) fn apply_certified(&mut self, cluster: &ClusterState, id: u64, outcome: Outcome, out: &mut Out) {
         self.mark_dirty();
-        match self.issuer.take(id) {
-            Some(running) => self.task_finished(cluster, running, outcome, out),
-            None => self.serving.inspected(id, outcome),
+        match (self.issuer.take(id), outcome) {
+            (Some(running), outcome) => self.task_finished(cluster, running, outcome, out),
+            (None, Outcome::Located(location)) => self.self_checks.located(id, location, cluster.now.wall),
+            (None, outcome) => self.serving.inspected(id, outcome),
         }
     }
 
@@ -262,19 +272,27 @@ impl Certificates {
         }
     }
 
-    /// The nodes that may be the issuer. Without ingress there is only something to delete, which any node can do.
+    /// The nodes that may be the issuer. Those that could not reach the CA are left out while another one is up.
     pub(crate) fn issuer_candidates(&self, cluster: &ClusterState) -> Vec<NodeKey> {
-        let ingress = &cluster.certificates.ingress;
-        let members = cluster.nodes.members().values().filter(|member| self.has_work && member.role.carries_work());
-        let is_fit = |node: &NodeKey| ingress.contains(node) || ingress.is_empty();
-        members
-            .map(|member| member.key)
-            .filter(|node| is_fit(node) && cluster.supports(node, Feature::Traffic))
-            .collect()
+        let mut nodes: Vec<NodeKey> = cluster.possible_issuers().filter(|_| self.has_work).collect();
+        let records = cluster.certificates.ordered().filter_map(|host| cluster.certificates.records.get(host));
+        let failures = records.filter_map(|record| record.failure.as_ref()).filter(|it| !it.avoided.is_empty());
+        let avoided = failures.max_by_key(|failure| failure.at).map_or(&[][..], |failure| &failure.avoided);
+        if nodes.iter().any(|node| !avoided.contains(node) && cluster.is_up(node)) {
+            nodes.retain(|node| !avoided.contains(node));
+        }
+        nodes
     }
 }
 
 impl ClusterState {
+    /// Without ingress there is only something to delete, which any node can do.
+    fn possible_issuers(&self) -> impl Iterator<Item = NodeKey> {
+        let ingress = &self.certificates.ingress;
+        let members = self.nodes.members().values().filter(|member| member.role.carries_work()).map(|it| it.key);
+        members.filter(|node| (ingress.contains(node) || ingress.is_empty()) && self.supports(node, Feature::Traffic))
+    }
+
     fn holds_issuer_lease(&self) -> bool {
         // A node that has not caught up would mistake what it has not heard of for missing.
         self.caught_up && !self.is_ending && self.lease_of(&issuer_lease()).is_some()

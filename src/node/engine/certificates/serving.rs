@@ -1,7 +1,8 @@
 //! What an ingress node gives its proxy, and what it reports about that. Pure.
 //!
 //! A host keeps its certificate until there is a working replacement. That bridges a renewal whose documents arrive in
-//! any order, a change between the CA and a secret, and a mistake in a secret's new value.
+//! any order, a change between the CA and a secret, and a mistake in a secret's new value. The node stores what it
+//! serves, so that this also holds across a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +15,17 @@ use narun_crdt::roster::Subject;
 
 use super::{Certificates, Host, Source};
 use crate::ClusterState;
-use crate::out::Out;
+use crate::effect::Table;
+use crate::out::{Out, encode};
+use crate::restore::Stored;
 use crate::secrets::Readability;
 
 /// How many hosts with their own certificate a node reports, so that its record stays below the roster's size limit.
 /// Further hosts are served all the same.
 const REPORTED_MAX: usize = 1_000;
+
+/// Precedes the host in the key of a stored certificate.
+const ROW_PREFIX: &str = "certificate/";
 
 /// The certificates and challenges of this node's proxy. The keys are encrypted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,11 +45,22 @@ pub(super) struct Serving {
     is_loaded: bool,
 }
 
-#[derive(PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
 struct Loaded {
+    #[n(0)]
     chain: String,
+    #[n(1)]
     key: Sealed,
+    #[n(2)]
     description: Description,
+}
+
+impl Loaded {
+    /// Each check of a secret encrypts its key again.
+    fn is_same(&self, other: &Self) -> bool {
+        (&self.key.name, &self.chain) == (&other.key.name, &other.chain)
+    }
 }
 
 /// The check of a secret's current value.
@@ -80,6 +97,15 @@ impl Serving {
 }
 
 impl Certificates {
+    /// Reads the certificates that this node served before its restart.
+    pub(crate) fn restore(&mut self, stored: &Stored) {
+        let rows = stored.range((Table::Meta, ROW_PREFIX.into())..).map_while(|((table, key), row)| {
+            Some((str::from_utf8(key).ok()?.strip_prefix(ROW_PREFIX).filter(|_| *table == Table::Meta)?, row))
+        });
+        let loaded = rows.filter_map(|(host, row)| Some((host.to_owned(), Arc::new(minicbor::decode(row).ok()?))));
+        self.serving.by_host = loaded.collect();
+    }
+
     /// The allocation changes only when the content does.
     pub(crate) fn for_proxy(&self) -> &Arc<ForProxy> {
         &self.serving.for_proxy
@@ -102,7 +128,7 @@ impl Certificates {
         let is_ingress = cluster.certificates.ingress.contains(&cluster.me);
         let has_https = is_ingress && cluster.proxy_facts().https.is_some();
         self.start_inspections(cluster, has_https, out);
-        let own = self.load_certificates(cluster, has_https);
+        let own = self.load_certificates(cluster, has_https, out);
         let (challenges, ready) = if is_ingress { self.open_orders(cluster) } else { Default::default() };
 
         let serving = &mut self.serving;
@@ -138,19 +164,26 @@ impl Certificates {
     }
 
     /// Chooses each host's certificate, and returns the report on those from secrets.
-    fn load_certificates(&mut self, cluster: &ClusterState, has_https: bool) -> OwnCertificates {
-        let mut before = std::mem::take(&mut self.serving.by_host);
+    fn load_certificates(&mut self, cluster: &ClusterState, has_https: bool, out: &mut Out) -> OwnCertificates {
+        let before = std::mem::take(&mut self.serving.by_host);
         let (mut by_host, mut own) = (BTreeMap::new(), OwnCertificates::default());
         for (name, host) in cluster.certificates.hosts.iter().filter(|_| has_https) {
-            let last = before.remove(name);
+            let last = before.get(name).cloned();
             let loaded = match &host.source {
                 Source::Impossible(_) => None,
-                Source::Acme => cluster
-                    .certificates
-                    .records
-                    .get(name)
-                    .and_then(|it| cluster.load_issued(it, last.as_ref()))
-                    .or(last),
+                Source::Acme => {
+                    let record = cluster.certificates.records.get(name);
+                    let loaded = record.and_then(|it| cluster.load_issued(it, last.as_ref())).or(last);
+                    let users =
+                        loaded.as_deref().filter(|it| it.key.name.area().is_none() && own.by_host.len() < REPORTED_MAX);
+                    own.by_host.extend(users.map(|Loaded { key, description, .. }| {
+                        (
+                            name.clone(),
+                            OwnCertificate { secret: key.name.clone(), served: Some(description.clone()), error: None },
+                        )
+                    }));
+                    loaded
+                }
                 Source::Secret(secret) => {
                     let (loaded, error) = match self.judge(cluster, name, host, secret, last.as_deref()) {
                         CertificateChoice::Use(loaded) => (Some(loaded), None),
@@ -170,6 +203,13 @@ impl Certificates {
         let starts =
             inspected.map(|(loaded, _)| loaded.description.not_before).filter(|at| *at > cluster.now.wall).min();
         starts.into_iter().for_each(|at| self.wake_at(at));
+        let row = |host: &String| format!("{ROW_PREFIX}{host}").into_bytes();
+        before.keys().filter(|host| !by_host.contains_key(*host)).for_each(|host| out.remove(Table::Meta, &row(host)));
+        for (host, loaded) in
+            by_host.iter().filter(|(host, loaded)| before.get(*host).is_none_or(|it| !it.is_same(loaded)))
+        {
+            out.put(Table::Meta, &row(host), encode(&**loaded));
+        }
         self.serving.by_host = by_host;
         own
     }

@@ -68,7 +68,8 @@ impl SettingsChange {
             let text = format!("the root certificates are longer than {ROOT_LEN_MAX} bytes");
             return Err(Refusal::limit(text).hint("give only the root of the CA"));
         }
-        Ok(Settings { directory: directory.filter(|url| url != LETS_ENCRYPT), email, root, profile, external_account })
+        let directory = directory.filter(|url| url != LETS_ENCRYPT);
+        Ok(Settings { directory, email, root, profile, external_account, rotations: old.rotations })
     }
 }
 
@@ -101,7 +102,7 @@ pub(crate) fn renew_certificate(cluster: &ClusterState, host: &str, out: &mut Ou
         }
         Source::Impossible(what) => Err(Refusal::invalid(super::view::impossible(what)).hint(super::view::OWN_HINT)),
         Source::Acme if !cluster.certificates.has_https => {
-            Err(Refusal::conflict(super::view::NO_INGRESS).hint("start a node with `--ingress`"))
+            Err(Refusal::conflict(super::view::NO_INGRESS).hint(crate::traffic::ingress::TURN_ON))
         }
         Source::Acme => {
             let key = DocKey::renewal(&known.id);

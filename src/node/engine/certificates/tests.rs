@@ -9,6 +9,7 @@ use rand::RngExt;
 
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::refusal::RefusalCode;
+use narun_crdt::certificate::task::Location;
 use narun_crdt::certificate::task::{Outcome, TaskError};
 use narun_crdt::certificate::{Cause, KEY_AREA, Method};
 
@@ -324,4 +325,101 @@ fn settings_are_checked_and_an_empty_value_resets_one() {
         panic!()
     };
     assert_eq!((now.email, now.profile), (text("ops@example.com"), None));
+}
+
+#[test]
+fn a_name_that_arrives_or_moves_ends_the_backoff_but_a_restless_one_floods_no_ca() {
+    for is_here in [true, false] {
+        let mut world = World::new(0, &[true]);
+        world.ca.blocked = vec![Method::Http01, Method::TlsAlpn01];
+        world.ca.location.addresses = vec![[192, 0, 2, 1].into()];
+        world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+        world.wait(20 * SECOND);
+        assert_eq!(world.ca.orders.len(), 2);
+        world.ca.blocked.clear();
+        world.ca.location = Location { addresses: vec![[192, 0, 2, 2].into()], is_here };
+        world.wait(20 * SECOND);
+        assert!(world.serves(HOST));
+    }
+    let mut world = World::new(0, &[true]);
+    world.ca.blocked = vec![Method::Http01, Method::TlsAlpn01];
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    for last in 0..10 {
+        world.ca.location.addresses = vec![[192, 0, 2, last].into()];
+        world.wait(11 * SECOND);
+    }
+    assert_eq!(world.ca.orders.len(), 4);
+}
+
+#[test]
+fn the_role_moves_on_from_each_issuer_that_cannot_reach_the_ca() {
+    let mut world = World::serving(&[true; 3]);
+    world.ca.error = Some(TaskError { is_unreachable: true, ..error(Cause::Unavailable, "timed out") });
+    world.renew().unwrap();
+    let mut issuers = std::collections::BTreeSet::new();
+    for _ in 0..60 {
+        world.wait(SECOND);
+        issuers.extend(world.issuer());
+    }
+    assert_eq!(issuers.len(), 3);
+    assert!(world.problems()[0].contains(": on `n"), "{:?}", world.problems());
+}
+
+#[test]
+fn an_error_of_the_ca_for_one_host_delays_no_other() {
+    let mut world = World::new(0, &[true]);
+    world.ca.broken = Some("bad.example.com");
+    world.deploy("{host: bad.example.com}").unwrap();
+    world.wait(140 * SECOND);
+    assert!(world.ca.orders.len() > 1, "a failing order is replaced");
+    world.deploy(&format!("{{host: bad.example.com}}, {{host: {HOST}}}")).unwrap();
+    world.wait(15 * SECOND);
+    assert!(world.serves(HOST));
+}
+
+#[test]
+fn one_order_meets_a_rate_limit_and_all_resume_at_the_time_of_the_ca() {
+    let mut world = World::serving(&[true]);
+    world.ca.error = Some(TaskError { retry_after: Some(5 * SECOND), ..error(Cause::RateLimited, "too many") });
+    let hosts: Vec<String> = (0..12).map(|n| format!("h{n}.example.com")).collect();
+    let before = world.ca.requests;
+    world.deploy(&hosts.iter().map(|host| format!("{{host: {host}}}")).collect::<Vec<_>>().join(", ")).unwrap();
+    world.wait(4 * SECOND);
+    assert_eq!(world.ca.requests - before, 1);
+    world.ca.error = None;
+    world.wait(20 * SECOND);
+    assert!(hosts.iter().all(|host| world.serves(host)));
+}
+
+#[test]
+fn an_own_certificate_outlasts_restarts_until_its_successor_exists() {
+    let mut world = World::new(0, &[false, false, false, true]);
+    world.set_secret("shop.example.com 6000");
+    world.deploy(&format!("{{host: {HOST}, tls: {{secret: own}}}}")).unwrap();
+    world.until(|world| world.serves(HOST));
+    world.set_secret("nonsense");
+    world.ca.error = Some(error(Cause::Unavailable, "maintenance"));
+    for route in [format!("{{host: {HOST}, tls: {{secret: own}}}}"), format!("{{host: {HOST}}}")] {
+        world.deploy(&route).unwrap();
+        world.wait(2 * SECOND);
+        world.kill(3);
+        world.start(3);
+        world.wait(5 * SECOND);
+        assert_eq!(world.served(HOST), [Some("shop.example.com 6000".to_owned())]);
+        assert!(world.row().description.is_some());
+    }
+}
+
+#[test]
+fn a_rotation_replaces_every_key_before_it_revokes_a_certificate() {
+    let mut world = World::serving(&[true; 3]);
+    let old = world.served(HOST).remove(0).unwrap();
+    world.ca.blocked = vec![Method::Http01, Method::TlsAlpn01];
+    world.node().request(Request::RotateCertificates).unwrap();
+    world.wait(90 * SECOND);
+    assert_eq!((world.ca.accounts, world.ca.closed_accounts, world.ca.revoked.len()), (2, 1, 0));
+    assert_eq!(world.served(HOST)[0].as_ref(), Some(&old));
+    world.ca.blocked.clear();
+    world.until(|world| !world.ca.revoked.is_empty());
+    assert!(world.ca.revoked == [old.clone()] && world.serves(HOST) && !world.served(HOST).contains(&Some(old)));
 }

@@ -26,6 +26,9 @@ const REJECTION_MINUTES: [u32; 8] = [1, 2, 15, 45, 60, 120, 240, 360];
 /// The longest delay while the CA is unavailable. Such attempts count towards no limit.
 const OUTAGE_DELAY_MAX: Duration = MINUTE.saturating_mul(10);
 
+/// How long one host's failure delays the others, if it may concern that host alone.
+const OTHERS_PAUSE_MAX: Duration = SECOND.saturating_mul(10);
+
 /// The longest `Retry-After` that is obeyed: the longest period of Let's Encrypt's limits.
 const RETRY_AFTER_MAX: Duration = DAY.saturating_mul(7);
 
@@ -84,16 +87,31 @@ pub(super) fn retry_at(failure: &Failure, (settings, revision): InForce<'_>) -> 
     }
 }
 
+/// Until when a failure to place an order keeps the other hosts from the CA. Only the CA's own word, or a refused
+/// account, is certain to concern all of them. After any other failure they wait briefly, so that they neither flood a CA
+/// that is down nor depend on one host.
+pub(super) fn pauses_others_until(failure: &Failure, retry_at: Wall) -> Wall {
+    let briefly = failure.at.map_or(retry_at, |at| retry_at.min(at.plus(OTHERS_PAUSE_MAX)));
+    match failure.cause {
+        Cause::Registration => retry_at,
+        Cause::Unavailable => briefly.max(failure.retry_after.unwrap_or_default().min(retry_at)),
+        Cause::RateLimited => briefly,
+        Cause::UnknownAccount | Cause::Validation | Cause::Rejected => Wall::default(),
+    }
+}
+
 /// Adds a failure to those of a record.
 pub(super) fn failure(record: &Record, error: TaskError, now: Wall, (settings, revision): InForce<'_>) -> Failure {
     let last = record.failure.as_ref().filter(|last| last.settings == revision);
     let (rejections, outages) = last.map_or((0, 0), |last| (last.rejections, last.outages));
     let (rejections, outages) = match error.cause {
         Cause::Unavailable => (rejections, outages.saturating_add(1)),
+        Cause::RateLimited if error.retry_after.is_some() => (rejections, 0),
         _ => (rejections.saturating_add(1), 0),
     };
     let delay = match (error.cause, rejections) {
         (Cause::Unavailable, _) => doubled(SECOND, outages - 1, OUTAGE_DELAY_MAX),
+        (Cause::RateLimited, _) if error.retry_after.is_some() => SECOND,
         // The next attempt has the other type of challenge, or a new account.
         (Cause::Validation | Cause::UnknownAccount, 1) => SECOND,
         _ => MINUTE * REJECTION_MINUTES[(rejections as usize).min(REJECTION_MINUTES.len()) - 1],
@@ -113,6 +131,8 @@ pub(super) fn failure(record: &Record, error: TaskError, now: Wall, (settings, r
         retry_after,
         directory: settings.directory().to_owned(),
         settings: revision,
+        at: Some(now),
+        avoided: last.map(|last| last.avoided.clone()).unwrap_or_default(),
     }
 }
 
@@ -143,7 +163,7 @@ mod tests {
     fn attempts(mut record: Record, cause: Cause, retry_after: Option<Duration>) -> Vec<Duration> {
         let mut now = START;
         let attempt = |_| {
-            let (at, error) = (now, TaskError { cause, message: String::new(), retry_after });
+            let (at, error) = (now, TaskError { retry_after, ..TaskError::new(cause, "") });
             let failure = failure(&record, error, now, (&Settings::default(), None));
             now = failure.retry_at;
             record.failure = Some(failure);

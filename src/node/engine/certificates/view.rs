@@ -108,11 +108,9 @@ impl Certificates {
     pub(super) fn update_view(&mut self, cluster: &ClusterState, out: &mut Out) {
         let now = cluster.now.wall;
         let (mut hosts, mut failing, mut expiring, mut changes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let outage = cluster
-            .certificates
-            .general_failures()
-            .filter_map(|it| it.failure.as_ref())
-            .find(|it| timing::is_lasting(it));
+        let is_general =
+            |it: &&Failure| matches!(it.cause, Cause::Unavailable | Cause::Registration) && timing::is_lasting(it);
+        let outage = cluster.certificates.unplaced().map(|(_, failure)| failure).find(is_general);
         for (name, host) in &cluster.certificates.hosts {
             let mut row = cluster.certificate_row(name, host);
             // No order is attempted for the other hosts meanwhile, so they have no failure of their own.
@@ -160,7 +158,12 @@ impl ClusterState {
                 (row.view.state, row.view.error) = (CertificateState::Unavailable, Some(impossible(what)));
             }
             Source::Secret(secret) => self.fill_own(&mut row, secret),
-            Source::Acme => self.certificates.records.get(name).into_iter().for_each(|it| self.fill(&mut row, it)),
+            Source::Acme => {
+                // The user's own certificate is served until the first one from the CA replaces it.
+                let reports = self.reachable_ingress().filter_map(|node| self.reports.own_certificates(&node));
+                row.view.description = reports.filter_map(|it| it.by_host.get(name)).find_map(|it| it.served.clone());
+                self.certificates.records.get(name).into_iter().for_each(|it| self.fill(&mut row, it));
+            }
         }
         row
     }
@@ -239,7 +242,12 @@ fn replacement_hint(secret: &SecretName) -> String {
 
 fn hint(failure: &Failure, host: &str) -> String {
     let check = match failure.cause {
-        Cause::Validation => "check that the name resolves to ingress nodes, and that the CA reaches port 80 or 443",
+        Cause::Validation => {
+            return format!(
+                "check that the name resolves to ingress nodes, and that the CA reaches port 80 or 443; narun retries \
+                 when the name moves, and `narun certificate renew {host}` retries now"
+            );
+        }
         Cause::Unavailable => "check that the ingress nodes reach the CA, and `narun certificate settings`",
         Cause::Registration | Cause::UnknownAccount => "check `narun certificate settings`",
         Cause::Rejected => "check that the CA in `narun certificate settings` issues certificates for this name",

@@ -172,16 +172,16 @@ impl Notifications {
         let Some((name, running, outbox)) = found else { return };
         let every = self.targets.get(&name).and_then(|known| known.target.every_seconds).map(Duration::from_secs);
         match outcome {
-            Ok(()) => {
+            Ok(()) | Err(DeliveryError { is_partial: true, .. }) => {
                 (outbox.failures, outbox.not_before) = (0, now.mono + every.unwrap_or_default());
-                sender.set_error(&name, None);
+                sender.set_error(&name, outcome.err().map(|error| short(&error.message)));
                 // Heartbeats are not recorded, so that an idle cluster stays quiet.
                 if every.is_none() {
                     progress::delivered(&mut sender.progress, &name, (&running.notices, running.omitted), now.wall);
                     sender.is_unpublished = true;
                 }
             }
-            Err(DeliveryError { message, retry_after }) => {
+            Err(DeliveryError { message, retry_after, .. }) => {
                 let is_problem = outbox.fail(now.mono, retry_after);
                 outbox.not_before = outbox.not_before.min(now.mono + every.unwrap_or(RETRY_MAX));
                 if is_problem {

@@ -48,7 +48,7 @@ impl World {
                 _ => None,
             });
             for (id, Delivery { address, message, .. }) in attempts {
-                let refused = DeliveryError { message: "connection refused".into(), retry_after: None };
+                let refused = DeliveryError::new("connection refused");
                 let outcome = if self.is_receiver_down { Err(refused) } else { Ok(()) };
                 self.attempts.push((address.name, message, outcome.is_ok()));
                 self.solo.node.input(Input::Notified { id, outcome });

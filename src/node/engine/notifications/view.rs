@@ -63,7 +63,7 @@ impl Notifications {
                 subject: name.to_string(),
                 code: ProblemCode::NotificationFailing,
                 message: format!("cannot send notifications to this target: {}", error.as_ref()?),
-                hint: format!("narun keeps the messages and retries; `narun notify test {name}` tries now"),
+                hint: format!("narun retries the messages that no recipient has; `narun notify test {name}` tries now"),
             })
         });
         (self.problems, self.view) = (problems.collect(), Arc::new(view));

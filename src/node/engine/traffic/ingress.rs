@@ -25,7 +25,7 @@ use crate::requests::Answer;
 pub(crate) const NOTICED_WITHIN: Duration = Duration::from_secs(40);
 
 /// What to do about a route in a cluster without ingress.
-pub(super) const TURN_ON: &str = "`narun node ingress NODE on` opens ports 80 and 443 on a node";
+pub(crate) const TURN_ON: &str = "`narun node ingress NODE on` opens ports 80 and 443 on a node";
 
 /// How far a node that stops or leaves has withdrawn from its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -50,7 +50,7 @@ impl ClusterState {
         let routes = if self.proxy_facts().is_ingress() { self.routes() } else { Vec::new() };
         let pages = if routes.is_empty() { BTreeMap::new() } else { self.traffic.pages.clone() };
         let (addresses, names, peers) = (self.addresses_here(), self.named_services(), self.proxy_peers());
-        let table = Table { routes, peers, addresses, names, pages, ..Table::default() };
+        let table = Table { routes, peers, addresses, names, pages, proof: self.proof(), ..Table::default() };
         let called = table.called();
         let served = self.instances.services().filter(|name| !called.contains(name) && self.is_proxied(name));
         let upstream = |name: &ServiceName| Some((name.clone(), self.upstream(name, called.contains(name))?));

@@ -16,7 +16,7 @@ use crate::search::runs::Run;
 use crate::world::World;
 
 /// The requests that the manual reserves for the role `admin`.
-const RESERVED: [Kind; 16] = [
+const RESERVED: [Kind; 17] = [
     Kind::CreateToken,
     Kind::RevokeToken,
     Kind::PutTokenRule,
@@ -32,6 +32,7 @@ const RESERVED: [Kind; 16] = [
     Kind::Notify,
     Kind::BackupTargets,
     Kind::ChangeAcme,
+    Kind::RotateCertificates,
     Kind::SetApiRoute,
 ];
 

@@ -124,6 +124,7 @@ operations! {
         Certificates 2 traffic::set_certificate [];
         Certificates 2 traffic::renew_certificate [RenewCertificate];
         Certificates 2 traffic::change_acme [ChangeAcme];
+        Certificates 1 traffic::rotate_certificates [RotateCertificates];
 
         Secrets 5 secrets::set [SealFor, PutSecret];
         Secrets 2 secrets::restrict [ChangeSecret];

@@ -30,6 +30,10 @@ pub(super) async fn renew_certificate(mut user: User) -> Option<()> {
     user.ask(Request::RenewCertificate { host }).await
 }
 
+pub(super) async fn rotate_certificates(user: User) -> Option<()> {
+    user.ask(Request::RotateCertificates).await
+}
+
 /// Sets the CA and the contact address, and perhaps an external account.
 pub(super) async fn change_acme(mut user: User) -> Option<()> {
     let mut change =

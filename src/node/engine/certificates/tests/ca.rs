@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::time::Wall;
-use narun_crdt::certificate::task::{Inspected, Outcome, Sealed, Task, TaskError};
+use narun_crdt::certificate::task::{Inspected, Location, Outcome, Sealed, Task, TaskError};
 use narun_crdt::certificate::{Cause, Challenge, Description, Method};
 
 #[derive(Default)]
@@ -18,6 +18,12 @@ pub(super) struct Ca {
     pub(super) requests: usize,
     pub(super) accounts: usize,
     pub(super) orders: Vec<Order>,
+    /// The host whose signing requests get status 500.
+    pub(super) broken: Option<&'static str>,
+    /// Where every name leads.
+    pub(super) location: Location,
+    pub(super) revoked: Vec<String>,
+    pub(super) closed_accounts: usize,
 }
 
 pub(super) struct Order {
@@ -28,13 +34,13 @@ pub(super) struct Order {
 }
 
 pub(super) fn error(cause: Cause, message: &str) -> TaskError {
-    TaskError { cause, message: message.to_owned(), retry_after: None }
+    TaskError::new(cause, message)
 }
 
 impl Ca {
     /// `proxies` are the key authorizations that each proxy answers.
     pub(super) fn run(&mut self, task: Task, now: Wall, proxies: &[&BTreeSet<String>]) -> Outcome {
-        let is_request = !matches!(task, Task::CreateKey(_) | Task::Inspect(_));
+        let is_request = !matches!(task, Task::CreateKey(_) | Task::Inspect(_) | Task::Locate { .. });
         self.requests += usize::from(is_request);
         if let Some(error) = self.error.clone().filter(|_| is_request) {
             return Outcome::Failed(error);
@@ -51,6 +57,9 @@ impl Ca {
                 self.orders.push(Order { host, at: now, challenge: challenge.clone(), outcome: None });
                 Outcome::Placed { url, challenge: Some(challenge) }
             }
+            Task::Complete { host, .. } if self.broken == Some(&host) => {
+                Outcome::Failed(error(Cause::Unavailable, "500"))
+            }
             Task::Complete { order: placed, key, .. } => {
                 let order = &mut self.orders[placed.url.parse::<usize>().unwrap()];
                 let Challenge { method, key_authorization } = &order.challenge;
@@ -66,6 +75,15 @@ impl Ca {
                 outcome.clone()
             }
             Task::FetchWindow { .. } => Outcome::Window { window: self.window, wait: Some(Duration::from_secs(60)) },
+            Task::Revoke { chain, .. } => {
+                self.revoked.push(chain);
+                Outcome::Ended
+            }
+            Task::Deactivate(_) => {
+                self.closed_accounts += 1;
+                Outcome::Ended
+            }
+            Task::Locate { .. } => Outcome::Located(self.location.clone()),
             Task::Inspect(sealed) => inspect(sealed, now),
         }
     }
