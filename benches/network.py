@@ -49,3 +49,8 @@ def cut_off(host: int) -> None:
     rules = "".join(f"ip {end} {address(host)} drop\n" for end in ("saddr", "daddr"))
     table = f"table inet faults {{\nchain forward {{\ntype filter hook forward priority 0;\n{rules}}}\n}}\n"
     output(*on(None), "nft", "-f", "-", text=table)
+
+
+def reconnect() -> None:
+    """Ends `cut_off`."""
+    output(*on(None), "nft", "delete table inet faults")

@@ -56,9 +56,11 @@ SECTIONS = {
     "folders": Section(15, "rsync"),
     "api": Section(30),
     "updates": Section(40, "h2load nft nginx"),
+    "routes": Section(130, "caddy curl h2load nft nginx"),
     "images": Section(65, "busybox docker-registry nft skopeo tc umoci"),
     # These results do not depend on the machine's load.
     "outage": Section(75),
+    "quiet": Section(1_950, "h2load nft"),
     "growth": Section(500),
     "simulator": Section(30),
 }

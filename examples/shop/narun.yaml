@@ -16,7 +16,8 @@ services:
     command: [python3, -m, gunicorn, --preload, --workers=2, --no-control-socket,
               "--bind=127.0.0.1:${NARUN_PORT_HTTP}", shop.wsgi]
     ports: [{name: http}]
-    routes: [{host: shop.localhost, tls: off}]
+    # Without the buffer, each slow upload would occupy one of the two workers.
+    routes: [{host: shop.localhost, tls: off, bufferRequests: true}]
     health: {http: {path: /healthz}, intervalSeconds: 5}
     sharedSecrets: [DB_USER, DB_PASSWORD, REDIS_PASSWORD, SECRET_KEY]
     env: *database

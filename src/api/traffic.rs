@@ -29,7 +29,7 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::Route>
 }
 
 fn route_of(view: &View, route: &RouteView) -> wire::Route {
-    let RouteView { host, path, methods, service, port, redirect, tls, state } = route.clone();
+    let RouteView { host, path, methods, service, port, redirect, files, upstream, tls, state } = route.clone();
     let ready = service.as_ref().filter(|_| port.is_some()).map(|service| {
         let ready = view.instances_of(service).iter().filter(|one| one.ready && one.state == InstanceState::Running);
         u32::try_from(ready.count()).unwrap_or(u32::MAX)
@@ -40,7 +40,7 @@ fn route_of(view: &View, route: &RouteView) -> wire::Route {
         Tls::Secret(name) => ("secret", Some(name.to_string())),
     };
     let (service, tls, state) = (service.map(|name| name.to_string()), tls.to_owned(), state.word().to_owned());
-    wire::Route { host, path, methods, service, port, redirect, tls, secret, state, ready }
+    wire::Route { host, path, methods, service, port, redirect, files, upstream, tls, secret, state, ready }
 }
 
 /// `POST /v1/routes/api`

@@ -18,10 +18,10 @@ pub(crate) enum Route {
 
 /// List the routes of all services
 ///
-/// Columns: HOST PATH METHODS SERVICE TARGET TLS STATE READY. TARGET is a port, a redirect or the API. STATE is
-/// `active`, `failing` (`narun status` says why), `maintenance`, `conflict` (an earlier route has the host and path) or
-/// `no-ingress` (no node accepts its requests). READY counts instances. JSON keys: host, path, methods, service, port,
-/// redirect, tls, secret, state, ready.
+/// Columns: HOST PATH METHODS SERVICE TARGET TLS STATE READY. TARGET is a port, a redirect, static files, an
+/// upstream or the API. STATE is `active`, `failing` (`narun status` says why), `maintenance`, `conflict` (an earlier
+/// route has the host and path) or `no-ingress` (no node accepts its requests). READY counts instances. JSON keys: host,
+/// path, methods, service, port, redirect, static, upstream, tls, secret, state, ready.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun route list")]
 pub(crate) struct List {}
@@ -71,8 +71,13 @@ impl Route {
 }
 
 fn row(route: wire::Route) -> [String; 8] {
-    let wire::Route { host, path, methods, service, port, redirect, tls, secret, state, ready } = route;
-    let target = port.map(|port| format!("port:{port}")).or(redirect.map(|to| format!("redirect:{to}")));
+    let wire::Route { host, path, methods, service, port, redirect, files, upstream, tls, secret, state, ready } =
+        route;
+    let target = port
+        .map(|port| format!("port:{port}"))
+        .or(redirect.map(|to| format!("redirect:{to}")))
+        .or(files.map(|dir| format!("static:{dir}")))
+        .or(upstream);
     let (target, ready) = (target.unwrap_or_else(|| "api".to_owned()), ready.map(|ready| ready.to_string()));
     let tls = secret.map_or(tls, |secret| format!("secret:{secret}"));
     [host, path, methods.join(","), service.unwrap_or_default(), target, tls, state, ready.unwrap_or_default()]

@@ -31,6 +31,15 @@ impl Cidr {
     }
 }
 
+impl std::fmt::Display for Cidr {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (self.address, self.bits) {
+            (IpAddr::V4(_), 32) | (IpAddr::V6(_), 128) => write!(out, "{}", self.address),
+            (address, bits) => write!(out, "{address}/{bits}"),
+        }
+    }
+}
+
 impl FromStr for Cidr {
     type Err = String;
 

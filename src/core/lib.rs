@@ -23,6 +23,7 @@ pub mod references;
 pub mod refusal;
 pub mod release;
 pub mod root;
+pub mod route_options;
 pub mod secret_value;
 pub mod shell_error;
 pub mod terminal;

@@ -43,6 +43,9 @@ pub struct Paths {
     /// Why one of its own ingress ports does not respond.
     #[n(6)]
     pub listener: Option<String>,
+    /// The routes that lack their passwords, their static files or their upstream, each with the reason.
+    #[n(7)]
+    pub unusable: BTreeMap<RouteKey, String>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

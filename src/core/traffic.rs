@@ -8,8 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{InstanceId, NodeName, RunId, ServiceName};
+use crate::ids::{InstanceId, NodeName, RunId, SecretName, ServiceName};
 use crate::paths::Paths;
+use crate::route_options::{RouteOptions, Server, StaticFiles};
 use crate::secret_value::SecretValue;
 
 /// The hidden command that runs the proxy. Its arguments are its public key and the path of the control socket. A
@@ -103,6 +104,30 @@ pub struct Table {
 }
 
 impl Table {
+    /// The form that is sent. A proxy of 0.13 would ignore the rules of a route, and could not decode its action. It
+    /// sees such a route in maintenance, so that it neither serves the requests nor gives them to another route.
+    #[must_use]
+    pub fn veiled(mut self) -> Self {
+        for Route { action, options, veiled, .. } in &mut self.routes {
+            let is_new = matches!(action, Action::Files(_) | Action::Upstream { .. });
+            // A program may trust a header that the route sets or removes.
+            if is_new || options.restricts_access() || !options.request_headers.is_empty() {
+                *veiled = Some(std::mem::replace(action, Action::Maintenance));
+            }
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn unveiled(mut self) -> Self {
+        for route in &mut self.routes {
+            if let Some(action) = route.veiled.take() {
+                route.action = action;
+            }
+        }
+        self
+    }
+
     /// The services to which this proxy sends requests or connections of its own clients.
     pub fn called(&self) -> BTreeSet<&ServiceName> {
         let forwards = self.routes.iter().filter(|route| matches!(route.action, Action::Forward { .. }));
@@ -122,7 +147,7 @@ impl Table {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Withdrawal {
-    /// The node may not know all routes yet.
+    /// The node may not have all routes and certificates yet.
     #[n(0)]
     Starting,
     #[n(1)]
@@ -177,6 +202,11 @@ pub struct Route {
     /// How long a request may pass without a byte in either direction; 0 means no limit.
     #[n(7)]
     pub idle_seconds: u32,
+    #[cbor(n(8), default)]
+    pub options: RouteOptions,
+    /// Set only on the way to the proxy: see [`Table::veiled`].
+    #[n(9)]
+    pub veiled: Option<Action>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -205,6 +235,16 @@ pub enum Action {
     /// Sends the request to the node's API over plain HTTP.
     #[n(3)]
     Api(#[n(0)] SocketAddr),
+    #[n(4)]
+    Files(#[n(0)] StaticFiles),
+    /// Sends the request to a server outside the cluster.
+    #[n(5)]
+    Upstream {
+        #[n(0)]
+        server: Server,
+        #[n(1)]
+        strips_prefix: bool,
+    },
 }
 
 /// The protocol between the proxy and an instance.
@@ -342,6 +382,9 @@ pub struct Keys {
     /// The pending ACME challenges of the cluster.
     #[n(2)]
     pub challenges: Vec<Challenge>,
+    /// The values of the secrets that routes name in `basicAuth`.
+    #[cbor(n(3), default)]
+    pub passwords: BTreeMap<SecretName, SecretValue>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

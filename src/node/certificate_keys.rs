@@ -1,10 +1,11 @@
-//! Decrypts the keys of the certificates that the proxy serves. Shell.
+//! Decrypts the keys of the certificates that the proxy serves, and the passwords of its routes. Shell.
 
 use std::collections::BTreeMap;
 
+use narun_core::ids::SecretName;
 use narun_core::secret_value::SecretValue;
 use narun_core::traffic::Certificate;
-use narun_crdt::certificate::task::Served;
+use narun_crdt::certificate::task::{Sealed, Served};
 use narun_secrets::vault::Vault;
 
 /// The keys in use, by ciphertext. Every challenge resends all certificates, which must not decrypt them all again.
@@ -29,4 +30,12 @@ impl Keyring {
         }
         certificates
     }
+}
+
+/// A secret that cannot be decrypted is left out, and the proxy then refuses every request for its routes.
+pub(crate) fn passwords(vault: &Vault, sealed: &[Sealed]) -> BTreeMap<SecretName, SecretValue> {
+    let open = |Sealed { name, version, bytes }: &Sealed| {
+        Some((name.clone(), vault.open(name.as_str(), *version, bytes).ok()?))
+    };
+    sealed.iter().filter_map(open).collect()
 }

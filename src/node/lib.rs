@@ -24,6 +24,7 @@ pub mod targets;
 pub mod alerts;
 pub mod audit;
 pub mod backup;
+mod bundles;
 pub mod certificate_keys;
 pub mod clock;
 pub mod copy_detection;

@@ -2,7 +2,7 @@
 //!
 //! One task per run of the proxy connects, sends the newest keys and table, and passes each status to the engine. It
 //! reconnects until the engine reports that the run has exited, and reports a run that does not respond. Certificates
-//! are decrypted only here.
+//! and passwords are decrypted only here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -29,7 +29,8 @@ use narun_engine::input::Input;
 use narun_secrets::vault::Vault;
 use narun_sys::frames;
 
-use crate::certificate_keys::Keyring;
+use crate::bundles;
+use crate::certificate_keys::{Keyring, passwords};
 use crate::shells::Proxies;
 
 /// The first delay between connection attempts. A proxy listens a few milliseconds after its launch.
@@ -96,6 +97,7 @@ pub struct ProxyLinks {
     inputs: mpsc::Sender<Input>,
     keys: watch::Sender<Option<Arc<ForProxy>>>,
     table: watch::Sender<Option<Arc<Table>>>,
+    bundles: watch::Sender<bundles::Wanted>,
     tasks: JoinSet<()>,
     links: BTreeMap<RunId, (AbortHandle, PathBuf)>,
 }
@@ -103,8 +105,8 @@ pub struct ProxyLinks {
 impl ProxyLinks {
     /// `tunnel` is the seed of the proxy's key.
     pub fn new(shell: ProxyShell, vault: Arc<Vault>, tunnel: SecretValue, inputs: mpsc::Sender<Input>) -> Self {
-        let (keys, table) = Default::default();
-        Self { shell, vault, tunnel, inputs, keys, table, tasks: JoinSet::new(), links: BTreeMap::new() }
+        let (keys, table, bundles) = Default::default();
+        Self { shell, vault, tunnel, inputs, keys, table, bundles, tasks: JoinSet::new(), links: BTreeMap::new() }
     }
 }
 
@@ -130,6 +132,12 @@ impl Proxies for ProxyLinks {
                     // Only a proxy that was killed leaves its socket behind.
                     let _ = fs::remove_file(path);
                 }
+            }
+            ProxyControl::Bundles(dir, wanted) => {
+                if self.bundles.receiver_count() == 0 {
+                    self.tasks.spawn(bundles::keep(self.bundles.subscribe()));
+                }
+                self.bundles.send_replace(Some((dir, wanted)));
             }
             ProxyControl::Keys(keys) => drop(self.keys.send_replace(Some(keys))),
             ProxyControl::Table(table) => drop(self.table.send_replace(Some(table))),
@@ -189,14 +197,17 @@ impl Link {
                 Ok(()) = self.keys.changed() => {
                     let Some(sealed) = self.keys.borrow_and_update().clone() else { continue };
                     let (vault, challenges) = (self.vault.clone(), sealed.challenges.clone());
-                    let open = move || (keyring.open(&vault, &sealed.certificates), keyring);
-                    let certificates;
-                    (certificates, keyring) = tokio::task::spawn_blocking(open).await?;
-                    ToProxy::Keys(Box::new(Keys { tunnel: Some(self.tunnel.clone()), certificates, challenges }))
+                    let open = move || {
+                        (keyring.open(&vault, &sealed.certificates), passwords(&vault, &sealed.passwords), keyring)
+                    };
+                    let (certificates, passwords);
+                    (certificates, passwords, keyring) = tokio::task::spawn_blocking(open).await?;
+                    let tunnel = Some(self.tunnel.clone());
+                    ToProxy::Keys(Box::new(Keys { tunnel, certificates, challenges, passwords }))
                 }
                 Ok(()) = self.table.changed() => {
                     let Some(table) = self.table.borrow_and_update().clone() else { continue };
-                    ToProxy::Table(Box::new(Table::clone(&table)))
+                    ToProxy::Table(Box::new(Table::clone(&table).veiled()))
                 }
                 Some(statistics) = responded.recv() => {
                     // The caller may have stopped waiting.

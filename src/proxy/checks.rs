@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::future::select_ok;
 use narun_core::ids::ServiceName;
-use narun_core::paths::{CHECK_INTERVAL, Check, PathWatch, Paths, RunPort, checked_ports};
-use narun_core::traffic::{Table, Withdrawal};
+use narun_core::paths::{CHECK_INTERVAL, Check, PathWatch, Paths, RouteKey, RunPort, checked_ports};
+use narun_core::traffic::{Action, Route, Table, Withdrawal};
 use narun_sys::cause::why;
 use narun_sys::inet::probe_unnoticed;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -78,10 +79,15 @@ pub(crate) async fn run(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listeners: V
         loop {
             ticks.tick().await;
             let snapshot = shared.snapshot();
-            let (closed, listener) = tokio::join!(closed_ports(&snapshot.table), silent_listener(&listeners));
+            let (closed, listener, unusable) = tokio::join!(
+                closed_ports(&snapshot.table),
+                silent_listener(&listeners),
+                unusable_routes(&shared, &snapshot.table)
+            );
             let silent = snapshot.table.needed_peers().into_iter().filter(|node| !tunnels.is_heard(node));
             let silent = silent.map(|node| (node.clone(), tunnels.why_silent(node))).collect();
-            let check = Check { silent, closed, listener, requests: statistics::take_outcomes(&snapshot.counters) };
+            let check =
+                Check { silent, closed, listener, unusable, requests: statistics::take_outcomes(&snapshot.counters) };
             watch.lock().add(&snapshot.table, check, |node, it| tunnels.is_usable(node, &it.instance, it.run));
             renew();
         }
@@ -109,6 +115,36 @@ async fn closed_ports(table: &Table) -> BTreeMap<RunPort, String> {
     };
     let ports: Vec<_> = checked_ports(table).collect();
     futures::stream::iter(ports).map(probe).buffer_unordered(PROBES_MAX).filter_map(std::future::ready).collect().await
+}
+
+async fn unusable_routes(shared: &Shared, table: &Table) -> BTreeMap<RouteKey, String> {
+    let mut checks = Vec::new();
+    for route in table
+        .routes
+        .iter()
+        .filter(|route| route.options.basic_auth.is_some() || !matches!(route.action, Action::Forward { .. }))
+    {
+        checks.push(trouble_of(shared, route));
+    }
+    futures::stream::iter(checks).buffer_unordered(PROBES_MAX).filter_map(std::future::ready).collect().await
+}
+
+async fn trouble_of(shared: &Shared, route: &Route) -> Option<(RouteKey, String)> {
+    let of_target = match &route.action {
+        Action::Files(files) => shared.bundles.trouble(files).await,
+        Action::Upstream { server, .. } => {
+            let probe = async {
+                let addresses = lookup_host((server.host.as_str(), server.port)).await?;
+                let probes: Vec<_> = addresses.map(|address| Box::pin(probe_unnoticed(address))).collect();
+                if probes.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { select_ok(probes).await.map(drop) }
+            };
+            within_timeout(probe).await.err().map(|error| format!("{server} accepts no connections: {}", why(&error)))
+        }
+        _ => None,
+    };
+    let trouble =
+        route.options.basic_auth.as_ref().and_then(|secret| shared.passwords.trouble(secret)).or(of_target)?;
+    Some((RouteKey { service: route.service.clone()?, host: route.host.clone(), path: route.path.clone() }, trouble))
 }
 
 async fn silent_listener(listeners: &[SocketAddr]) -> Option<String> {

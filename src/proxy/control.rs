@@ -122,7 +122,7 @@ impl Control {
     fn apply(&self, message: &SecretValue) -> Option<Report> {
         let kind = match minicbor::decode(message.expose()).ok()? {
             ToProxy::Table(table) => {
-                self.shared.set_table(*table);
+                self.shared.set_table(table.unveiled());
                 self.received.send_modify(|received| received.table = true);
                 Kind::Table
             }

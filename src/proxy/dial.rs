@@ -11,6 +11,7 @@ use narun_sys::cause::why;
 use tokio::net::TcpStream;
 
 use crate::rules::balance::{Candidate, Choice};
+use crate::rules::options::{Affinity, affinity_of};
 use crate::rules::retry::{Attempts, Outcome};
 use crate::runs::{Lease, Run, Usage};
 use crate::shared::{Shared, Snapshot};
@@ -101,6 +102,7 @@ pub(crate) struct Search<'a> {
     port: &'a Port,
     usage: Usage,
     started: Instant,
+    pub(crate) affinity: Option<Affinity>,
     attempts: Attempts,
     last_failure: Option<Box<(Arc<Run>, Failed)>>,
 }
@@ -132,7 +134,17 @@ impl<'a> Search<'a> {
         usage: Usage,
         started: Instant,
     ) -> Self {
-        Self { shared, tunnels, service, port, usage, started, attempts: Attempts::default(), last_failure: None }
+        Self {
+            shared,
+            tunnels,
+            service,
+            port,
+            usage,
+            started,
+            affinity: None,
+            attempts: Attempts::default(),
+            last_failure: None,
+        }
     }
 
     /// Chooses a backend, and waits for one until the service's `holdSeconds` have passed. It also waits for the end of a
@@ -213,7 +225,11 @@ impl<'a> Search<'a> {
                 Obstacle::Ejected
             } else {
                 let has_failed = self.last_failure.as_ref().is_some_and(|last| Arc::ptr_eq(&last.0, run));
-                choice.offer(Candidate { is_local: run.node.is_none(), load: run.load(), has_failed }, (run, address));
+                let is_requested = self.affinity.is_some_and(|affinity| affinity == affinity_of(run.id));
+                choice.offer(
+                    Candidate { is_local: run.node.is_none(), load: run.load(), has_failed, is_requested },
+                    (run, address),
+                );
                 continue;
             };
             unavailable.example.get_or_insert_with(|| (run.clone(), obstacle));

@@ -13,6 +13,7 @@ mod ingress;
 mod rules;
 
 mod dial;
+mod options;
 mod relay;
 mod tunnel;
 
@@ -80,7 +81,7 @@ fn run(key: &str, control_socket: &Path) -> Result<(), Error> {
             terminate.recv().await;
         };
         let control = narun_sys::socket::bind(control_socket)?;
-        let result = serve(key, control, sockets, files_max, io::stdout(), stop).await;
+        let result = serve(key, control, sockets, Path::new("."), files_max, io::stdout(), stop).await;
         let _ = std::fs::remove_file(control_socket);
         result
     });
@@ -106,12 +107,13 @@ async fn serve(
     key: NodeKey,
     control_listener: UnixListener,
     mut sockets: Sockets,
+    work_dir: &Path,
     files_max: u64,
     log_output: impl Write + Send + 'static,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let log_writer = access_log::Writer::start(log_output)?;
-    let (shared, certificates) = (Shared::new(Workers::start()?), Certificates::new()?);
+    let (shared, certificates) = (Shared::new(Workers::start()?, work_dir), Certificates::new()?);
     let memory = sockets.remove(MEMORY).map(|file| Memory(file.into()));
     let tunnels = Tunnels::new(shared.clone());
     let control = Control::new(key, shared.clone(), certificates.clone(), memory);

@@ -1,6 +1,7 @@
 //! The state that all parts of the proxy share: what the node last sent, the runs, and the threads. Wiring.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -11,6 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::checks::Checks;
+use crate::options::bundles::Bundles;
+use crate::options::passwords::Passwords;
+use crate::options::stored::Buffers;
+use crate::rules::options::Options;
 use crate::rules::router::Router;
 use crate::runs::{Lease, Run, Runs, Usage};
 use crate::statistics::{self, Counters};
@@ -30,6 +35,9 @@ pub(crate) struct Shared {
     pub(crate) sessions: AtomicUsize,
     node_heard_at: Mutex<Instant>,
     pub(crate) checks: Checks,
+    pub(crate) passwords: Passwords,
+    pub(crate) bundles: Bundles,
+    pub(crate) buffers: Buffers,
 }
 
 /// A table, with its indexes and the state that outlives it.
@@ -39,6 +47,8 @@ pub(crate) struct Snapshot {
     pub(crate) router: Router,
     /// The counters of each route, in the order of `table.routes`.
     pub(crate) counters: Vec<Arc<Counters>>,
+    /// In the same order.
+    pub(crate) options: Vec<Option<Arc<Options>>>,
     services: BTreeMap<ServiceName, ServiceRuns>,
 }
 
@@ -50,7 +60,7 @@ struct ServiceRuns {
 }
 
 impl Shared {
-    pub(crate) fn new(workers: Workers) -> Arc<Self> {
+    pub(crate) fn new(workers: Workers, work_dir: &Path) -> Arc<Self> {
         Arc::new(Self {
             snapshot: watch::Sender::default(),
             keys: watch::Sender::default(),
@@ -60,6 +70,9 @@ impl Shared {
             sessions: AtomicUsize::new(0),
             node_heard_at: Mutex::new(Instant::now()),
             checks: Checks::default(),
+            passwords: Passwords::default(),
+            bundles: Bundles::new(work_dir.to_owned()),
+            buffers: Buffers::new(work_dir.to_owned()),
         })
     }
 
@@ -86,6 +99,7 @@ impl Shared {
     }
 
     pub(crate) fn set_keys(&self, keys: Keys) {
+        self.passwords.load(&keys.passwords);
         self.keys.send_replace(Arc::new(keys));
     }
 
@@ -97,7 +111,9 @@ impl Shared {
             })
             .collect();
         let counters = statistics::carry_over(&self.snapshot().counters, &table.routes);
-        let snapshot = Snapshot { router: Router::new(&table.routes), counters, services, table };
+        let options = table.routes.iter().map(|route| Options::new(&route.options).map(Arc::new)).collect();
+        self.bundles.retain(&table);
+        let snapshot = Snapshot { router: Router::new(&table.routes), counters, options, services, table };
         // A reader of the new table also sees which runs it withdraws.
         self.snapshot.send_modify(|current| {
             self.runs.set_serving(&snapshot.table);

@@ -352,7 +352,7 @@ pub(crate) const FIELDS: &[Field] = &[
     // How it is reached.
     field("routes", List(&Map(ROUTE_FIELDS), ROUTES_MAX), Empty, "the hosts and paths whose requests it receives")
         .since(0, 13)
-        .class(Privileged("a route with a wildcard `host`", privileges::routes_wildcard)),
+        .class(Privileged("a route with a wildcard `host` or an `upstream`", privileges::routes_beyond_service)),
     ordinary("connect", List(&Text(&words::CONNECT), CONNECT_MAX), Empty, "the services that it connects to")
         .since(0, 13),
     ordinary(

@@ -58,19 +58,8 @@ impl HttpRequest {
     }
 
     fn add(&mut self, name: &str, value: &Node) -> Result<(), String> {
-        let value = value.text().ok_or_else(|| format!("found {}, expected text", value.described()))?;
-        // RFC 9110, 5.1 and 5.5.
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c)) {
-            return Err("invalid header name; expected a name such as `X-Forwarded-Proto`".to_owned());
-        }
-        if !value.chars().all(|c| matches!(c, ' '..='~' | '\t')) {
-            return Err("the value must be one line of ASCII text".to_owned());
-        }
-        if name.len() + value.len() > HEADER_LEN_MAX {
-            return Err(format!("the header is longer than {HEADER_LEN_MAX} bytes"));
-        }
+        let value = header_value(name, value)?;
         match name.to_ascii_lowercase().as_str() {
-            lower if RESERVED.contains(&lower) => return Err("narun sets this header itself".to_owned()),
             "host" if self.host.is_some() => return Err("the host is already set; keep only `host`".to_owned()),
             "host" => self.host = Some(value.to_owned()).filter(|host| !host.is_empty()),
             _ if self.headers.keys().any(|other| other.eq_ignore_ascii_case(name)) => {
@@ -96,6 +85,24 @@ impl HttpRequest {
     pub fn all_headers(&self) -> Vec<(String, String)> {
         let host = self.host.iter().map(|host| ("Host".to_owned(), host.clone()));
         host.chain(self.headers.clone()).collect()
+    }
+}
+
+/// Validates a header that a user sets (RFC 9110, sections 5.1 and 5.5).
+pub(crate) fn header_value<'a>(name: &str, value: &'a Node) -> Result<&'a str, String> {
+    let value = value.text().ok_or_else(|| format!("found {}, expected text", value.described()))?;
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c)) {
+        return Err("invalid header name; expected a name such as `X-Forwarded-Proto`".to_owned());
+    }
+    if !value.chars().all(|c| matches!(c, ' '..='~' | '\t')) {
+        return Err("the value must be one line of ASCII text".to_owned());
+    }
+    if name.len() + value.len() > HEADER_LEN_MAX {
+        return Err(format!("the header is longer than {HEADER_LEN_MAX} bytes"));
+    }
+    match RESERVED.iter().any(|reserved| reserved.eq_ignore_ascii_case(name)) {
+        true => Err("narun sets this header itself".to_owned()),
+        false => Ok(value),
     }
 }
 

@@ -9,7 +9,7 @@ use narun_core::user::id_in_image;
 
 use crate::ServiceSpec;
 use crate::fields::{Class, FIELDS};
-use crate::traffic::Route;
+use crate::traffic::Target;
 
 /// The lowest port that a program can listen on without a capability.
 const UNPRIVILEGED_PORTS_FROM: u16 = 1_024;
@@ -87,9 +87,10 @@ pub(crate) fn mounts_host(spec: &ServiceSpec) -> bool {
     !spec.container.host_mounts.is_empty()
 }
 
-/// A wildcard takes the requests for hosts that no service has claimed yet.
-pub(crate) fn routes_wildcard(spec: &ServiceSpec) -> bool {
-    spec.traffic.routes.iter().any(Route::is_wildcard)
+/// A wildcard takes the requests for hosts that no service has claimed yet, and an upstream can be any server that an
+/// ingress node reaches.
+pub(crate) fn routes_beyond_service(spec: &ServiceSpec) -> bool {
+    spec.traffic.routes.iter().any(|route| route.is_wildcard() || matches!(route.target, Target::Upstream { .. }))
 }
 
 /// For a field that this version rejects in every specification.

@@ -222,9 +222,10 @@ impl ServiceSpec {
         let has_backup = self.volumes.iter().any(|volume| volume.backup.is_some()).then_some("volumes[].backup");
         let has_max_age = self.failover.and_then(|it| it.max_age_seconds).map(|_| "failover.maxAgeSeconds");
         let has_rename = self.volumes.iter().any(|it| it.renamed_from.is_some()).then_some("volumes[].renamedFrom");
+        let of_routes = self.traffic.routes.iter().flat_map(crate::traffic::Route::fields_since_0_14);
         gated
             .chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
-            .chain(has_max_age.into_iter().chain(has_rename).map(|path| (path, (0, 14))))
+            .chain(has_max_age.into_iter().chain(has_rename).chain(of_routes).map(|path| (path, (0, 14))))
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.

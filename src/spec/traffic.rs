@@ -1,8 +1,9 @@
 //! The fields for traffic to and from a service: `routes`, `connect` and their time limits. Pure.
 //!
-//! `route` reads one route, and `address` normalizes its host, path and redirect.
+//! `route` and `options` read one route, and `address` normalizes its host, path and redirect.
 
 pub mod address;
+pub(crate) mod options;
 mod route;
 #[cfg(test)]
 mod tests;

@@ -113,6 +113,12 @@ pub(crate) const METHOD: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z-]+$"), |t
 pub(crate) const PORT_OR_NUMBER: TextRule = rule(LABEL_LEN_MAX, None, |text| traffic::port(text).map(drop));
 /// The target of a redirect. Empty means omitted.
 pub(crate) const REDIRECT: TextRule = rule(PATH_LEN_MAX, None, |text| optional(text, address::redirect));
+/// An IP address or a network.
+pub(crate) const NETWORK: TextRule = rule(LABEL_LEN_MAX, None, |text| text.parse::<narun_core::cidr::Cidr>().map(drop));
+/// A path in a release.
+pub(crate) const IN_RELEASE: TextRule = rule(PATH_LEN_MAX, None, |text| traffic::options::relative(text).map(drop));
+/// A server outside the cluster. Empty means omitted.
+pub(crate) const UPSTREAM: TextRule = rule(PATH_LEN_MAX, None, |text| optional(text, traffic::options::server));
 /// An entry of `connect`.
 pub(crate) const CONNECT: TextRule = rule(PATH_LEN_MAX, None, |text| traffic::connect(text).map(drop));
 /// An OCI reference. Empty means omitted.

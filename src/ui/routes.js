@@ -48,7 +48,8 @@ function withRates(now, before) {
 
 /** @param {Route} route @param {Figures | undefined} figures */
 function routeRow(route, figures) {
-  const { methods, port, redirect, state, tls } = route;
+  const { methods, port, redirect, state, tls, upstream } = route;
+  const other = redirect ? `redirect to ${redirect}` : route.static ? `files in ${route.static}` : upstream;
   const used = figures?.routes.find((one) => location(one) === location(route));
   const [name, failure] = [location(route), used?.failures[0]];
   const link = { href: `${tls === "off" ? "http" : "https"}://${name}`, target: "_blank", rel: "noreferrer" };
@@ -62,7 +63,7 @@ function routeRow(route, figures) {
       name.startsWith("*") ? name : h("a", link, name),
       h("small", null, [state !== "active" && state, methods.join(", ")].filter(Boolean).join(" · ")),
     ),
-    h("td.wide", null, redirect ? `redirect to ${redirect}` : `port ${port}`),
+    h("td.wide", null, other ?? `port ${port}`),
     h(
       "td.num",
       null,

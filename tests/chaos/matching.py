@@ -43,20 +43,3 @@ class KnownFailure:
 
 def matches_one(pattern: str, names: tuple[str, ...]) -> bool:
     return any(re.fullmatch(pattern, name) for name in names or [""])
-
-
-def errors(error: str, kind: str = "read|write|slow write") -> str:
-    """Matches a summary of failed requests that has only these errors."""
-    return rf"(\d+ x ({kind}): ({error})(; )?)+"
-
-
-def failed_requests(error: str) -> str:
-    return rf"with replicas=\d+, \d+ of \d+ requests failed: {errors(error)}"
-
-
-def unreported(error: str) -> str:
-    return rf"requests failed for \d+ s without a problem in `status`: {errors(error)}"
-
-
-def still_failing(error: str) -> str:
-    return rf"requests fail: {errors(error)} \(problems: .*\)"

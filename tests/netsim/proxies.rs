@@ -202,6 +202,7 @@ impl Proxies for SimProxies {
             ProxyControl::Connect(run, _) => drop(link.connected.insert(run, None)),
             ProxyControl::Disconnect(run) => drop(link.connected.remove(&run)),
             ProxyControl::Table(table) => link.table = Some(table),
+            ProxyControl::Bundles(..) => {}
             ProxyControl::Keys(keys) => link.keys = Some(keys),
         }
     }

@@ -53,6 +53,19 @@ groups:
           and max by (queue) (narun_queue_jobs{state="running"}) == 0
         for: 15m
         annotations: { summary: "Queue {{ $labels.queue }} has waiting jobs, but none is running" }
+      - alert: NarunTrafficFailing
+        expr: >-
+          max by (subject, code)
+          (narun_problem{code=~"route-failing|connect-failing|tunnel-unreachable|ingress-failing|no-ingress"}) > 0
+        annotations: { summary: "{{ $labels.subject }}: {{ $labels.code }}; see `narun status`" }
+      - alert: NarunRouteErrors
+        expr: >-
+          sum by (service, host, path) (rate(narun_route_responses_total{status="5xx"}[5m]))
+          - (sum by (service, host, path) (rate(narun_route_failures_total{cause=~"maintenance|no-instance"}[5m]))
+          or 0 * sum by (service, host, path) (narun_route_responses_total))
+          > 0.05 * sum by (service, host, path) (rate(narun_route_responses_total[5m]))
+        for: 10m
+        annotations: { summary: "Over 5% of the requests for {{ $labels.host }}{{ $labels.path }} fail; see `narun why`" }
       - alert: NarunCertificateProblem
         expr: max by (subject, code) (narun_problem{kind="certificate"}) > 0
         for: 15m

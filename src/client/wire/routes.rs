@@ -18,6 +18,12 @@ pub struct Route {
     pub port: Option<String>,
     /// The target of a redirect.
     pub redirect: Option<String>,
+    /// The directory of the release that is served.
+    #[serde(default, rename = "static")]
+    pub files: Option<String>,
+    /// The server outside the cluster that gets the requests.
+    #[serde(default)]
+    pub upstream: Option<String>,
     /// `auto`, `off` or `secret`.
     pub tls: String,
     /// The secret that holds the certificate.

@@ -30,6 +30,7 @@ pub struct Check {
     /// The [`checked_ports`] that accept no connections, each with the error.
     pub closed: BTreeMap<RunPort, String>,
     pub listener: Option<String>,
+    pub unusable: BTreeMap<RouteKey, String>,
     /// The routes that have had requests since the last check.
     pub requests: BTreeMap<RouteKey, Outcomes>,
 }
@@ -79,6 +80,7 @@ pub struct PathWatch {
     silent: Streaks<NodeName>,
     closed: Streaks<RunPort>,
     listener: Streaks<()>,
+    unusable: Streaks<RouteKey>,
     stranded: Streaks<ServiceName, ()>,
     vacant: Streaks<ServiceName, ()>,
     /// The called services that have had a ready instance since they were started.
@@ -90,7 +92,7 @@ pub struct PathWatch {
 impl PathWatch {
     /// Adds a check. `is_offered` says whether the peer of a remote backend responds and serves it.
     pub fn add(&mut self, table: &Table, check: Check, is_offered: impl Fn(&NodeName, &Backend) -> bool) {
-        let Check { silent, closed, listener, mut requests } = check;
+        let Check { silent, closed, listener, unusable, mut requests } = check;
         let (mut stranded, mut vacant, mut served) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (name, upstream) in table.called().into_iter().filter_map(|name| table.services.get_key_value(name)) {
             let Some(ports) = &upstream.checked else { continue };
@@ -117,6 +119,7 @@ impl PathWatch {
         self.vacant.add(vacant);
         self.silent.add(silent);
         self.closed.add(closed);
+        self.unusable.add(unusable);
         self.listener.add(listener.map(|error| ((), error)));
 
         for (route, _) in requests.iter().filter(|(_, outcomes)| !outcomes.failed.is_empty()) {
@@ -143,6 +146,7 @@ impl PathWatch {
             stranded: self.stranded.lasting(BROKEN_AFTER).map(|(name, ())| name).take(LISTED_MAX).collect(),
             vacant: self.vacant.lasting(VACANT_AFTER).map(|(name, ())| name).take(LISTED_MAX).collect(),
             closed: self.closed.lasting(BROKEN_AFTER).take(LISTED_MAX).collect(),
+            unusable: self.unusable.lasting(BROKEN_AFTER).take(LISTED_MAX).collect(),
             failing: failing.take(LISTED_MAX).collect(),
             listener: self.listener.lasting(BROKEN_AFTER).next().map(|((), error)| error),
         }

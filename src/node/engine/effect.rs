@@ -167,6 +167,8 @@ pub enum ProxyControl {
     /// The run has exited.
     Disconnect(RunId),
     Keys(Arc<ForProxy>),
+    /// Keep exactly these bundles in this directory.
+    Bundles(PathBuf, Arc<crate::traffic::files::Bundles>),
     Table(Arc<traffic::Table>),
 }
 

@@ -30,6 +30,7 @@ use crate::out::Out;
 use crate::services::eligibility::Fit;
 use crate::services::placement::{Assignment, Drain};
 use crate::services::{Rev, Service, failures};
+use crate::traffic::files::release_of;
 use crate::{ClusterState, Dirty, Engine, components};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
@@ -152,7 +153,8 @@ impl Engine {
     }
 
     fn settle_traffic(&mut self, out: &mut Out) {
-        let is_dirty = std::mem::take(&mut self.dirty.traffic);
+        let has_changed = self.components.proxies.set_awaits_keys(self.components.certificates.awaits_keys());
+        let is_dirty = std::mem::take(&mut self.dirty.traffic) || has_changed;
         if let Some(listens) = self.components.proxies.settle_proxy(&self.cluster, is_dirty, out) {
             self.cluster.instances.listens(&proxy_instance().service, listens);
         }
@@ -364,7 +366,16 @@ impl Engine {
                 };
                 rev.revision.images.iter().flat_map(image).chain(rev.files.iter().map(file)).collect::<Vec<_>>()
             };
-            service.history.iter().filter(|rev| !rev.is_released || runs(rev)).flat_map(of_rev).collect()
+            let served = self.cluster.revisions_with_files(service).into_iter().filter_map(|(rev, _)| {
+                Some(Use::of_image(release_of(&rev.revision.images)?, rev.revision.author, true))
+            });
+            service
+                .history
+                .iter()
+                .filter(|rev| !rev.is_released || runs(rev))
+                .flat_map(of_rev)
+                .chain(served.flatten())
+                .collect()
         };
         let uses = self.cluster.services.get(name).map_or_else(|| self.cluster.uses_of_deleted(name), uses);
         let changed = self.cluster.demand.set(name, uses);

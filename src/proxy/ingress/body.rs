@@ -13,6 +13,8 @@ use super::exchange::Exchange;
 use super::pool::Connection;
 use super::upload::IdleTimer;
 use crate::Error;
+use crate::options::compression::Encoder;
+use crate::options::stored::Stored;
 use crate::rules::refusal::Refusal;
 use crate::runs::Lease;
 
@@ -23,10 +25,14 @@ pub(super) struct ResponseBody {
     pub(super) source: Source,
     /// `None` if the connection has taken over the exchange.
     pub(super) exchange: Option<Exchange>,
+    pub(super) encoder: Option<Box<Encoder>>,
+    /// What follows the last compressed bytes.
+    trailers: Option<Box<Frame<Bytes>>>,
 }
 
 pub(super) enum Source {
     Proxy(Bytes),
+    File(Box<Stored>),
     Instance(Relayed),
 }
 
@@ -58,22 +64,44 @@ impl Relayed {
     }
 }
 
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = Error;
+impl ResponseBody {
+    pub(super) fn new(source: Source, exchange: Option<Exchange>) -> Self {
+        Self { source, exchange, encoder: None, trailers: None }
+    }
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame {
-        let Self { source, exchange: Some(exchange) } = &mut *self else { return Poll::Ready(None) };
+    /// Whenever the source has nothing more at the moment, the client gets all that it has sent.
+    fn poll_encoded(&mut self, cx: &mut Context<'_>, mut encoder: Box<Encoder>) -> PollFrame {
+        let (output, is_pending) = match self.poll_source(cx)? {
+            Poll::Pending => (encoder.flush()?, true),
+            Poll::Ready(Some(frame)) if frame.is_data() => {
+                (encoder.write(&frame.into_data().unwrap_or_default())?, false)
+            }
+            Poll::Ready(last) => {
+                self.trailers = last.map(Box::new);
+                return Poll::Ready(Some(Ok(Frame::data(encoder.finish()?))));
+            }
+        };
+        self.encoder = Some(encoder);
+        if !output.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(output))));
+        }
+        if !is_pending {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> PollFrame {
+        let Self { source, exchange: Some(exchange), .. } = self else { return Poll::Ready(None) };
         let result = match source {
             Source::Proxy(bytes) => Ok((!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes)))),
+            Source::File(stored) => Ok(ready!(stored.poll_chunk(cx))?.map(Frame::data)),
+            Source::Instance(relayed) if relayed.is_complete => Ok(None),
             Source::Instance(relayed) => ready!(relayed.poll_frame(cx, &exchange.busy)),
         };
         exchange.busy.note_progress();
         let (cause, error) = match result {
-            Ok(frame) => {
-                exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
-                return Poll::Ready(frame.map(Ok));
-            }
+            Ok(frame) => return Poll::Ready(frame.map(Ok)),
             Err(cut) => cut,
         };
         let (_, word, sentence) = Refusal::Failed(cause).describe();
@@ -88,17 +116,38 @@ impl Body for ResponseBody {
         trailers.insert("grpc-message", HeaderValue::from_static(sentence));
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame {
+        let frame = match (self.encoder.take(), self.trailers.take()) {
+            (Some(encoder), _) => ready!(self.poll_encoded(cx, encoder)),
+            (None, Some(trailers)) => Some(Ok(*trailers)),
+            (None, None) => ready!(self.poll_source(cx)),
+        };
+        if let (Some(exchange), Some(Ok(frame))) = (&mut self.exchange, &frame) {
+            exchange.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+        }
+        Poll::Ready(frame)
+    }
 
     fn is_end_stream(&self) -> bool {
         match &self.source {
+            _ if self.encoder.is_some() || self.trailers.is_some() => false,
             Source::Proxy(bytes) => bytes.is_empty(),
+            Source::File(stored) => stored.len() == 0,
             Source::Instance(relayed) => relayed.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.source {
+            _ if self.encoder.is_some() => SizeHint::new(),
             Source::Proxy(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Source::File(stored) => SizeHint::with_exact(stored.len()),
             Source::Instance(relayed) => relayed.body.size_hint(),
         }
     }

@@ -10,6 +10,7 @@ use narun_core::paths::Symptom;
 use narun_core::traffic::{FailureCause, Route};
 
 use super::client::{Busy, Client};
+use super::options::Applied;
 use crate::access_log::Line;
 use crate::dial::Failed;
 use crate::runs::Run;
@@ -31,6 +32,8 @@ pub(super) struct Exchange {
     pub(super) bytes: u64,
     /// Why the proxy refused the request or cut its response.
     pub(super) error: Option<&'static str>,
+    /// `None` for a route without options.
+    pub(super) applied: Option<Box<Applied>>,
     status: Option<u16>,
     /// `None` for health checks.
     line: Option<Line>,
@@ -40,7 +43,17 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn new(client: Arc<Client>) -> Self {
         let (busy, started) = (Busy::new(client), Instant::now());
-        Self { busy, started, run: None, bytes: 0, error: None, status: None, line: None, counters: None }
+        Self {
+            busy,
+            started,
+            run: None,
+            bytes: 0,
+            error: None,
+            applied: None,
+            status: None,
+            line: None,
+            counters: None,
+        }
     }
 
     pub(super) fn client(&self) -> &Arc<Client> {
@@ -119,6 +132,10 @@ impl Drop for Exchange {
             if let Some(node) = &run.node {
                 line.text("node", node.as_str());
             }
+        }
+        if let Some(Applied { id, user, .. }) = self.applied.as_deref() {
+            id.iter().for_each(|id| _ = line.text("id", id));
+            user.iter().for_each(|user| _ = line.text("user", user));
         }
         if let Some(error) = self.error {
             line.text("error", error);

@@ -4,6 +4,7 @@
 //! between HTTP/1.1 and HTTP/2.
 
 mod connection;
+mod options;
 mod respond;
 mod upstream;
 

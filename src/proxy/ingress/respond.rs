@@ -2,23 +2,26 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
 use hyper::header::{
     ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, UPGRADE,
+    WWW_AUTHENTICATE,
 };
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use narun_core::paths::Symptom;
+use narun_core::route_options::StaticFiles;
 use narun_core::traffic::FailureCause;
 use tokio::sync::Notify;
 
 use super::body::{Relayed, ResponseBody, Source};
 use super::client::Client;
 use super::exchange::Exchange;
+use super::options::{self, Applied};
 use super::upload::RequestBody;
 use super::upstream::{self, Answered, Fault, Upgraded};
 use crate::dial::Failed;
@@ -39,7 +42,10 @@ const CONTINUE_WITHIN: Duration = Duration::from_millis(200);
 
 /// What the table says to do.
 enum Plan {
+    /// No password is asked for before this.
+    ToHttps(String),
     Respond(Response<Bytes>),
+    Files(Box<StaticFiles>, String, usize),
     Forward(Box<Forward>),
 }
 
@@ -57,8 +63,21 @@ pub(super) async fn respond(
     let (mut head, body) = request.into_parts();
     let (is_head, version) = (head.method == Method::HEAD, head.version);
     let body = RequestBody::new(body, exchange.client());
-    let result = match plan(&mut exchange, &mut head, body.size_hint().exact()) {
+    let mut planned = plan(&mut exchange, &mut head, body.size_hint().exact());
+    if exchange.applied.is_some() && planned.as_ref().is_ok_and(|plan| !matches!(plan, Plan::ToHttps(_))) {
+        planned = Box::pin(options::admit(&mut exchange, &mut head)).await.map_err(Fault::from).and(planned);
+    }
+    let result = match planned {
         Ok(Plan::Forward(forward)) => relay(&mut exchange, &forward, Request::from_parts(head, body)).await,
+        Ok(Plan::Files(files, path, matched)) => {
+            drop(body);
+            let served = Box::pin(options::serve_file(&exchange, &files, (&path, &path[matched..]), &head)).await;
+            served.map(|response| response.map(Rest::Body))
+        }
+        Ok(Plan::ToHttps(location)) => {
+            drop(body);
+            Ok(own(redirect(StatusCode::PERMANENT_REDIRECT, location), is_head))
+        }
         Ok(Plan::Respond(response)) => {
             drop(body);
             Ok(own(response, is_head))
@@ -69,11 +88,13 @@ pub(super) async fn respond(
         }
     };
     let (mut head, rest) = result.unwrap_or_else(|fault| own(explain(&mut exchange, fault), is_head)).into_parts();
+    options::edit_response(&exchange, &mut head);
     exchange.count_response(head.status);
     let body = match rest {
         Rest::Body(source) => {
             let client = exchange.client().clone();
-            let body = ResponseBody { source, exchange: Some(exchange) };
+            let mut body = ResponseBody::new(source, Some(exchange));
+            options::compress(&mut head, &mut body);
             let ends_by_closing = version == Version::HTTP_10 && body.size_hint().exact().is_none();
             let is_last = || client.is_surplus || client.activity().has_unread_body || client.shutdown.is_cancelled();
             if version < Version::HTTP_2 && (ends_by_closing || is_last()) {
@@ -86,7 +107,7 @@ pub(super) async fn respond(
         Rest::Upgrade(stream, idle_max, lease) => {
             let client = exchange.client().clone();
             client.activity().upgraded = Some(Box::new(Upgraded { stream, idle_max, exchange, _lease: lease }));
-            ResponseBody { source: Source::Proxy(Bytes::new()), exchange: None }
+            ResponseBody::new(Source::Proxy(Bytes::new()), None)
         }
     };
     Ok(Response::from_parts(head, body))
@@ -110,6 +131,9 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
     if !matches!(decision.verdict, Ok(RequestDecision::Health | RequestDecision::Ping)) {
         exchange.describe(head, &origin.client, decision.host.as_ref(), route);
     }
+    if let Some(((route, _), options)) = route.zip(decision.route.and_then(|index| snapshot.options[index].clone())) {
+        exchange.applied = Some(Box::new(Applied::new(options, route.service.as_ref(), head, &origin)));
+    }
     if client.is_surplus {
         exchange.count_failure(Failed::new(FailureCause::Overloaded, "the limit of client connections is reached"));
         return Err(Refusal::TooManyConnections.into());
@@ -128,11 +152,9 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
         RequestDecision::Challenge(key_authorization) => {
             page(StatusCode::OK, "application/octet-stream", key_authorization)
         }
-        RequestDecision::Redirect(status, location) => {
-            let mut response = Response::new(Bytes::new());
-            *response.status_mut() = status;
-            with_header(response, LOCATION, location)
-        }
+        RequestDecision::Files(files, path, matched) => return Ok(Plan::Files(files, path, matched)),
+        RequestDecision::ToHttps(location) => return Ok(Plan::ToHttps(location)),
+        RequestDecision::Redirect(status, location) => redirect(status, location),
         RequestDecision::Maintenance => {
             let failed = Failed::new(FailureCause::Maintenance, "the service is in maintenance");
             let html = route.and_then(|(route, _)| table.pages.get(route.service.as_ref()?));
@@ -155,12 +177,20 @@ async fn relay(
     let mut timer = request.body_mut().limit(forward.body_bytes_max, forward.idle_max);
     let pings = forward.is_grpc.then(|| exchange.client().activity().http2_reads.clone()).flatten();
     timer.set_witness(pings.clone());
-    if forward.expects_continue {
+    // The wait for an instance starts when the request is ready for one.
+    let mut since = exchange.started;
+    if forward.is_buffered {
+        Box::pin(options::buffer(exchange, &mut request, &mut timer)).await?;
+        since = Instant::now();
+    } else if forward.expects_continue {
         await_continue(&mut request);
     }
     let Answered { mut response, connection, lease } = match &forward.to {
         Destination::Service(service, port) => {
-            upstream::send_to_service(exchange, (service, port), forward.is_http2, request, &mut timer).await?
+            upstream::send_to_service(exchange, (service, port), forward.is_http2, since, request, &mut timer).await?
+        }
+        Destination::Outside(server, host) => {
+            Box::pin(upstream::send_outside(&exchange.busy, (server, host), request, &mut timer)).await?
         }
         Destination::Api(address) => {
             Box::pin(upstream::send_to_api(&exchange.busy, *address, request, &mut timer)).await?
@@ -217,6 +247,9 @@ fn explain(exchange: &mut Exchange, fault: Fault) -> Response<Bytes> {
     let response = page(status, "text/plain; charset=utf-8", format!("{status}: {sentence}\n"));
     match refusal {
         Refusal::Method(allowed) => with_header(response, ALLOW, allowed),
+        Refusal::Unauthorized => {
+            with_header(response, WWW_AUTHENTICATE, r#"Basic realm="restricted", charset="UTF-8""#.into())
+        }
         _ => response,
     }
 }
@@ -227,6 +260,12 @@ fn page(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) 
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+fn redirect(status: StatusCode, location: String) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = status;
+    with_header(response, LOCATION, location)
 }
 
 fn with_header(mut response: Response<Bytes>, name: HeaderName, value: String) -> Response<Bytes> {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use super::body::PollFrame;
 use super::client::{Busy, Client};
 use super::connection::LINGER;
+use crate::options::stored::Stored;
 use crate::rules::refusal::Refusal;
 use crate::stream::ReadCount;
 
@@ -47,6 +48,8 @@ struct Uploading {
     sent: Option<(VecDeque<Bytes>, usize)>,
     /// What an earlier attempt has read, and this one has not.
     unsent: VecDeque<Bytes>,
+    /// The whole body, once it has been buffered.
+    stored: Option<Box<Stored>>,
 }
 
 /// What a request knows about its body after the body has moved to another task.
@@ -68,6 +71,7 @@ impl RequestBody {
             attempt: 0,
             sent: None,
             unsent: VecDeque::new(),
+            stored: None,
         });
         Self { uploading: uploading.map(|uploading| Arc::new(Mutex::new(uploading))), attempt: 0 }
     }
@@ -86,6 +90,13 @@ impl RequestBody {
     pub(super) fn wait_for(&mut self, gate: BoxFuture<'static, ()>) {
         if let Some(uploading) = &self.uploading {
             uploading.lock().gate = Some(gate);
+        }
+    }
+
+    /// Makes the body, which has been read to its end, start again from a buffer.
+    pub(super) fn replace(&mut self, stored: Stored) {
+        if let Some(uploading) = &self.uploading {
+            uploading.lock().stored = Some(Box::new(stored));
         }
     }
 
@@ -108,6 +119,12 @@ impl RequestBody {
 
 impl Uploading {
     fn poll_client(&mut self, cx: &mut Context<'_>) -> PollFrame {
+        if let Some(stored) = &mut self.stored {
+            let chunk = ready!(stored.poll_chunk(cx))?;
+            self.upload.lock().moved_at = Instant::now();
+            self.busy.note_progress();
+            return Poll::Ready(chunk.map(Frame::data).map(Ok));
+        }
         if let Some(gate) = &mut self.gate {
             ready!(gate.as_mut().poll(cx));
             self.gate = None;
@@ -164,16 +181,17 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.uploading
-            .as_ref()
-            .map(|this| this.lock())
-            .is_none_or(|this| this.unsent.is_empty() && this.is_client_done())
+        self.uploading.as_ref().map(|this| this.lock()).is_none_or(|this| {
+            this.unsent.is_empty()
+                && this.is_client_done()
+                && this.stored.as_ref().is_none_or(|stored| stored.len() == 0)
+        })
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(this) = self.uploading.as_ref().map(|this| this.lock()) else { return SizeHint::with_exact(0) };
         let unsent: u64 = this.unsent.iter().map(|data| data.len() as u64).sum();
-        let rest = this.body.as_ref().and_then(|body| body.size_hint().exact());
+        let rest = this.stored.as_ref().map(|stored| stored.len()).or_else(|| this.body.as_ref()?.size_hint().exact());
         rest.map_or_else(SizeHint::new, |rest| SizeHint::with_exact(unsent + rest))
     }
 }

@@ -5,11 +5,12 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use narun_core::ids::ServiceName;
+use narun_core::route_options::Server;
 use narun_core::traffic::{FailureCause, Port};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -18,6 +19,7 @@ use super::exchange::Exchange;
 use super::pool::Connection;
 use super::upload::{IdleTimer, RequestBody};
 use crate::dial::{self, Failed, Search};
+use crate::options::outside;
 use crate::rules::refusal::Refusal;
 use crate::rules::retry::{self, Outcome};
 use crate::runs::{Lease, Usage};
@@ -62,12 +64,14 @@ pub(super) async fn send_to_service(
     exchange: &mut Exchange,
     (service, port): (&ServiceName, &Port),
     is_http2: bool,
+    since: Instant,
     mut request: Request<RequestBody>,
     timer: &mut IdleTimer,
 ) -> Result<Answered, Fault> {
-    let Exchange { busy, started, run: last_run, .. } = exchange;
+    let Exchange { busy, run: last_run, applied, .. } = exchange;
     let (client, ingress) = (&*busy.0, &*busy.0.ingress);
-    let mut search = Search::new(&ingress.shared, &ingress.tunnels, service, port, Usage::Request, *started);
+    let mut search = Search::new(&ingress.shared, &ingress.tunnels, service, port, Usage::Request, since);
+    search.affinity = applied.as_ref().and_then(|applied| applied.affinity());
     let is_repeatable = retry::is_repeatable(request.method(), !request.body().is_end_stream());
     loop {
         let lease = search.next().await?;
@@ -77,11 +81,7 @@ pub(super) async fn send_to_service(
         let is_new = pooled.is_none();
         let connected = match pooled {
             Some(connection) => Ok(connection),
-            None => {
-                let overloaded = |_| Failed::new(FailureCause::Overloaded, "the proxy has no free file descriptor");
-                let file = ingress.upstream_files.clone().try_acquire_owned().map_err(overloaded)?;
-                Box::pin(connect(client, &lease, port, is_http2, file)).await
-            }
+            None => Box::pin(connect(client, &lease, port, is_http2, free_file(client)?)).await,
         };
         let mut connection = match connected {
             Ok(connection) => connection,
@@ -135,7 +135,32 @@ pub(super) async fn send_to_api(
     if busy.0.ingress.shared.sessions.load(SeqCst) == 0 {
         return Err(Failed::new(FailureCause::Refused, "the node is not running").into());
     }
-    let mut connection = Connection::new(stream, false, None).await.map_err(|error| failure(&error))?;
+    send_once(stream, None, request, timer, busy).await
+}
+
+pub(super) async fn send_outside(
+    busy: &Busy,
+    (server, host): (&Server, &str),
+    request: Request<RequestBody>,
+    timer: &mut IdleTimer,
+) -> Result<Answered, Fault> {
+    let file = free_file(&busy.0)?;
+    send_once(outside::open(server, host).await?, Some(file), request, timer, busy).await
+}
+
+fn free_file(client: &Client) -> Result<OwnedSemaphorePermit, Failed> {
+    let file = client.ingress.upstream_files.clone().try_acquire_owned();
+    file.map_err(|_| Failed::new(FailureCause::Overloaded, "the proxy has no free file descriptor"))
+}
+
+async fn send_once(
+    stream: Stream,
+    file: Option<OwnedSemaphorePermit>,
+    request: Request<RequestBody>,
+    timer: &mut IdleTimer,
+    busy: &Busy,
+) -> Result<Answered, Fault> {
+    let mut connection = Connection::new(stream, false, file).await.map_err(|error| failure(&error))?;
     match attempt(&mut connection, request, timer, busy).await {
         Ok(response) => Ok(Answered { response, connection, lease: None }),
         Err(Unanswered::Unsent(_, failed) | Unanswered::Lost(failed) | Unanswered::Refused(failed)) => {

@@ -10,13 +10,15 @@ pub(crate) struct Candidate {
     pub(crate) load: u32,
     /// Whether the previous attempt of this request failed here.
     pub(crate) has_failed: bool,
+    /// Whether the client's cookie names this run.
+    pub(crate) is_requested: bool,
 }
 
 /// Finds the least loaded of the offered candidates in one pass, without allocating.
 pub(crate) struct Choice<T> {
     turn: usize,
     ties: usize,
-    best: Option<((bool, u32, bool), T)>,
+    best: Option<((bool, bool, u32, bool), T)>,
 }
 
 impl<T> Choice<T> {
@@ -26,7 +28,7 @@ impl<T> Choice<T> {
     }
 
     pub(crate) fn offer(&mut self, candidate: Candidate, value: T) {
-        let cost = (candidate.has_failed, candidate.load, !candidate.is_local);
+        let cost = (candidate.has_failed, !candidate.is_requested, candidate.load, !candidate.is_local);
         match &self.best {
             Some((best, _)) if cost > *best => return,
             Some((best, _)) if cost == *best => self.ties += 1,

@@ -16,6 +16,12 @@ pub(crate) mod headers;
 pub(crate) mod redirect;
 pub(crate) mod refusal;
 
+// The options of routes.
+pub(crate) mod encoding;
+pub(crate) mod files;
+pub(crate) mod options;
+pub(crate) mod users;
+
 // Which instance receives it.
 pub(crate) mod balance;
 pub(crate) mod ejection;

@@ -46,11 +46,20 @@ pub(crate) fn lenient(path: &str) -> Option<String> {
 /// The rest of `path` if it starts with the segments of `prefix`. The rest is empty or starts with `/`. Segments are
 /// compared after decoding, and empty segments are skipped.
 pub(crate) fn strip<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    strip_by(path, prefix, |byte| byte)
+}
+
+/// Whether [`strip`] would succeed if it ignored the case of ASCII letters.
+pub(crate) fn starts_in_any_case(path: &str, prefix: &str) -> bool {
+    strip_by(path, prefix, |byte| byte.to_ascii_lowercase()).is_some()
+}
+
+fn strip_by<'a>(path: &'a str, prefix: &str, fold: impl Fn(u8) -> u8) -> Option<&'a str> {
     let mut rest = path;
     for wanted in prefix.split('/').filter(|segment| !segment.is_empty()) {
         rest = rest.trim_start_matches('/');
         let (segment, after) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        if !decoded(segment).eq(decoded(wanted)) {
+        if !decoded(segment).map(&fold).eq(decoded(wanted).map(&fold)) {
             return None;
         }
         rest = after;
@@ -77,7 +86,7 @@ fn dots(segment: &str) -> Option<Dots> {
 }
 
 /// A `%` that does not start an escape is an ordinary byte.
-fn decoded(text: &str) -> impl Iterator<Item = u8> {
+pub(crate) fn decoded(text: &str) -> impl Iterator<Item = u8> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let mut rest = text.as_bytes();
     std::iter::from_fn(move || {

@@ -15,6 +15,13 @@ pub(crate) enum Refusal {
     /// The path has routes only for these methods.
     Method(String),
     NoCertificate,
+    /// The client's address is not in `allow`.
+    Forbidden,
+    Unauthorized,
+    /// The secret of `basicAuth` is missing or has no user.
+    NoPasswords,
+    TooManyLogins,
+    NoFile,
     BodyTooLarge,
     InvalidBody,
     /// The client stopped sending its body.
@@ -41,6 +48,13 @@ impl Refusal {
             Self::NoRoute => (Status::NOT_FOUND, "no-route", "no route matches this host and path"),
             Self::Method(_) => (Status::METHOD_NOT_ALLOWED, "method", "no route allows this method on this path"),
             Self::NoCertificate => (Status::SERVICE_UNAVAILABLE, "no-certificate", "this host has no certificate yet"),
+            Self::Forbidden => (Status::FORBIDDEN, "forbidden", "this address may not use the route"),
+            Self::Unauthorized => (Status::UNAUTHORIZED, "unauthorized", "the route needs a user name and a password"),
+            Self::NoPasswords => {
+                (Status::SERVICE_UNAVAILABLE, "no-passwords", "the route's passwords are not available")
+            }
+            Self::TooManyLogins => (Status::TOO_MANY_REQUESTS, "logins", "too many passwords are being checked"),
+            Self::NoFile => (Status::NOT_FOUND, "no-file", "there is no such file"),
             Self::BodyTooLarge => (Status::PAYLOAD_TOO_LARGE, "body-too-large", "the request's body is too large"),
             Self::InvalidBody => (Status::BAD_REQUEST, "invalid-body", "the request's body is invalid or incomplete"),
             Self::ClientTimeout => (Status::REQUEST_TIMEOUT, "client-timeout", "the request did not arrive in time"),

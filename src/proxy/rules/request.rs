@@ -9,6 +9,7 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{PathAndQuery, Scheme};
 use hyper::{Method, StatusCode, Uri, Version};
 use narun_core::ids::ServiceName;
+use narun_core::route_options::{Server, StaticFiles};
 use narun_core::traffic::{Action, HEALTH_PATH, PROOF_PATH, Port, Route, Table};
 
 use super::forwarded::{Origin, Peer};
@@ -18,6 +19,9 @@ use super::{headers, path, redirect};
 
 /// The path of an HTTP-01 challenge, before its token (RFC 8555, section 8.3).
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// The size limit of a buffered body on a route without `maxBodyMB`.
+const BUFFERED_LEN_MAX: u64 = 1 << 30;
 
 /// Everything that a decision depends on, besides the request.
 pub(crate) struct Context<'a> {
@@ -44,8 +48,11 @@ pub(crate) enum RequestDecision {
     /// `OPTIONS *`, which asks about the server as a whole.
     Ping,
     Challenge(String),
+    ToHttps(String),
     Redirect(StatusCode, String),
     Maintenance,
+    /// The resolved path, and the length of its part that the route has matched.
+    Files(Box<StaticFiles>, String, usize),
     Forward(Box<Forward>),
 }
 
@@ -55,6 +62,7 @@ pub(crate) struct Forward {
     pub(crate) is_grpc: bool,
     /// Whether the instance is asked before the client sends its body (RFC 9110, section 10.1.1).
     pub(crate) expects_continue: bool,
+    pub(crate) is_buffered: bool,
     /// The protocol to which the client wants to switch.
     pub(crate) upgrade: Option<HeaderValue>,
     pub(crate) body_bytes_max: Option<u64>,
@@ -69,6 +77,8 @@ pub(crate) struct Forward {
 pub(crate) enum Destination {
     Service(ServiceName, Port),
     Api(SocketAddr),
+    /// With the host that the client has requested.
+    Outside(Server, String),
 }
 
 /// `body_len` is `None` if the length of the body is not known in advance.
@@ -128,13 +138,17 @@ struct Routed<'a> {
 impl Routed<'_> {
     fn verdict(&self, context: &Context<'_>) -> Result<RequestDecision, Refusal> {
         let (route, origin, query) = (self.route, context.origin, self.head.uri.query());
+        let allow = &route.options.allow;
+        if !allow.is_empty() && !allow.iter().any(|network| network.contains(origin.address.to_canonical())) {
+            return Err(Refusal::Forbidden);
+        }
         // Behind a proxy that ends TLS, this proxy needs no certificate.
         if route.tls && !(origin.is_secure && origin.is_trusted) && !(context.is_covered)(&self.authority.host) {
             return Err(Refusal::NoCertificate);
         }
         if route.tls && !origin.is_secure {
             let location = redirect::to_https(&self.authority, context.https_port, &self.path, query);
-            return Ok(RequestDecision::Redirect(StatusCode::PERMANENT_REDIRECT, location));
+            return Ok(RequestDecision::ToHttps(location));
         }
         match (&route.action, &route.service) {
             (Action::Redirect { to, status }, _) => {
@@ -143,6 +157,17 @@ impl Routed<'_> {
                 Ok(RequestDecision::Redirect(status, redirect::to_target(&to, origin.is_secure, self.rest(), query)))
             }
             (Action::Maintenance, _) => Ok(RequestDecision::Maintenance),
+            (Action::Files(_), _) if !matches!(self.head.method, Method::GET | Method::HEAD) => {
+                Err(Refusal::Method("GET, HEAD".to_owned()))
+            }
+            (Action::Files(files), _) => {
+                let matched = self.path.len() - self.rest().len();
+                Ok(RequestDecision::Files(Box::new(files.clone()), self.path.to_string(), matched))
+            }
+            (Action::Upstream { server, strips_prefix }, _) => {
+                let to = Destination::Outside(server.clone(), self.authority.host.to_string());
+                self.forward(context, to, false, *strips_prefix)
+            }
             (Action::Api(address), _) => self.forward(context, Destination::Api(*address), false, false),
             (Action::Forward { port, strips_prefix, protocol }, Some(service)) => {
                 let is_http2 = headers::needs_http2(*protocol, &self.head.headers);
@@ -160,7 +185,10 @@ impl Routed<'_> {
         strips_prefix: bool,
     ) -> Result<RequestDecision, Refusal> {
         let (route, head) = (self.route, self.head);
-        if self.body_len.zip(route.body_bytes_max).is_some_and(|(len, max)| len > max) {
+        let is_grpc = is_http2 && headers::is_grpc(&head.headers);
+        let is_buffered = route.options.buffers_requests && self.body_len != Some(0) && !is_grpc;
+        let body_bytes_max = route.body_bytes_max.or(is_buffered.then_some(BUFFERED_LEN_MAX));
+        if self.body_len.zip(body_bytes_max).is_some_and(|(len, max)| len > max) {
             return Err(Refusal::BodyTooLarge);
         }
         let stripped_prefix = (strips_prefix && route.path != "/").then(|| route.path.clone());
@@ -179,13 +207,14 @@ impl Routed<'_> {
         Ok(RequestDecision::Forward(Box::new(Forward {
             to,
             is_http2: is_http2 && upgrade.is_none(),
-            is_grpc: is_http2 && headers::is_grpc(&head.headers),
+            is_grpc,
+            is_buffered,
             expects_continue: !is_http2
                 && head.version == Version::HTTP_11
                 && self.body_len != Some(0)
                 && headers::has_token(&head.headers, EXPECT, "100-continue"),
             upgrade,
-            body_bytes_max: route.body_bytes_max,
+            body_bytes_max,
             idle_max: (route.idle_seconds > 0).then(|| Duration::from_secs(route.idle_seconds.into())),
             hold_max: Duration::from_secs(upstream.map_or(0, |upstream| upstream.hold_seconds).into()),
             host: self.host.clone(),

@@ -80,6 +80,16 @@ impl Router {
         {
             return Err(Refusal::AmbiguousPath);
         }
+        // Express and others ignore the case of a path, so `/ADMIN` must not pass by the access rules of `/admin`.
+        let mut guards =
+            on_host().take_while(|&index| Some(index) != found).filter(|&it| routes[it].options.restricts_access());
+        let matches = |prefix: &str| {
+            path::starts_in_any_case(path, prefix)
+                || path::lenient(path).is_some_and(|it| path::starts_in_any_case(&path::resolve(&it), prefix))
+        };
+        if found.is_some() && guards.any(|index| allows(index) && matches(&routes[index].path)) {
+            return Err(Refusal::AmbiguousPath);
+        }
         found.ok_or_else(|| {
             let covering = on_host().filter(|&index| covers(index, path));
             let allowed: BTreeSet<&str> =

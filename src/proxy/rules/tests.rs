@@ -61,6 +61,8 @@ fn outcome(route: Route, from: &str, version: Version, target: &str, lines: &[&s
         Ok(RequestDecision::Forward(forward)) => forward.rewrite(&mut head, &peer, &origin, Some(0)).unwrap(),
         Ok(RequestDecision::Redirect(status, location)) => return format!("{} {location}", status.as_u16()),
         Ok(RequestDecision::Challenge(text)) => return text,
+        Ok(RequestDecision::ToHttps(location)) => return format!("308 {location}"),
+        Ok(RequestDecision::Files(_, path, _)) => return path,
         Ok(RequestDecision::Health | RequestDecision::Ping) => return "healthy".into(),
         Ok(RequestDecision::Maintenance) => return "maintenance".into(),
         Err(refusal) => return refusal.describe().1.into(),
@@ -229,7 +231,9 @@ fn equal_candidates_share_the_requests() {
         let mut shares = vec![0; count];
         for turn in 0..1_000 * count {
             let mut choice = Choice::new(turn);
-            (0..count).for_each(|index| choice.offer(Candidate { is_local: true, load: 0, has_failed: false }, index));
+            (0..count).for_each(|index| {
+                choice.offer(Candidate { is_local: true, load: 0, has_failed: false, is_requested: false }, index);
+            });
             shares[choice.best().unwrap()] += 1;
         }
         assert!(shares.iter().all(|share| (850..1_150).contains(share)), "{shares:?}");
@@ -319,7 +323,7 @@ proptest! {
         turn: usize,
         all in prop::collection::vec((any::<[bool; 2]>(), 0..30u32), 1..8),
     ) {
-        let all = all.iter().map(|&([is_local, has_failed], load)| Candidate { is_local, load, has_failed });
+        let all = all.iter().map(|&([is_local, has_failed], load)| Candidate { is_local, load, has_failed, is_requested: false });
         let mut choice = Choice::new(turn);
         all.clone().for_each(|candidate| choice.offer(candidate, candidate));
         let chosen = choice.best().unwrap();

@@ -4,6 +4,7 @@ mod backends;
 mod checks;
 mod http1;
 mod http2;
+mod options;
 mod tls;
 
 use std::io::{self, Write};
@@ -63,6 +64,8 @@ pub(crate) fn route(host: &str, path: &str) -> Route {
         action: Action::Forward { port: Port::Named("http".into()), strips_prefix: false, protocol: Protocol::Auto },
         body_bytes_max: None,
         idle_seconds: 300,
+        options: Default::default(),
+        veiled: None,
     }
 }
 
@@ -119,7 +122,8 @@ impl Proxy {
         let (log, stop) = (Log::default(), CancellationToken::new());
         let listener = UnixListener::bind(&path).unwrap();
         let key = Identity::from_seed(&SecretValue::new(SEED.to_vec())).unwrap().key();
-        let serving = crate::serve(key, listener, sockets, 1_024, log.clone(), stop.clone().cancelled_owned());
+        let (dir, output, stopped) = (folder.path().to_owned(), log.clone(), stop.clone().cancelled_owned());
+        let serving = async move { crate::serve(key, listener, sockets, &dir, 1_024, output, stopped).await };
         let instance = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let upstream = Upstream {
             backends: vec![backend(0, instance.local_addr().unwrap())],
@@ -171,7 +175,7 @@ impl Proxy {
 
     async fn edit(&mut self, change: impl FnOnce(&mut Table)) -> Status {
         change(&mut self.table);
-        self.apply(ToProxy::Table(Box::new(self.table.clone()))).await
+        self.apply(ToProxy::Table(Box::new(self.table.clone().veiled()))).await
     }
 
     async fn edit_service(&mut self, change: impl FnOnce(&mut Upstream)) -> Status {

@@ -33,7 +33,7 @@ impl Proxy {
     fn start(seed: u8) -> Self {
         let seed = SecretValue::new(vec![seed; 32]);
         let key = Identity::from_seed(&seed).unwrap().key().0;
-        let shared = Shared::new(Workers::start().unwrap());
+        let shared = Shared::new(Workers::start().unwrap(), ".".as_ref());
         shared.set_keys(Keys { tunnel: Some(seed), ..Keys::default() });
         Self { tunnels: Tunnels::new(shared.clone()), shared, key }
     }

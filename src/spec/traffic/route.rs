@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use narun_core::ids::SecretName;
+use narun_core::route_options::{RouteOptions, Server};
 use narun_core::traffic::{Port, Protocol};
 
-use super::address;
+use super::{address, options};
 use crate::check::joined;
 use crate::fields::Absent::{self, Empty, Refused, Unlike, Word};
-use crate::fields::Shape::{self, Choice, Flag, List, Text, Whole};
+use crate::fields::Shape::{self, Choice, Flag, List, Map, Text, Whole};
 use crate::fields::{Field, field};
 use crate::mistake::Mistake;
 use crate::tree::{self, Fields, Node};
@@ -35,6 +36,30 @@ const PROTOCOLS: [(&str, Protocol); 3] =
 const TLS_SCHEMA: &str = r#"{"anyOf": [{"enum": ["auto", "off", true, false]}, {"type": "object",
     "properties": {"secret": {"type": "string"}}, "required": ["secret"], "additionalProperties": false}]}"#;
 
+const HEADERS_SCHEMA: &str = r#"{"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}}"#;
+
+const BASIC_AUTH: &[Field] =
+    &[field("secret", Text(&words::SECRET), Refused, "the secret with a line `USER:PASSWORD` for each user")];
+
+const STATIC: &[Field] = &[
+    field("dir", Text(&words::IN_RELEASE), Refused, "the directory in the deployed folder"),
+    field("fallback", Text(&words::IN_RELEASE), Empty, "the file in it for pages that do not exist"),
+];
+
+/// The fields that 0.14 has added, as messages name them.
+const SINCE_0_14: [&str; 10] = [
+    "routes[].static",
+    "routes[].upstream",
+    "routes[].basicAuth",
+    "routes[].allow",
+    "routes[].requestHeaders",
+    "routes[].responseHeaders",
+    "routes[].compress",
+    "routes[].requestId",
+    "routes[].bufferRequests",
+    "routes[].sticky",
+];
+
 pub(crate) const FIELDS: &[Field] = &[
     field("host", Text(&words::ROUTE_HOST), Refused, "a host name, or a wildcard such as `*.example.com`"),
     field("path", Text(&words::ROUTE_PATH), Word(&["/"]), "a prefix of the path, in whole segments"),
@@ -52,6 +77,31 @@ pub(crate) const FIELDS: &[Field] = &[
         Absent::Whole(IDLE_SECONDS as u64),
         "how long a request may pass without data; 0: no limit",
     ),
+    field("static", Map(STATIC), Unlike, "files of the release to serve, instead of forwarding"),
+    field("upstream", Text(&words::UPSTREAM), Empty, "a server outside the cluster to forward to"),
+    field("basicAuth", Map(BASIC_AUTH), Unlike, "require a user name and a password"),
+    field(
+        "allow",
+        List(&Text(&words::NETWORK), options::ALLOW_MAX),
+        Empty,
+        "the clients' addresses or networks; default: all",
+    ),
+    field(
+        "requestHeaders",
+        Shape::Own(HEADERS_SCHEMA),
+        Empty,
+        "headers to set in requests; an empty value removes one",
+    ),
+    field(
+        "responseHeaders",
+        Shape::Own(HEADERS_SCHEMA),
+        Empty,
+        "headers to set in responses; an empty value removes one",
+    ),
+    field("compress", Flag, Absent::Flag(false), "compress responses with zstd or gzip"),
+    field("requestId", Flag, Absent::Flag(false), "give each request an `X-Request-Id`"),
+    field("bufferRequests", Flag, Absent::Flag(false), "receive a request's whole body before forwarding it"),
+    field("sticky", Flag, Absent::Flag(false), "keep each client on one instance, by a cookie"),
 ];
 
 /// Selects requests for a service. The text fields are normalized as in [`narun_core::traffic::Route`].
@@ -68,6 +118,7 @@ pub struct Route {
     pub body_bytes_max: Option<u64>,
     /// 0 means no limit.
     pub idle_seconds: u32,
+    pub options: RouteOptions,
 }
 
 /// What a route does with a request.
@@ -83,6 +134,16 @@ pub enum Target {
         /// A host with an optional port and path, or an `http` or `https` URL. It has no query and no final `/`.
         to: String,
         status: u16,
+    },
+    Files {
+        /// Relative to the release, without `..`.
+        dir: String,
+        /// Relative to `dir`.
+        fallback: Option<String>,
+    },
+    Upstream {
+        server: Server,
+        strips_prefix: bool,
     },
 }
 
@@ -101,6 +162,12 @@ impl Route {
     /// Whether both routes have the same host and path.
     pub fn is_at(&self, other: &Self) -> bool {
         (&self.host, &self.path) == (&other.host, &other.path)
+    }
+
+    /// The given fields that 0.13 rejects.
+    pub(crate) fn fields_since_0_14(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let written = write(self);
+        SINCE_0_14.into_iter().filter(move |path| written.get(path.trim_start_matches("routes[].")).is_some())
     }
 
     pub fn is_wildcard(&self) -> bool {
@@ -127,7 +194,7 @@ impl Route {
 pub(super) fn read(given: &Fields, at: &str, mistakes: &mut Vec<Mistake>) -> Option<Route> {
     let mut wrong = |key: &str, message: String| mistakes.push(Mistake::new(joined(at, key), message));
     let tls = tls(tree::field(given, "tls")).map_err(|message| wrong("tls", message)).ok();
-    let target = target(given, &mut wrong);
+    let (target, options) = (target(given, &mut wrong), options::read(given, &mut wrong));
     let host = address::host(tree::text(given, "host")?).ok()?;
     let path = address::path(tree::text(given, "path").unwrap_or_default()).ok()?;
     let mut methods: Vec<String> =
@@ -139,6 +206,7 @@ pub(super) fn read(given: &Fields, at: &str, mistakes: &mut Vec<Mistake>) -> Opt
         path,
         methods,
         target: target?,
+        options,
         tls: tls?,
         body_bytes_max: tree::whole(given, "maxBodyMB").filter(|size| *size != 0).map(|size| size << 20),
         idle_seconds: tree::whole(given, "idleSeconds").and_then(|it| u32::try_from(it).ok()).unwrap_or(IDLE_SECONDS),
@@ -164,20 +232,60 @@ fn target(given: &Fields, wrong: &mut impl FnMut(&str, String)) -> Option<Target
         let row = FIELDS.iter().find(|row| row.name == name);
         row.zip(tree::field(given, name)).is_some_and(|(row, node)| !crate::check::asks_nothing(row, node))
     };
-    if !is_set("redirect") {
-        if is_set("redirectStatus") {
-            wrong("redirectStatus", "requires `redirect`".to_owned());
+    let kind = ["redirect", "static", "upstream"].into_iter().find(|name| is_set(name));
+    let foreign: &[&str] = match kind {
+        None => &[],
+        Some("upstream") => &["port", "protocol", "sticky"],
+        Some("static") => &[
+            "upstream",
+            "port",
+            "stripPrefix",
+            "protocol",
+            "maxBodyMB",
+            "idleSeconds",
+            "requestHeaders",
+            "bufferRequests",
+            "sticky",
+        ],
+        Some(_) => &[
+            "static",
+            "upstream",
+            "port",
+            "stripPrefix",
+            "protocol",
+            "maxBodyMB",
+            "idleSeconds",
+            "requestHeaders",
+            "compress",
+            "bufferRequests",
+            "sticky",
+        ],
+    };
+    for name in foreign.iter().filter(|name| is_set(name)) {
+        wrong(name, format!("does not apply to a route with `{}`", kind.unwrap_or_default()));
+    }
+    if is_set("redirectStatus") && kind != Some("redirect") {
+        wrong("redirectStatus", "requires `redirect`".to_owned());
+    }
+    let strips_prefix = tree::flag(given, "stripPrefix") == Some(true);
+    match kind {
+        None => {
+            let protocol = PROTOCOLS.into_iter().find(|(word, _)| Some(*word) == tree::text(given, "protocol"));
+            let port = tree::text(given, "port").map(super::port).transpose().ok()?;
+            Some(Target::Forward { port, strips_prefix, protocol: protocol.map(|(_, it)| it).unwrap_or_default() })
         }
-        let protocol = PROTOCOLS.into_iter().find(|(word, _)| Some(*word) == tree::text(given, "protocol"));
-        return Some(Target::Forward {
-            port: tree::text(given, "port").map(super::port).transpose().ok()?,
-            strips_prefix: tree::flag(given, "stripPrefix") == Some(true),
-            protocol: protocol.map(|(_, protocol)| protocol).unwrap_or_default(),
-        });
+        Some("upstream") => {
+            Some(Target::Upstream { server: options::server(tree::text(given, "upstream")?).ok()?, strips_prefix })
+        }
+        Some("static") => {
+            let path = |name| options::relative(tree::text(tree::field(given, "static")?.fields()?, name)?).ok();
+            Some(Target::Files { dir: path("dir")?, fallback: path("fallback").filter(|file| file != ".") })
+        }
+        Some(_) => redirect(given, wrong),
     }
-    for name in ["port", "stripPrefix", "protocol", "maxBodyMB", "idleSeconds"].into_iter().filter(|it| is_set(it)) {
-        wrong(name, "does not apply to a route with `redirect`".to_owned());
-    }
+}
+
+fn redirect(given: &Fields, wrong: &mut impl FnMut(&str, String)) -> Option<Target> {
     let status = tree::whole(given, "redirectStatus").and_then(|it| u16::try_from(it).ok()).unwrap_or(REDIRECT_STATUS);
     if (304..=306).contains(&status) {
         wrong("redirectStatus", format!("found `{status}`, expected 301, 302, 303, 307 or 308"));
@@ -200,7 +308,7 @@ fn tls(node: Option<&Node>) -> Result<Tls, String> {
 }
 
 pub(super) fn write(route: &Route) -> Value {
-    let Route { host, path, methods, target, tls, body_bytes_max, idle_seconds } = route;
+    let Route { host, path, methods, target, tls, body_bytes_max, idle_seconds, options } = route;
     let mut fields = tree::present([
         ("host", Some(json!(host))),
         ("path", (path != "/").then(|| json!(path))),
@@ -219,6 +327,14 @@ pub(super) fn write(route: &Route) -> Value {
                 ("protocol", protocol),
             ])
         }
+        Target::Files { dir, fallback } => {
+            let files = tree::present([("dir", Some(json!(dir))), ("fallback", fallback.as_ref().map(|it| json!(it)))]);
+            tree::present([("static", Some(Value::Object(files)))])
+        }
+        Target::Upstream { server, strips_prefix } => tree::present([
+            ("upstream", Some(json!(server.to_string()))),
+            ("stripPrefix", strips_prefix.then_some(json!(true))),
+        ]),
         Target::Redirect { to, status } => tree::present([
             ("redirect", Some(json!(to))),
             ("redirectStatus", (*status != REDIRECT_STATUS).then(|| json!(status))),
@@ -234,5 +350,6 @@ pub(super) fn write(route: &Route) -> Value {
         ("maxBodyMB", body_bytes_max.map(|bytes| json!(bytes >> 20))),
         ("idleSeconds", (*idle_seconds != IDLE_SECONDS).then(|| json!(idle_seconds))),
     ]));
+    fields.extend(options::write(options));
     Value::Object(fields)
 }

@@ -134,3 +134,45 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn options_and_other_targets_survive_their_stored_form_and_need_0_14() {
+    let parse = |route: &str| {
+        ServiceSpec::parse(&format!("{{name: a, tag: v1, ports: [{{name: http}}], routes: [{{host: a.b, {route}}}]}}"))
+    };
+    for route in [
+        "basicAuth: {secret: users}",
+        "allow: [10.0.0.0/8, '::1']",
+        "requestHeaders: {X-User: '', Host: old.a.b}",
+        "responseHeaders: {Access-Control-Max-Age: 600}",
+        "compress: true",
+        "requestId: true",
+        "bufferRequests: true",
+        "sticky: true",
+        "static: {dir: ./public/, fallback: index.html}",
+        "static: {dir: .}",
+        "upstream: 'https://[2001:db8::1]/', stripPrefix: true",
+    ] {
+        let spec = parse(route).unwrap();
+        assert_eq!(ServiceSpec::from_stored(&spec.to_stored()).unwrap(), spec, "{route}");
+        assert_eq!(spec.gated_fields().filter(|(_, since)| *since == (0, 14)).count(), 1, "{route}");
+        assert_eq!(spec.privileges().settings.is_empty(), !route.starts_with("upstream"), "{route}");
+    }
+    for (route, path) in [
+        ("basicAuth: users", "basicAuth"),
+        ("basicAuth: {}", "basicAuth"),
+        ("basicAuth: {secret: ''}", "basicAuth"),
+        ("allow: [10.0.0.0/33]", "allow[0]"),
+        ("responseHeaders: {Content-Length: 1}", "responseHeaders.Content-Length"),
+        ("responseHeaders: {A: \"b\\r\\nc: d\"}", "responseHeaders.A"),
+        ("static: {dir: ../x}", "static.dir"),
+        ("static: {dir: /etc}", "static.dir"),
+        ("static: {dir: a}, port: http", "port"),
+        ("upstream: 'http://a.b/path'", "upstream"),
+        ("upstream: 'a.b:80'", "upstream"),
+        ("redirect: c.d, sticky: true", "sticky"),
+    ] {
+        let error = parse(route).unwrap_err().to_string();
+        assert!(error.contains(&format!("routes[0].{path}")), "{route}: {error}");
+    }
+}

@@ -3,6 +3,7 @@
 mod certificates;
 mod connect;
 pub(crate) mod fixture;
+mod options;
 mod protocols;
 mod routes;
 mod updates;

@@ -6,11 +6,13 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use narun_core::proxy::proxy_instance;
+use narun_core::traffic::HEALTH_PATH;
 
 use super::fixture::{self, Ingress};
-use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
+use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, stays, text};
 use crate::host::{hang, is_root, kill, lives};
 
 const PROGRAM: &str = concat!("#!/usr/bin/python3\n", include_str!("abrupt.py"));
@@ -145,6 +147,22 @@ fn nodes_that_are_drained_stopped_or_leave_lose_no_request() {
 }
 
 #[test]
+fn an_ingress_node_that_stops_tells_its_load_balancer_and_finishes_its_requests() {
+    let (cluster, ingress) = fixture::cluster(2, 1);
+    deploy(&cluster, "v1", 0.0, "nodes: [{name: n2}]");
+    serves(ingress[0].http);
+    let open = OpenRequest::start(ingress[0].http).unwrap();
+    let health = || ingress[0].request("GET", "a.test", HEALTH_PATH, &[]).ok().map(|reply| reply.status);
+    thread::scope(|scope| {
+        let stop = scope.spawn(|| cluster[0].ok(&["stop"]));
+        eventually("the health path to fail", || (health() == Some(503)).then_some(()));
+        // The keeper would cut the request after five seconds.
+        stays("the proxy to serve", Duration::from_secs(7), || health() == Some(503) && !stop.is_finished());
+        open.finish().unwrap();
+    });
+}
+
+#[test]
 fn connections_outlive_nodes_and_the_replacement_of_a_proxy() {
     let (mut cluster, ingress) = fixture::cluster(2, 1);
     let ingress = ingress[0];
@@ -170,11 +188,20 @@ fn connections_outlive_nodes_and_the_replacement_of_a_proxy() {
     open.finish().unwrap();
     assert_ne!(proxy(&cluster[0]), before[0]);
 
-    // Open requests die with a proxy, but new clients only wait.
-    let killed = proxy(&cluster[0]);
-    kill(killed);
-    eventually("the proxy to exit", || (!lives(killed)).then_some(()));
-    OpenRequest::start(ingress.http).unwrap().finish().unwrap();
+    // Open requests die with a proxy, but new clients only wait, with or without the node.
+    for has_node in [true, false] {
+        if !has_node {
+            cluster[0].crash();
+        }
+        let killed = proxy(&cluster[0]);
+        kill(killed);
+        eventually("the proxy to exit", || (!lives(killed)).then_some(()));
+        OpenRequest::start(ingress.http).unwrap().finish().unwrap();
+    }
+    let restarted = proxy(&cluster[0]);
+    cluster[0].start();
+    cluster.settled();
+    assert_eq!(proxy(&cluster[0]), restarted);
 }
 
 #[test]

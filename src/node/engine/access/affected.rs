@@ -504,7 +504,7 @@ impl List<'_> {
         }
     }
 
-    /// The services that a new revision shares a host with or connects to, and the secrets of its certificates. What
+    /// The services that a new revision shares a host with or connects to, and the secrets of its routes. What
     /// the service already has does not count, because its deployer has accepted that.
     fn traffic(&mut self, spec: &ServiceSpec) {
         let (cluster, name) = (self.cluster, &spec.name);
@@ -522,6 +522,12 @@ impl List<'_> {
                     name,
                 );
             }
+        }
+        let passwords = spec.traffic.routes.iter().filter_map(|route| route.options.basic_auth.as_ref());
+        for secret in
+            passwords.filter(|secret| !cluster.traffic.passwords().any(|(it, _, of)| (it, of) == (secret, name)))
+        {
+            self.read(Object::new("secret", secret), cluster.secrets.all().get(secret).map(|it| &it.services), name);
         }
         let before = cluster.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
         for entry in spec.traffic.connect.iter().filter(|entry| !before.contains(entry)) {

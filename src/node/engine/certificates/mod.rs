@@ -62,6 +62,8 @@ pub(crate) struct CertificateTable {
     /// The hosts that need a certificate, and the generation of the routes that they were derived from.
     hosts: BTreeMap<String, Host>,
     generation: Option<u64>,
+    /// The secrets of `basicAuth`, each with the host and the service of a route.
+    passwords: BTreeSet<(SecretName, String, ServiceName)>,
     /// The users' secrets that ingress nodes must be able to read.
     secrets: BTreeSet<SecretName>,
     ingress: BTreeSet<NodeKey>,
@@ -127,10 +129,16 @@ impl CertificateTable {
         (name.area() == Some(KEY_AREA) || self.secrets.contains(name)).then_some(&self.ingress)
     }
 
-    /// The hosts whose certificate is in a secret, each with its services.
+    /// The hosts whose certificate or passwords are in a secret, each with its services.
     pub(crate) fn hosts_using(&self, name: &SecretName) -> impl Iterator<Item = (&String, &[ServiceName])> {
         let uses = move |host: &Host| matches!(&host.source, Source::Secret(secret) if secret == name);
-        self.hosts.iter().filter(move |(_, host)| uses(host)).map(|(name, host)| (name, &host.services[..]))
+        let passwords = self.passwords.iter().filter(move |(secret, ..)| secret == name);
+        let passwords = passwords.map(|(_, host, service)| (host, std::slice::from_ref(service)));
+        self.hosts
+            .iter()
+            .filter(move |(_, host)| uses(host))
+            .map(|(name, host)| (name, &host.services[..]))
+            .chain(passwords)
     }
 
     /// The hosts that get their certificates from the CA.
@@ -177,7 +185,9 @@ impl CertificateTable {
             Source::Acme | Source::Impossible(_) => None,
         });
         let external = self.settings.external_account.iter().map(|external| &external.secret);
-        let secrets: BTreeSet<SecretName> = own.chain(external).cloned().collect();
+        self.passwords = traffic.passwords().map(|(name, host, it)| (name.clone(), host.clone(), it.clone())).collect();
+        let secrets: BTreeSet<SecretName> =
+            own.chain(external).chain(self.passwords.iter().map(|(name, ..)| name)).cloned().collect();
         dirty.secret_readers.extend(secrets.difference(&self.secrets).cloned());
         (self.hosts, self.secrets, self.generation) = (hosts, secrets, Some(traffic.generation()));
         true

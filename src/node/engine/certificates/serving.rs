@@ -27,11 +27,12 @@ const REPORTED_MAX: usize = 1_000;
 /// Precedes the host in the key of a stored certificate.
 const ROW_PREFIX: &str = "certificate/";
 
-/// The certificates and challenges of this node's proxy. The keys are encrypted.
+/// The certificates, challenges and passwords of this node's proxy. The keys and the passwords are encrypted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ForProxy {
     pub certificates: Vec<Served>,
     pub challenges: Vec<Challenge>,
+    pub passwords: Vec<Sealed>,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +44,8 @@ pub(super) struct Serving {
     answered: BTreeSet<String>,
     /// Whether the checks that this node started with have finished.
     is_loaded: bool,
+    /// Whether a key or a password that exists is still being encrypted for this node.
+    awaits_keys: bool,
 }
 
 #[derive(PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -116,6 +119,11 @@ impl Certificates {
         self.serving.is_loaded
     }
 
+    /// Whether this node would refuse requests that other ingress nodes serve.
+    pub(crate) fn awaits_keys(&self) -> bool {
+        self.serving.awaits_keys || !self.serving.is_loaded
+    }
+
     /// Notes the key authorizations that this node's proxy answers.
     pub(crate) fn proxy_answers(&mut self, answered: BTreeSet<String>) {
         self.is_dirty |= answered != self.serving.answered;
@@ -133,12 +141,35 @@ impl Certificates {
 
         let serving = &mut self.serving;
         serving.is_loaded |= serving.inspections.values().all(|inspection| inspection.result.is_some());
+        let is_coming = |name: &SecretName| matches!(cluster.readability(name), Readability::Coming);
+        let mut unserved =
+            cluster.certificates.hosts.iter().filter(|(name, _)| has_https && !serving.by_host.contains_key(*name));
+        serving.awaits_keys = cluster.certificates.passwords.iter().any(|(name, ..)| is_ingress && is_coming(name))
+            || unserved.any(|(name, host)| match &host.source {
+                Source::Secret(secret) => {
+                    is_coming(secret) || serving.inspections.get(secret).is_some_and(|it| it.result.is_none())
+                }
+                _ => cluster
+                    .certificates
+                    .records
+                    .get(name)
+                    .and_then(|it| it.issued.as_ref())
+                    .is_some_and(|it| is_coming(&Record::secret_of(&it.key))),
+            });
         let mut by_key: BTreeMap<&[u8], Served> = BTreeMap::new();
         for (host, loaded) in &serving.by_host {
             let new = || Served { hosts: Vec::new(), chain: loaded.chain.clone(), key: loaded.key.clone() };
             by_key.entry(&loaded.key.bytes).or_insert_with(new).hosts.push(host.clone());
         }
-        let for_proxy = ForProxy { certificates: by_key.into_values().collect(), challenges };
+        let names: BTreeSet<&SecretName> =
+            cluster.certificates.passwords.iter().filter(|_| is_ingress).map(|(name, ..)| name).collect();
+        let passwords = names.into_iter().filter_map(|name| match cluster.readability(name) {
+            Readability::Readable(sealed) => Some(sealed),
+            Readability::Coming => serving.for_proxy.passwords.iter().find(|last| last.name == *name).cloned(),
+            Readability::Missing => None,
+        });
+        let for_proxy =
+            ForProxy { certificates: by_key.into_values().collect(), challenges, passwords: passwords.collect() };
         if *serving.for_proxy != for_proxy {
             serving.for_proxy = Arc::new(for_proxy);
         }

@@ -118,11 +118,13 @@ impl ClusterState {
         self.certificates.hosts.get(host).map_or(&[], |host| &host.services)
     }
 
-    /// Refuses a specification whose certificates are in secrets that do not exist or are not for this service.
+    /// Refuses a specification whose certificates or passwords are in secrets that do not exist or are not for this service.
     pub(crate) fn check_certificates(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.name.as_str() == ISSUER {
             return Err(Refusal::invalid(format!("the name `{ISSUER}` is reserved")));
         }
+        let mut passwords = spec.traffic.routes.iter().filter_map(|route| route.options.basic_auth.as_ref());
+        passwords.try_for_each(|name| self.check_secret(name, &spec.name))?;
         spec.traffic.routes.iter().try_for_each(|route| match &route.tls {
             Tls::Secret(name) => self.check_secret(name, &spec.name),
             Tls::Auto | Tls::Off => Ok(()),

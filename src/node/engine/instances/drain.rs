@@ -19,16 +19,16 @@ use narun_core::time::{Mono, Now};
 use narun_core::traffic::Port;
 use narun_crdt::roster::State;
 use narun_ledger_core::command::LeaseKey;
-use narun_spec::traffic::{DRAIN_SECONDS, Target};
+use narun_spec::traffic::DRAIN_SECONDS;
 use narun_spec::{ServiceSpec, Timing};
 
 use super::Instances;
 use super::supervisor::{Act, Desired, Supervisor};
 use crate::effect::{Effect, Response};
 use crate::out::Out;
-use crate::traffic::LocalRun;
 use crate::traffic::ingress::{IngressExit, NOTICED_WITHIN};
 use crate::traffic::proxy::Proxies;
+use crate::traffic::{LocalRun, routed_ports};
 use crate::{ClusterState, Engine};
 
 /// What bounds the drains of one service.
@@ -140,10 +140,7 @@ pub(super) fn awaited_ports(spec: &ServiceSpec, working: &[Port]) -> Vec<Port> {
             Port::Number(number) => socket.address.port() == *number,
         })
     };
-    let mut ports = spec.traffic.routes.iter().filter_map(|route| match &route.target {
-        Target::Forward { port, .. } => port.clone().or_else(|| spec.default_port()),
-        Target::Redirect { .. } => None,
-    });
+    let mut ports = routed_ports(spec).map(|(_, port)| port);
     let first = ports.next().or_else(|| spec.default_port().filter(|_| spec.updates.awaits_port));
     let others = working.iter().filter(|port| first.as_ref() != Some(port));
     first.iter().chain(others).filter(|port| !is_held(port)).cloned().collect()

@@ -196,6 +196,7 @@ impl ClusterState {
         let files = self.pinned(spec, new)?;
         self.check_secrets(spec)?;
         self.check_certificates(spec)?;
+        crate::traffic::files::check_static_files(spec, images)?;
         self.check_backups(spec)?;
         self.check_volumes(spec)?;
         self.check_fields_known(spec)?;

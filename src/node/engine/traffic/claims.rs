@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_core::ids::SecretName;
 use narun_core::ids::ServiceName;
 use narun_core::proxy::PROXY_SERVICE;
 use narun_core::refusal::Refusal;
@@ -87,6 +88,11 @@ impl Traffic {
     /// The routes that have won their claim.
     pub(super) fn winning(&self) -> impl Iterator<Item = (&ServiceSpec, &Route)> {
         self.declared().filter(|(spec, route)| self.holds(&spec.name, route))
+    }
+
+    /// The secret in each `basicAuth`, with the host and the service of its route.
+    pub(crate) fn passwords(&self) -> impl Iterator<Item = (&SecretName, &String, &ServiceName)> {
+        self.declared().filter_map(|(spec, route)| Some((route.options.basic_auth.as_ref()?, &route.host, &spec.name)))
     }
 
     /// Whether a service already serves the host and path of a route, with the same certificate.

@@ -16,6 +16,7 @@ use crate::view::{NodeStatus, Problem, ProblemCode};
 /// Why traffic to a service fails. Earlier variants explain later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause<'a> {
+    Unusable(&'a RouteKey, &'a str),
     Vacant,
     Closed(&'a RunPort, &'a str),
     Stranded,
@@ -28,9 +29,10 @@ pub(super) struct Failures<'a>(BTreeMap<&'a ServiceName, BTreeMap<Cause<'a>, BTr
 impl ClusterState {
     pub(super) fn traffic_failures(&self) -> Failures<'_> {
         let mut found: BTreeMap<_, BTreeMap<_, BTreeSet<_>>> = BTreeMap::new();
-        for (node, Paths { stranded, vacant, closed, failing, .. }) in self.live_paths() {
+        for (node, Paths { stranded, vacant, closed, failing, unusable, .. }) in self.live_paths() {
             let causes = (vacant.iter().map(|name| (name, Cause::Vacant)))
                 .chain(closed.iter().map(|(port, error)| (&port.instance.service, Cause::Closed(port, error))))
+                .chain(unusable.iter().map(|(route, why)| (&route.service, Cause::Unusable(route, why))))
                 .chain(stranded.iter().map(|name| (name, Cause::Stranded)))
                 .chain(failing.iter().map(|(route, symptom)| (&route.service, Cause::Requests(route, *symptom))));
             for (name, cause) in
@@ -44,14 +46,18 @@ impl ClusterState {
 
     /// The first cause for which a route fails, and the nodes that report it.
     pub(super) fn failure_of_route<'a>(&self, all: &'a Failures<'a>, route: &RouteView) -> Option<Found<'a>> {
-        let causes = all.0.get(route.service.as_ref()?).filter(|_| route.redirect.is_none())?;
+        let causes = all.0.get(route.service.as_ref()?)?;
         causes.iter().find_map(|(cause, nodes)| {
             let ingress = || nodes.iter().copied().filter(|node| self.has_ingress(node)).collect();
             let nodes: Vec<&NodeKey> = match cause {
                 Cause::Closed(closed, _) if route.port == Some(port_text(&closed.port)) => {
                     nodes.iter().copied().collect()
                 }
-                Cause::Requests(key, _) if (&key.host, &key.path) == (&route.host, &route.path) => ingress(),
+                Cause::Requests(key, _) | Cause::Unusable(key, _)
+                    if (&key.host, &key.path) == (&route.host, &route.path) =>
+                {
+                    ingress()
+                }
                 Cause::Vacant | Cause::Stranded if route.port.is_some() => ingress(),
                 _ => Vec::new(),
             };
@@ -82,7 +88,7 @@ impl ClusterState {
                 let is_affected = |node: &&NodeKey| match cause {
                     Cause::Closed(closed, _) => ports.contains(&closed.port),
                     Cause::Vacant | Cause::Stranded => self.connects_from(node, name),
-                    Cause::Requests(..) => false,
+                    Cause::Requests(..) | Cause::Unusable(..) => false,
                 };
                 let nodes: Vec<&NodeKey> = nodes.iter().copied().filter(is_affected).collect();
                 (!nodes.is_empty()).then_some(Found { cause: *cause, nodes })
@@ -133,6 +139,9 @@ impl ClusterState {
         let nodes = list(&found.nodes.iter().filter_map(|node| self.name_of(node)).collect());
         let output = format!("`narun logs {name} --tail 20` shows the program's output");
         let (why, hint) = match found.cause {
+            Cause::Unusable(_, why) => {
+                (format!("on {nodes}, {why}"), format!("fix that, or change the route and deploy `{name}` again"))
+            }
             Cause::Vacant => ("no instance is ready".to_owned(), format!("`narun why {name}` shows the instances")),
             Cause::Closed(RunPort { instance, port, .. }, error) => (
                 format!("`{instance}` on {nodes} accepts no connections on port `{}` ({error})", port_text(port)),

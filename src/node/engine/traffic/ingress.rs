@@ -71,14 +71,13 @@ impl ClusterState {
         })
     }
 
-    /// Why this node's health path fails, apart from being cut off.
+    /// Why this node's health path fails, if a user wants it to stop serving.
     pub(super) fn withdrawal(&self) -> Option<Withdrawal> {
         match self.ingress_exit {
             Some(IngressExit::Closing { .. }) => Some(Withdrawal::Closing),
             Some(IngressExit::Announced { .. }) => Some(Withdrawal::Stopping),
             None if self.is_stopping(&self.me) => Some(Withdrawal::Stopping),
-            None if self.node_settings.drained(&self.me).is_some() => Some(Withdrawal::Drained),
-            None => (!self.caught_up).then_some(Withdrawal::Starting),
+            None => self.node_settings.drained(&self.me).map(|_| Withdrawal::Drained),
         }
     }
 

@@ -4,6 +4,7 @@
 //! - `connect` gives programs the addresses of the services that they connect to.
 //! - `settings` stores maintenance mode and the route of the API.
 //! - `table` derives the table of this node's proxy, and `proxy` runs that proxy.
+//! - `files` chooses the releases whose static files are served.
 //! - `ingress` opens a node's ports, and withdraws the node from load balancers.
 //! - `paths` and `failures` act on what the proxies have found out about their paths.
 //! - `view` lists the routes and their problems.
@@ -15,6 +16,7 @@
 mod claims;
 pub(crate) mod connect;
 mod failures;
+pub mod files;
 pub(crate) mod ingress;
 pub(crate) mod names;
 mod paths;
@@ -45,7 +47,7 @@ use narun_spec::traffic::{Connect, Tls};
 use crate::ClusterState;
 use crate::services::Rev;
 
-pub(crate) use table::LocalRun;
+pub(crate) use table::{LocalRun, routed_ports};
 
 /// An index over the catalog. It is empty in a cluster without routes and `connect`.
 #[derive(Debug, Default)]

@@ -17,14 +17,16 @@ use rand::RngExt;
 
 use narun_core::backoff::Backoff;
 use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
+use narun_core::layout::Layout;
 use narun_core::paths::Paths;
 use narun_core::plan::{GivenSocket, Kept, ProcessEvent, Stop};
-use narun_core::proxy::PROXY_SERVICE;
+use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
 use narun_core::traffic::{Backend, LocalPorts, Place, Status, Table, Withdrawal};
 use narun_crdt::roster::{HostProblem, Subject};
 
+use super::files::Bundles;
 use super::proxy_plan;
 use crate::ClusterState;
 use crate::certificates::{Certificates, ForProxy};
@@ -49,6 +51,9 @@ const RESPONDS_WITHIN: Duration = Duration::from_secs(10);
 /// whether they have the same failure.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
+/// How long a new ingress node fails its health check for lack of keys. No node may be up that can encrypt them for it.
+const KEYS_WITHIN: Duration = Duration::from_secs(60);
+
 /// The runs of the proxy, and what they were last sent.
 #[derive(Debug, Default)]
 pub(crate) struct Proxies {
@@ -68,9 +73,14 @@ pub(crate) struct Proxies {
     failure: Option<Failure>,
     keys: Option<Arc<ForProxy>>,
     table: Option<Arc<Table>>,
+    bundles: Arc<Bundles>,
     /// Whether the table is held back until the node has caught up.
     is_held_back: bool,
     is_cut_off: bool,
+    /// Whether the node has had ingress, and all that it needs for that, since its start.
+    has_started: bool,
+    starts_by: Option<Mono>,
+    awaits_keys: bool,
     /// When the health path starts to fail for that reason.
     withdraws_at: Option<Mono>,
 }
@@ -103,7 +113,7 @@ pub(crate) struct ProxyHealth {
 
 impl Component for Proxies {
     fn next_deadline(&self, _: &ClusterState) -> Option<Mono> {
-        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by, self.withdraws_at]
+        [self.unneeded_at, self.retry_at, self.refused_until, self.responds_by, self.withdraws_at, self.starts_by]
             .into_iter()
             .flatten()
             .min()
@@ -314,6 +324,9 @@ impl Proxies {
     pub(crate) fn look_at_proxy(&mut self, cluster: &ClusterState, out: &mut Out) {
         let now = cluster.now.mono;
         out.dirty.traffic |= self.retry_at.take_if(|at| *at <= now).is_some();
+        if self.starts_by.take_if(|at| *at <= now).is_some() {
+            (self.has_started, out.dirty.traffic) = (true, true);
+        }
         out.dirty.traffic |= self.withdraws_at.take_if(|at| *at <= now).is_some();
         if self.refused_until.take_if(|at| *at <= now).is_some() {
             self.refused.clear();
@@ -348,6 +361,11 @@ impl Proxies {
         Some(self.wanted.is_some())
     }
 
+    /// Returns whether that changes the table.
+    pub(crate) fn set_awaits_keys(&mut self, awaits_keys: bool) -> bool {
+        std::mem::replace(&mut self.awaits_keys, awaits_keys) != awaits_keys && self.starts_by.is_some()
+    }
+
     /// Sends the certificates if they have changed.
     pub(crate) fn send_keys(&mut self, certificates: &Certificates, out: &mut Out) {
         let keys = certificates.for_proxy();
@@ -379,6 +397,12 @@ impl Proxies {
             Some(_) => {}
             None => self.retire(|_, _| true, out),
         }
+        let bundles = cluster.bundles_of(&table);
+        if *self.bundles != bundles {
+            self.bundles = Arc::new(bundles);
+            let work_dir = Layout::new(&cluster.config.data_dir).work_dir(&proxy_instance(), 0);
+            out.act(Effect::Proxy(ProxyControl::Bundles(work_dir, self.bundles.clone())));
+        }
         // A program that is launched in this turn may connect at once, so its addresses come first.
         if self.table.as_deref() != Some(&table) {
             out.act_first(Effect::Proxy(ProxyControl::Table(self.table.insert(Arc::new(table)).clone())));
@@ -392,7 +416,10 @@ impl Proxies {
             self.withdraws_at = is_cut_off.then(|| cluster.now.mono + CUT_OFF_AFTER);
         }
         let cut_off = (is_cut_off && self.withdraws_at.is_none()).then_some(Withdrawal::CutOff);
-        cluster.withdrawal().filter(|_| is_ingress).or(cut_off)
+        self.has_started = is_ingress && (self.has_started || (cluster.caught_up && !self.awaits_keys));
+        self.starts_by =
+            (is_ingress && !self.has_started).then(|| self.starts_by.unwrap_or(cluster.now.mono + KEYS_WITHIN));
+        cluster.withdrawal().filter(|_| is_ingress).or(self.starts_by.map(|_| Withdrawal::Starting)).or(cut_off)
     }
 
     /// Starts a proxy with these sockets unless one exists, and retires the others once it serves.

@@ -62,7 +62,7 @@ pub(super) fn plan(config: &EngineConfig, run: RunId, launch_hash: BlobHash, soc
     let nobody = || Identity { name: "nobody".to_owned(), uid: NOBODY, gid: NOBODY, groups: vec![NOBODY] };
     let identity = config.capacity.is_root.then(nobody);
     let key = NodeKey(config.proxy.facts.key);
-    let groups = vec![Group::Shared, Group::Stdio, Group::Vminfo, Group::Dns];
+    let groups = vec![Group::Shared, Group::Stdio, Group::Vminfo, Group::Dns, Group::Certs];
     let confinement = Confinement {
         user: identity.as_ref().map(|identity| identity.name.clone()),
         landlock: Some(Landlock { groups, scope_signals: true, scope_abstract_sockets: true, ..Landlock::default() }),

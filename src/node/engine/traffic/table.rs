@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use narun_core::confinement::Protocol;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName};
 use narun_core::ports::GivenPort;
+use narun_core::route_options::RouteOptions;
 use narun_core::traffic::{Action, Backend, LocalPorts, Peer, Place, Port, Route, Table, Upstream};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::traffic::{self as declared, Target, Tls};
@@ -82,10 +83,15 @@ impl ClusterState {
             body_bytes_max: None,
             // Terminals and waits are silent for a long time, and the API has its own limits.
             idle_seconds: 0,
+            options: RouteOptions::default(),
+            veiled: None,
         });
         let route = |(spec, route): (&ServiceSpec, &declared::Route)| {
             let (spec, served) = self.route_of_ready_runs(&spec.name, route).unwrap_or((spec, route));
-            self.route(spec, &declared::Route { tls: route.tls.clone(), ..served.clone() })
+            // Who may use a route never waits for an instance.
+            let RouteOptions { basic_auth, allow, .. } = route.options.clone();
+            let options = RouteOptions { basic_auth, allow, ..served.options.clone() };
+            self.route(spec, &declared::Route { tls: route.tls.clone(), options, ..served.clone() })
         };
         self.traffic.winning().filter_map(route).chain(api).collect()
     }
@@ -104,20 +110,29 @@ impl ClusterState {
             return None;
         }
         let spec = &*service.history.iter().find(|rev| is_ready(rev))?.spec;
-        Some((spec, spec.traffic.routes.iter().find(|earlier| earlier.is_at(route))?))
+        // Routes that differ only in their methods can have different access rules.
+        let has_twin = service.current.spec.traffic.routes.iter().filter(|it| it.is_at(route)).count() > 1;
+        let is_same = |earlier: &&declared::Route| {
+            earlier.is_at(route)
+                && (!has_twin || earlier.methods == route.methods)
+                && !matches!(earlier.target, Target::Files { .. })
+        };
+        Some((spec, spec.traffic.routes.iter().find(is_same)?))
     }
 
     fn route(&self, spec: &ServiceSpec, route: &declared::Route) -> Option<Route> {
-        let declared::Route { host, path, methods, target, tls, body_bytes_max, idle_seconds } = route.clone();
+        let declared::Route { host, path, methods, target, tls, body_bytes_max, idle_seconds, options } = route.clone();
         let action = match (target, self.traffic.pages.get(&spec.name)) {
             (Target::Redirect { to, status }, _) => Action::Redirect { to, status },
-            (Target::Forward { .. }, Some(_)) => Action::Maintenance,
+            (_, Some(_)) => Action::Maintenance,
+            (Target::Files { .. }, None) => Action::Files(self.static_files(self.services.get(&spec.name)?, route)),
+            (Target::Upstream { server, strips_prefix }, None) => Action::Upstream { server, strips_prefix },
             (Target::Forward { port, strips_prefix, protocol }, None) => {
                 Action::Forward { port: port.or_else(|| spec.default_port())?, strips_prefix, protocol }
             }
         };
         let (tls, service) = (tls != Tls::Off, Some(spec.name.clone()));
-        Some(Route { host, path, methods, tls, service, action, body_bytes_max, idle_seconds })
+        Some(Route { host, path, methods, tls, service, action, body_bytes_max, idle_seconds, options, veiled: None })
     }
 
     /// The local runs of a service and, if this node calls the service, those on other nodes.
@@ -171,10 +186,10 @@ fn local_ports(run: &LocalRun, spec: &ServiceSpec, current: &ServiceSpec) -> Loc
 }
 
 /// The ports to which the routes of a specification forward.
-pub(super) fn routed_ports(spec: &ServiceSpec) -> impl Iterator<Item = (&declared::Route, Port)> {
+pub(crate) fn routed_ports(spec: &ServiceSpec) -> impl Iterator<Item = (&declared::Route, Port)> {
     spec.traffic.routes.iter().filter_map(|route| match &route.target {
         Target::Forward { port, .. } => Some((route, port.clone().or_else(|| spec.default_port())?)),
-        Target::Redirect { .. } => None,
+        Target::Redirect { .. } | Target::Files { .. } | Target::Upstream { .. } => None,
     })
 }
 

@@ -24,6 +24,10 @@ pub struct RouteView {
     pub port: Option<String>,
     /// The target of a redirect.
     pub redirect: Option<String>,
+    /// The directory of the release that is served.
+    pub files: Option<String>,
+    /// The server outside the cluster.
+    pub upstream: Option<String>,
     pub tls: Tls,
     pub state: RouteState,
 }
@@ -83,10 +87,15 @@ impl ClusterState {
         let failures = self.traffic_failures();
         let of_services = self.traffic.declared().map(|(spec, route)| {
             let Route { host, path, methods, target, tls, .. } = route.clone();
-            let (port, redirect) = match target {
-                Target::Forward { port, .. } => (port.or_else(|| spec.default_port()).as_ref().map(port_text), None),
-                Target::Redirect { to, .. } => (None, Some(to)),
-            };
+            let (mut port, mut redirect, mut files, mut upstream) = (None, None, None, None);
+            match target {
+                Target::Forward { port: given, .. } => {
+                    port = given.or_else(|| spec.default_port()).as_ref().map(port_text);
+                }
+                Target::Redirect { to, .. } => redirect = Some(to),
+                Target::Files { dir, .. } => files = Some(dir),
+                Target::Upstream { server, .. } => upstream = Some(server.to_string()),
+            }
             let is_awaited = self.traffic.holder(route).is_some_and(|it| self.awaits_route(&spec.name, it, route));
             let state = match state(&tls) {
                 _ if !self.traffic.holds(&spec.name, route) && !is_awaited => RouteState::Conflict,
@@ -95,7 +104,18 @@ impl ClusterState {
                 }
                 state => state,
             };
-            let view = RouteView { host, path, methods, service: Some(spec.name.clone()), port, redirect, tls, state };
+            let view = RouteView {
+                host,
+                path,
+                methods,
+                service: Some(spec.name.clone()),
+                port,
+                redirect,
+                files,
+                upstream,
+                tls,
+                state,
+            };
             let fails = state == RouteState::Active && self.failure_of_route(&failures, &view).is_some();
             if fails { RouteView { state: RouteState::Failing, ..view } } else { view }
         });
@@ -106,6 +126,8 @@ impl ClusterState {
             service: None,
             port: None,
             redirect: None,
+            files: None,
+            upstream: None,
             state: state(&tls),
             tls,
         });

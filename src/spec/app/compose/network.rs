@@ -112,7 +112,10 @@ pub(super) fn route_to_exposed(service: &mut Service<'_>, exposed: &[String]) {
     let port = exposed.iter().find_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse::<u16>().ok());
     let Some(port) = port.filter(|_| !service.part.contains_key("ports")) else { return };
     let routes = service.part.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
-    for route in routes.filter_map(Value::as_object_mut).filter(|route| !route.contains_key("redirect")) {
+    for route in routes
+        .filter_map(Value::as_object_mut)
+        .filter(|route| !["redirect", "static", "upstream"].iter().any(|key| route.contains_key(*key)))
+    {
         route.entry("port").or_insert(json!(port));
     }
 }
