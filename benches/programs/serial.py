@@ -2,7 +2,8 @@
 """A web server for the benchmarks of routes. It listens on all addresses, at the port in its argument.
 
 /work takes 20 ms, for one request at a time. /sleep/N takes N seconds. An upgrade echoes bytes. While the file `broken`
-exists in the directory of the second argument, every request gets status 500.
+exists in the directory of the second argument, every request gets status 500. A third argument delays the start by
+so many seconds.
 """
 
 import sys
@@ -39,5 +40,6 @@ class Handler(BaseHTTPRequestHandler):
         raise AttributeError(name)
 
 
+time.sleep(float(sys.argv[3]) if len(sys.argv) > 3 else 0)
 ThreadingHTTPServer.request_queue_size = 128
 ThreadingHTTPServer(("0.0.0.0", int(sys.argv[1])), Handler).serve_forever()

@@ -13,11 +13,11 @@ UPDATES, IDLE_S = size(20, 1), size(1_800, 1)
 
 
 def update(cluster: Cluster, tag: int) -> None:
-    """Alternates between both orders. A second service connects to this one."""
+    """Alternates between both orders, with a program that takes 3 s to start. A second service connects to this one."""
     spec: dict[str, object] = {
         "name": "web",
         "tag": f"v{tag}",
-        "args": ["${NARUN_PORT_HTTP}", "."],
+        "args": ["${NARUN_PORT_HTTP}", ".", "3"],
         "replicas": 2,
         "order": "start-first" if tag % 2 else "stop-first",
         "ports": [{"name": "http"}],

@@ -31,7 +31,7 @@ pub struct Paths {
     /// The services that it calls, and of whose ready instances it can use none.
     #[n(2)]
     pub stranded: BTreeSet<ServiceName>,
-    /// The services that it calls, and that no longer have a ready instance.
+    /// The services that it calls, and that have no ready instance after their first start.
     #[n(3)]
     pub vacant: BTreeSet<ServiceName>,
     /// The ports of ready local runs that accept no connections, each with the error.
@@ -46,6 +46,15 @@ pub struct Paths {
     /// The routes that lack their passwords, their static files or their upstream, each with the reason.
     #[n(7)]
     pub unusable: BTreeMap<RouteKey, String>,
+    /// Whether it runs without one of its ingress ports. Its node sets this.
+    #[n(8)]
+    pub lacks_port: bool,
+}
+
+impl Paths {
+    pub fn has_broken_port(&self) -> bool {
+        self.lacks_port || self.listener.is_some()
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

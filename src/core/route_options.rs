@@ -64,6 +64,9 @@ impl std::fmt::Display for Server {
     }
 }
 
+/// Has the user who has passed `basicAuth`. It precedes every other spelling in a map, so those take precedence.
+pub const USER_HEADER: &str = "X-FORWARDED-USER";
+
 /// Precedes the name of a bundle in the proxy's working directory.
 pub const BUNDLE_PREFIX: &str = "static-";
 

@@ -152,7 +152,7 @@ pub enum Withdrawal {
     Starting,
     #[n(1)]
     Drained,
-    /// The node cannot reach instances that other ingress nodes may reach.
+    /// The node cannot reach instances that other ingress nodes may reach, or it alone has a broken ingress port.
     #[n(2)]
     CutOff,
     /// The node stops or leaves.
@@ -285,6 +285,10 @@ pub struct Upstream {
     /// The ports to which routes and `connect` lead. `None` for a service that is stopped, and so cannot fail.
     #[n(2)]
     pub checked: Option<Vec<Port>>,
+    /// Whether it has no backend although its first start is over: a revision has been healthy, or has failed.
+    #[n(3)]
+    #[cbor(default)]
+    pub is_overdue: bool,
 }
 
 /// One run of an instance.

@@ -517,6 +517,10 @@ pub struct PendingRevision {
     /// The user-facing reason. `None` while the binary is being fetched.
     #[n(2)]
     pub reason: Option<String>,
+    /// Whether the reason is only a check that the new instance has not passed yet.
+    #[n(3)]
+    #[cbor(default)]
+    pub is_starting: bool,
 }
 
 impl InstanceReport {

@@ -52,7 +52,7 @@ async fn try_run(probe: &PortProbe) -> Result<(), ShellError> {
                 Some(_) if probe.accepts_any_port => Ok(()),
                 Some(port) => Err(temporary!("{refused}; the program listens on port {port}")),
                 None if probe.address.is_some() && !ports.is_empty() => {
-                    Err(temporary!("{refused}; the program listens on another address, such as `::1`"))
+                    Err(temporary!("{refused}; the program listens on that port, but at another address"))
                 }
                 None => Err(refused),
             };

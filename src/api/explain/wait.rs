@@ -268,7 +268,7 @@ fn describe(instance: &InstanceView) -> String {
     if let Some(error) = &instance.error {
         text.push_str(&format!(": {error}"));
     }
-    if let Some(PendingRevision { revision, cannot_start, reason }) = &instance.pending {
+    if let Some(PendingRevision { revision, cannot_start, reason, .. }) = &instance.pending {
         let what = if *cannot_start { "cannot start" } else { words::waiting(awaited(reason.as_deref())) };
         text.push_str(&format!("; revision {revision} {what} there"));
         text.extend(reason.iter().map(|reason| format!(": {reason}")));

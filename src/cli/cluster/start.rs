@@ -369,9 +369,10 @@ pub(super) fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(Dns::Off);
     }
+    let example = if option.contains("dns") { "127.0.0.1:5300" } else { "0.0.0.0:8080" };
     text.parse().map(Dns::At).map_err(|_| {
         Failure::usage(format!(
-            "`{option}`: invalid address `{text}`: expected an IP address and port, such as `127.0.0.1:5300`, or `off`"
+            "`{option}`: invalid address `{text}`: expected an IP address and port, such as `{example}`, or `off`"
         ))
     })
 }

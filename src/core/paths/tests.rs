@@ -21,7 +21,11 @@ fn table(places: &[Place]) -> Table {
     };
     let backends = (0..).zip(places).map(backend).collect();
     Table {
-        services: [(web(), Upstream { backends, hold_seconds: 10, checked: Some(vec![port.clone()]) })].into(),
+        services: [(
+            web(),
+            Upstream { backends, hold_seconds: 10, checked: Some(vec![port.clone()]), is_overdue: false },
+        )]
+        .into(),
         addresses: [([127, 0, 0, 2].into(), ServiceAddress { service: web(), port })].into(),
         ..Table::default()
     }
@@ -106,12 +110,16 @@ fn a_closed_port_strands_a_service_only_without_another_instance() {
 }
 
 #[test]
-fn only_a_service_that_has_lost_its_instances_is_vacant() {
+fn a_service_is_vacant_only_after_its_first_start() {
+    let mut overdue = table(&[]);
+    overdue.services.values_mut().for_each(|upstream| upstream.is_overdue = true);
     let mut stopped = table(&[]);
     stopped.services.values_mut().for_each(|upstream| upstream.checked = None);
     let mut watch = PathWatch::default();
     let (empty, running) = (table(&[]), table(&[local()]));
-    for (table, is_vacant) in [(&empty, false), (&running, false), (&empty, true), (&stopped, false), (&empty, false)] {
+    for (table, is_vacant) in
+        [(&empty, false), (&running, false), (&empty, true), (&stopped, false), (&empty, false), (&overdue, true)]
+    {
         (0..11).for_each(|_| watch.add(table, Check::default(), |_, _| true));
         assert_eq!(watch.paths(table, |_| true).vacant.contains(&web()), is_vacant);
     }

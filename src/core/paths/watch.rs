@@ -107,7 +107,7 @@ impl PathWatch {
             let mut ready = upstream.backends.iter().filter(|backend| !backend.is_draining).peekable();
             if ready.peek().is_some() {
                 stranded.extend((!ready.any(is_usable)).then(|| (name.clone(), ())));
-            } else if self.served.contains(name) {
+            } else if upstream.is_overdue || self.served.contains(name) {
                 vacant.push((name.clone(), ()));
             } else {
                 continue;
@@ -149,6 +149,7 @@ impl PathWatch {
             unusable: self.unusable.lasting(BROKEN_AFTER).take(LISTED_MAX).collect(),
             failing: failing.take(LISTED_MAX).collect(),
             listener: self.listener.lasting(BROKEN_AFTER).next().map(|((), error)| error),
+            lacks_port: false,
         }
     }
 }

@@ -75,7 +75,7 @@ actions! {
     ImageDownload "image.download" Operate "Download binaries",
     ImageDelete "image.delete" Operate "Delete binaries and collect garbage",
     NodeControl "node.control" Operate "Label, drain and uncordon nodes",
-    NodeManage "node.manage" Admin "Stop, restart, power off, back up and remove nodes; set their addresses and the API's route",
+    NodeManage "node.manage" Admin "Stop, restart, power off, back up and remove nodes; set their addresses, their ingress and the API's route",
     SettingsManage "settings.manage" Admin "Change the settings of the cluster and its nodes",
     NotifyManage "notify.manage" Admin "List, add, test and delete the targets of notifications",
     ClusterUpgrade "cluster.upgrade" Admin "Replace the binary of narun on all nodes",

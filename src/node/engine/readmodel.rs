@@ -319,9 +319,9 @@ impl Engine {
         for one in instances.iter().filter(|one| one.wanted && !self.cluster.is_waiting_to_start(one)) {
             let instance = format!("{}-{}", one.service, one.index);
             let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
-            // Waiting for `preDeploy` is not a problem.
-            if let Some(PendingRevision { revision, reason: Some(reason), cannot_start }) = &one.pending
-                && (*cannot_start || !Reason::parse(reason).is_routine_wait())
+            // Waiting for `preDeploy`, or for a new instance that still has time, is not a problem.
+            if let Some(PendingRevision { revision, reason: Some(reason), cannot_start, is_starting }) = &one.pending
+                && (*cannot_start || !(*is_starting || Reason::parse(reason).is_routine_wait()))
             {
                 let text = format!("revision {revision} cannot replace revision {}: {reason}", one.revision);
                 let hint = "narun keeps the instance at its old revision and retries";

@@ -36,6 +36,8 @@ pub(super) struct Applied {
     pub(super) id: Option<HeaderValue>,
     pub(super) user: Option<String>,
     encoding: Option<Encoding>,
+    has_weak_tag: bool,
+
     /// The service of a sticky route, and the run that the client has used before.
     sticky: Option<(ServiceName, Option<Affinity>)>,
     is_secure: bool,
@@ -57,6 +59,7 @@ impl Applied {
             id: declared.has_request_id.then(|| inherited().or_else(random)).flatten(),
             user: None,
             encoding: encoding::accepted(&head.headers).filter(|_| head.method != Method::HEAD),
+            has_weak_tag: encoding::has_weak_tag(&head.headers),
             sticky: sticky.map(|service| (service.clone(), options::requested_affinity(&head.headers, service))),
             is_secure: origin.is_secure,
             options,
@@ -119,13 +122,16 @@ pub(super) fn edit_response(exchange: &Exchange, head: &mut response::Parts) {
 
 pub(super) fn compress(head: &mut response::Parts, body: &mut ResponseBody) {
     let Some(applied) = body.exchange.as_ref().and_then(|exchange| exchange.applied.as_ref()) else { return };
-    if !applied.options.declared.compresses
-        || !encoding::is_compressible(head.status, &head.headers, body.size_hint().exact())
-    {
+    if !applied.options.declared.compresses || !encoding::varies(head.status, &head.headers) {
         return;
     }
     encoding::mark_varying(&mut head.headers);
-    if let Some((encoding, encoder)) = applied.encoding.and_then(|encoding| Some((encoding, Encoder::new(encoding)?))) {
+    if head.status == StatusCode::NOT_MODIFIED && applied.has_weak_tag {
+        encoding::weaken_tag(&mut head.headers);
+    }
+    let wanted =
+        applied.encoding.filter(|_| encoding::is_compressible(head.status, &head.headers, body.size_hint().exact()));
+    if let Some((encoding, encoder)) = wanted.and_then(|encoding| Some((encoding, Encoder::new(encoding)?))) {
         encoding::mark_encoded(&mut head.headers, encoding);
         body.encoder = Some(Box::new(encoder));
     }

@@ -39,7 +39,9 @@ pub(crate) async fn open(server: &Server, host: &str) -> Result<Stream, Failed> 
         connector.connect(name, socket).await.map(Stream::new)
     };
     let opened = timeout(CONNECT_TIMEOUT, open).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    opened.map_err(|error| Failed::new(FailureCause::Refused, format!("cannot connect to {server}: {}", why(&error))))
+    opened.map_err(|error| {
+        Failed::new(FailureCause::Refused, format!("cannot connect to the upstream {server}: {}", why(&error)))
+    })
 }
 
 fn connector() -> io::Result<TlsConnector> {

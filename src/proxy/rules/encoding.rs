@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use hyper::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderMap,
-    HeaderValue, VARY,
+    HeaderValue, IF_NONE_MATCH, VARY,
 };
 
 use super::headers::{has_token, tokens};
@@ -44,15 +44,22 @@ pub(crate) fn accepted(request: &HeaderMap) -> Option<Encoding> {
     offers.max_by(|a, b| a.0.total_cmp(&b.0).then(is_zstd(a.1).cmp(&is_zstd(b.1)))).map(|(_, encoding)| encoding)
 }
 
-/// Whether a response is worth compressing. An event stream would occupy an encoder for hours.
+/// Whether the resource of a response may be compressed, so that the response needs `Vary` (RFC 9110, section 15.4.5).
+pub(crate) fn varies(status: StatusCode, headers: &HeaderMap) -> bool {
+    status == StatusCode::NOT_MODIFIED || shrinks(headers)
+}
+
 pub(crate) fn is_compressible(status: StatusCode, headers: &HeaderMap, len: Option<u64>) -> bool {
+    !matches!(status.as_u16(), 204 | 206 | 304) && len.is_none_or(|len| len >= LEN_MIN) && shrinks(headers)
+}
+
+/// An event stream would occupy an encoder for hours.
+fn shrinks(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     let kind = kind.unwrap_or_default().trim().to_ascii_lowercase();
     let is_text = kind.starts_with("text/") || kind.ends_with("+json") || kind.ends_with("+xml");
     (is_text || COMPRESSIBLE.contains(&kind.as_str()))
         && kind != "text/event-stream"
-        && !matches!(status.as_u16(), 204 | 206 | 304)
-        && len.is_none_or(|len| len >= LEN_MIN)
         && !headers.contains_key(CONTENT_ENCODING)
         && !has_token(headers, CACHE_CONTROL, "no-transform")
 }
@@ -68,7 +75,16 @@ pub(crate) fn mark_encoded(headers: &mut HeaderMap, encoding: Encoding) {
         .insert(CONTENT_ENCODING, HeaderValue::from_static(if encoding == Encoding::Gzip { "gzip" } else { "zstd" }));
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
-    // A strong validator stands for the exact bytes.
+    weaken_tag(headers);
+}
+
+/// Whether a client revalidates a response that may have been compressed.
+pub(crate) fn has_weak_tag(request: &HeaderMap) -> bool {
+    request.get(IF_NONE_MATCH).is_some_and(|tags| tags.as_bytes().starts_with(b"W/"))
+}
+
+/// A strong validator stands for the exact bytes.
+pub(crate) fn weaken_tag(headers: &mut HeaderMap) {
     let strong = headers.get(ETAG).filter(|tag| !tag.as_bytes().starts_with(b"W/"));
     if let Some(Ok(weak)) = strong.map(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())) {
         headers.insert(ETAG, weak);

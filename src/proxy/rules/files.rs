@@ -75,6 +75,8 @@ pub(crate) fn respond(name: &str, file: BundledFile, request: &HeaderMap) -> Res
     }
     if status.is_success() {
         let kind = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
+        // RFC 9239 makes the other name obsolete.
+        let kind = if kind == "application/javascript" { "text/javascript" } else { kind };
         let charset = if kind.starts_with("text/") { "; charset=utf-8" } else { "" };
         headers.extend(HeaderValue::try_from(format!("{kind}{charset}")).ok().map(|kind| (CONTENT_TYPE, kind)));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -27,7 +27,9 @@ pub(crate) fn parse(text: &[u8]) -> Users {
     for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
         match parse_line(line) {
             Ok((name, password)) => drop(users.by_name.insert(name.to_owned(), password)),
-            Err(why) => _ = users.mistake.get_or_insert(format!("has {why} in line {number}")),
+            Err(why) => {
+                _ = users.mistake.get_or_insert(format!("has {why} in line {number}, so that user cannot log in"));
+            }
         }
     }
     if users.by_name.is_empty() {
@@ -40,6 +42,8 @@ fn parse_line(line: &str) -> Result<(&str, Password), &'static str> {
     let is_complete = |(name, password): &(&str, &str)| !name.is_empty() && !password.is_empty();
     let (name, password) = line.split_once(':').filter(is_complete).ok_or("no `USER:PASSWORD`")?;
     if ["$2a$", "$2b$", "$2y$"].iter().any(|start| password.starts_with(start)) {
+        // nginx and Apache allow a comment after the hash.
+        let password = password.split([':', ' ', '\t']).next().unwrap_or_default();
         password.parse::<bcrypt::HashParts>().map_err(|_| "an invalid bcrypt hash")?;
         return Ok((name, Password::Bcrypt(password.to_owned())));
     }

@@ -26,11 +26,13 @@ async fn a_request_is_held_until_an_instance_is_ready_and_listens() {
 #[tokio::test]
 async fn the_end_of_the_hold_time_is_explained() {
     let mut proxy = Proxy::start().await;
-    proxy.edit_service(|web| *web = Upstream { backends: Vec::new(), hold_seconds: 0, checked: None }).await;
+    proxy.edit_service(|web| *web = Upstream { backends: Vec::new(), hold_seconds: 0, ..Upstream::default() }).await;
     assert_eq!(proxy.client(GET).await.status().await, 503);
     let (_socket, address) = closed_port();
     proxy
-        .edit_service(|web| *web = Upstream { backends: vec![backend(1, address)], hold_seconds: 1, checked: None })
+        .edit_service(|web| {
+            *web = Upstream { backends: vec![backend(1, address)], hold_seconds: 1, ..Upstream::default() }
+        })
         .await;
     assert_eq!(proxy.client(GET).await.status().await, 502);
     assert_eq!(causes(&mut proxy).await, [FailureCause::NoInstance, FailureCause::Refused]);

@@ -129,6 +129,7 @@ impl Proxy {
             backends: vec![backend(0, instance.local_addr().unwrap())],
             hold_seconds: 60,
             checked: Some(vec![Port::Named("http".into())]),
+            is_overdue: false,
         };
         let mut proxy = Self {
             http: http_address,

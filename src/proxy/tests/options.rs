@@ -62,7 +62,7 @@ async fn a_password_guards_every_spelling_of_its_path_and_fails_closed() {
     assert_eq!(proxy.status_of("/admin", "").await, 503);
 
     let text =
-        format!("\u{feff}# staff\r\nada:open:sesame\r\nbob:{}\r\neve:$apr1$x\r\n", bcrypt::hash("b", 4).unwrap());
+        format!("\u{feff}# staff\r\nada:open:sesame\r\nbob:{}:Bob\r\neve:$apr1$x\r\n", bcrypt::hash("b", 4).unwrap());
     let passwords = [(SecretName::new("users").unwrap(), SecretValue::new(text.into_bytes()))].into();
     proxy.set_keys(Keys { passwords, ..Keys::default() }).await;
     let login = |user: &str, password: &str| {
@@ -155,6 +155,27 @@ async fn headers_are_set_and_removed_and_a_request_has_one_id_everywhere() {
         ["cache-control", "strict-transport-security"].map(|it| header(&error, it)),
         [Some("no-store"), Some("max-age=9")]
     );
+}
+
+#[tokio::test]
+async fn a_response_that_stands_for_a_compressed_one_varies_too() {
+    let proxy = Proxy::with(RouteOptions { compresses: true, ..Default::default() }).await;
+    let text = "Content-Type: text/html\r\nContent-Length: 2000\r\n";
+    for (method, condition, status, more, tag) in [
+        ("GET", "If-None-Match: W/\"a\"\r\n", 304, "", "W/\"a\""),
+        ("GET", "If-None-Match: \"a\"\r\n", 304, "", "\"a\""),
+        ("GET", "", 206, "Content-Type: text/html\r\nContent-Length: 0\r\n", "\"a\""),
+        ("HEAD", "", 200, text, "\"a\""),
+    ] {
+        let request = get("/", &format!("Accept-Encoding: gzip\r\n{condition}")).replacen("GET", method, 1);
+        let mut client = proxy.client(&request).await;
+        let mut instance = proxy.accept().await;
+        instance.head().await;
+        instance.send(&format!("HTTP/1.1 {status} -\r\nETag: \"a\"\r\n{more}Connection: close\r\n\r\n")).await;
+        let head = client.head().await;
+        let found = ["content-encoding", "etag", "vary"].map(|it| header(&head, it));
+        assert_eq!(found, [None, Some(tag), Some("Accept-Encoding")], "{head}");
+    }
 }
 
 #[tokio::test]

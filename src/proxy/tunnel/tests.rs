@@ -74,7 +74,8 @@ fn table(place: Place, name: &str, peer: Peer) -> Table {
     let backend = Backend { instance: instance(), run: RUN, place, is_draining: false };
     let target = ServiceAddress { service: instance().service, port: Port::Named("sql".into()) };
     Table {
-        services: [(instance().service, Upstream { backends: vec![backend], hold_seconds: 60, checked: None })].into(),
+        services: [(instance().service, Upstream { backends: vec![backend], hold_seconds: 60, ..Upstream::default() })]
+            .into(),
         peers: [(node(name), peer)].into(),
         addresses: [(Ipv4Addr::LOCALHOST, target)].into(),
         ..Table::default()

@@ -27,6 +27,11 @@ pub(super) fn read(given: &Fields, wrong: &mut impl FnMut(&str, String)) -> Rout
     if secret == Some("") {
         wrong("basicAuth", "the name of the secret is empty".to_owned());
     }
+    for (key, node) in given.iter().filter(|(key, _)| matches!(key.as_str(), "allow" | "basicAuth")) {
+        if *node == Node::Null || (key == "allow" && matches!(node, Node::List(items) if items.is_empty())) {
+            wrong(key, "it is empty; omit it for a route that is open to all clients".to_owned());
+        }
+    }
     RouteOptions {
         basic_auth: secret.and_then(|name| SecretName::new(name).ok()),
         allow: tree::list(given, "allow").iter().filter_map(|node| node.text()?.parse().ok()).collect(),
@@ -46,7 +51,13 @@ fn headers(given: &Fields, key: &str, wrong: &mut impl FnMut(&str, String)) -> B
         Some(Node::Map(fields)) if fields.len() <= HEADERS_MAX => {
             for (name, node) in fields {
                 let is_repeated = headers.keys().any(|other| other.eq_ignore_ascii_case(name));
-                let value = if is_repeated { Err("given twice".to_owned()) } else { header_value(name, node) };
+                let value = match node {
+                    _ if is_repeated => Err("given twice".to_owned()),
+                    Node::Null => {
+                        Err("no value; `\"\"` removes a header, and a value with a comma needs quotes".to_owned())
+                    }
+                    _ => header_value(name, node),
+                };
                 match value.map(str::trim) {
                     Ok("") if name.eq_ignore_ascii_case("host") => wrong(key, "`Host` cannot be removed".to_owned()),
                     Ok(value) => drop(headers.insert(name.clone(), value.to_owned())),
@@ -111,9 +122,9 @@ pub(crate) fn server(text: &str) -> Result<Server, String> {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0).ok_or_else(invalid)?),
         None => (authority, if is_tls { 443 } else { 80 }),
     };
-    let host = address::host(host)
-        .ok()
-        .filter(|host| !host.starts_with('*') && !authority.contains('/'))
-        .ok_or_else(invalid)?;
-    Ok(Server { host: host.trim_matches(['[', ']']).to_owned(), port, is_tls })
+    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().ok().map(|address| address.to_string()),
+        None => address::host(host).ok().filter(|host| !host.starts_with('*')),
+    };
+    Ok(Server { host: host.ok_or_else(invalid)?, port, is_tls })
 }

@@ -27,7 +27,7 @@ fn routes_are_normalized() {
     ));
     assert_eq!(all.traffic.routes[0].body_bytes_max, Some(3 << 20));
     assert_eq!(all.traffic.routes[1].target, Target::Redirect { to: "https://www.a.b:8443/x".into(), status: 302 });
-    assert_eq!(all.privileges().settings, ["a route with a wildcard `host`"]);
+    assert_eq!(all.privileges().settings, ["a route with a wildcard `host` or an `upstream`"]);
 }
 
 #[test]
@@ -162,6 +162,9 @@ fn options_and_other_targets_survive_their_stored_form_and_need_0_14() {
         ("basicAuth: users", "basicAuth"),
         ("basicAuth: {}", "basicAuth"),
         ("basicAuth: {secret: ''}", "basicAuth"),
+        ("basicAuth: null", "basicAuth"),
+        ("allow: []", "allow"),
+        ("allow: null", "allow"),
         ("allow: [10.0.0.0/33]", "allow[0]"),
         ("responseHeaders: {Content-Length: 1}", "responseHeaders.Content-Length"),
         ("responseHeaders: {A: \"b\\r\\nc: d\"}", "responseHeaders.A"),

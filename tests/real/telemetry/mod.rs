@@ -207,6 +207,28 @@ fn an_outage_of_the_receiver_and_a_crash_of_the_node_lose_nothing() {
 }
 
 #[test]
+fn a_large_request_is_split_and_one_that_always_fails_blocks_no_other() {
+    if !has_classes("a_large_request_is_split_and_one_that_always_fails_blocks_no_other") {
+        return;
+    }
+    let cluster = Cluster::start(1);
+    let receiver = Receiver::of(&cluster);
+    let responses = || fs::read_to_string(receiver.dir.join("responses")).unwrap_or_default();
+    fs::rename(cluster.file("limit", "16384"), receiver.dir.join("limit")).unwrap();
+    deploy(&cluster, "counts", "", "seq 2000; exec sleep 600");
+    receiver.line("2000");
+    let numbers = receiver.items("logs").into_iter().filter_map(|it| text(&it["body"]["string_value"]).parse().ok());
+    assert_eq!(numbers.collect::<Vec<u64>>(), Vec::from_iter(1..=2000));
+    assert!(responses().contains("logs 413"));
+
+    cluster[0].ok(&["job", "run", "--", "/bin/echo", "crash"]);
+    eventually("the request to fail", || responses().contains("logs 500").then_some(()));
+    cluster[0].ok(&["job", "run", "--", "/bin/echo", "afterwards"]);
+    receiver.line("afterwards");
+    eventually("a report of the loss", || problem(&cluster[0], "the OTLP receiver rejected logs: HTTP status 500"));
+}
+
+#[test]
 fn rotel_accepts_all_signals() {
     let package = python("import importlib.util as util; print(util.find_spec('rotel').origin)");
     let Some(agent) = package.map(|init| Path::new(&init).with_file_name("rotel-agent")) else {

@@ -5,7 +5,8 @@ Usage: otlp_receiver.py FOLDER
 
 Listens on a free loopback port, which it writes to FOLDER/port. Each accepted log record, metric and span becomes a
 line of JSON in FOLDER/items, and each response a line in FOLDER/responses. While FOLDER/status exists, every request
-gets that status. A request with a log line `poison` gets 400, and one without the expected token gets 401.
+gets that status. A request with a log line `poison` gets 400, one with `crash` gets 500, and one without the expected
+token gets 401. While FOLDER/limit exists, a request of more bytes after decompression gets 413.
 """
 
 import gzip
@@ -62,9 +63,14 @@ class Handler(BaseHTTPRequestHandler):
             return 401
         if (self.headers["Content-Type"], self.headers["Content-Encoding"]) != ("application/x-protobuf", "gzip"):
             return 415
-        found = list(items(self.path, gzip.decompress(body)))
-        if any(item.get("body") == {"string_value": "poison"} for item in found):
-            return 400
+        request, limit = gzip.decompress(body), FOLDER / "limit"
+        if limit.exists() and len(request) > int(limit.read_text()):
+            return 413
+        found = list(items(self.path, request))
+        for line, status in [("poison", 400), ("crash", 500)]:
+            if any(item.get("body") == {"string_value": line} for item in found):
+                return status
+
         with (FOLDER / "items").open("a") as file:
             file.write("".join(json.dumps(item) + "\n" for item in found))
         return 200

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{self, Ingress, deploy_backend};
 use crate::buckets::Server;
-use crate::cluster::{Cluster, Node, eventually, program, text};
+use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, program, text, within};
 use crate::netns::{Namespace, Network};
 use crate::skip::skip;
 
@@ -225,6 +225,37 @@ fn a_failure_names_its_reason_and_keys_outlive_their_node_and_their_cluster() {
         cluster.settled();
         cluster[0].ok(&["leave", "-y"]);
         assert_eq!(served(&cluster[1], &[later], &root, ""), second);
+    });
+}
+
+#[test]
+fn a_rotation_revokes_and_closes_and_a_closed_account_is_replaced() {
+    isolated(&["pebble", "pebble-challtestsrv", "curl", "openssl"], || {
+        let (mut cluster, ingresses) = fixture::cluster(1, 1);
+        let pebble = Pebble::start(&cluster, 90 * 86_400, ingresses[0].https, false);
+        cluster[0].ok(&["certificate", "settings", "--directory", DIRECTORY, "--root", &pebble.own]);
+        deploy_backend(&cluster, "web", &format!("routes: [{{host: {HOST}}}]")).done();
+        let first = served(&cluster[0], &ingresses, &pebble.root, "");
+        let backup = cluster.dir().join("backup").display().to_string();
+        cluster[0].ok(&["backup", &backup]);
+
+        cluster[0].ok(&["certificate", "rotate"]);
+        served(&cluster[0], &ingresses, &pebble.root, &first);
+        let is_closed = || cluster[0].log().contains("agreed to close").then_some(());
+        within(2 * WAIT_MAX, is_closed).expect("the account is closed a minute later");
+        let url = format!("https://127.0.0.1:15000/cert-status-by-serial/{first:0>16}");
+        let status = output("curl", &format!("-q -sf --noproxy * --cacert {} {url}", pebble.own));
+        assert!(status.as_ref().is_some_and(|it| it.contains("Revoked")), "{status:?}");
+
+        // The backup has the closed account.
+        cluster[0].die();
+        fs::rename(cluster[0].data_dir(), cluster.dir().join("aside")).unwrap();
+        cluster[0].ok(&["restore", &backup]);
+        cluster[0].start();
+        assert_eq!(served(&cluster[0], &ingresses, &pebble.root, ""), first);
+        cluster[0].ok(&["certificate", "renew", HOST]);
+        served(&cluster[0], &ingresses, &pebble.root, &first);
+        assert_eq!(pebble.log().matches("accounts in memory").count(), 3, "{}", pebble.log());
     });
 }
 

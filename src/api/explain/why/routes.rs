@@ -72,6 +72,10 @@ fn of_failure(name: &ServiceName, route: &Totals, (node, failure): &(NodeName, F
     let (status, why, hint) = match cause {
         FailureCause::Maintenance => return None,
         FailureCause::NoInstance => (503, "no instance became ready within `holdSeconds`".to_owned(), output),
+        FailureCause::Refused if detail.contains("the upstream") => {
+            let hint = "every ingress node must reach that server and, with `https`, trust its certificate";
+            (502, "the route's `upstream` could not be used".to_owned(), hint.to_owned())
+        }
         FailureCause::Refused => {
             let hint = "the program must listen on the route's port, on 127.0.0.1 or on all addresses";
             (502, format!("{instance} refused the connection"), hint.to_owned())

@@ -54,6 +54,8 @@ pub(super) struct Issuer {
     windows_due: BTreeMap<String, Mono>,
     /// Until when no certificate is revoked and no account is closed, after a failure of the CA.
     ends_again_at: Wall,
+    /// Whether the CA has refused a revocation by an account from before a rotation.
+    distrusts_former: bool,
 }
 
 /// A task that has no outcome yet. A host has at most one.
@@ -73,7 +75,10 @@ enum Purpose {
     Placement,
     Completion,
     Window,
-    Revocation,
+    Revocation {
+        is_by_former: bool,
+    },
+
     Deactivation(SecretName),
 }
 
@@ -252,8 +257,11 @@ impl Certificates {
             return Step::Wait(Some(order_at.min(at)));
         }
         match (cluster.account(&cluster.certificates.settings.account()), revocation, &record.issued) {
-            (Some(account), Some((chain, _)), _) => {
-                Step::Run(Box::new(Task::Revoke { account, chain: chain.clone() }), Purpose::Revocation)
+            (Some(current), Some((chain, _)), _) => {
+                // RFC 8555 also lets the new account revoke, but some CAs accept only the one that has ordered.
+                let former = cluster.former_account().filter(|_| !self.issuer.distrusts_former);
+                let purpose = Purpose::Revocation { is_by_former: former.is_some() };
+                Step::Run(Box::new(Task::Revoke { account: former.unwrap_or(current), chain: chain.clone() }), purpose)
             }
             (Some(account), None, Some(issued)) => {
                 Step::Run(Box::new(Task::FetchWindow { account, chain: issued.chain.clone() }), Purpose::Window)
@@ -262,11 +270,10 @@ impl Certificates {
         }
     }
 
-    /// Closes an account from before a rotation, once its successor exists.
+    /// Closes an account from before a rotation, once its successor exists and it has revoked its certificates.
     fn close_former_account(&mut self, cluster: &ClusterState, out: &mut Out) {
-        let Some(account) = cluster.certificates.former_accounts().find_map(|name| cluster.account(&name)) else {
-            return;
-        };
+        let is_needed = || !self.issuer.distrusts_former && cluster.certificates.revokes_soon();
+        let Some(account) = cluster.former_account().filter(|_| !is_needed()) else { return };
         let has_successor = cluster.account(&cluster.certificates.settings.account()).is_some();
         if self.issuer.ends_again_at > cluster.now.wall {
             self.wake_at(self.issuer.ends_again_at);
@@ -332,13 +339,17 @@ impl Certificates {
             return;
         }
         match (purpose, outcome) {
-            (Purpose::Revocation | Purpose::Deactivation(_), Outcome::Failed(error))
+            (Purpose::Revocation { .. } | Purpose::Deactivation(_), Outcome::Failed(error))
                 if matches!(error.cause, Cause::Unavailable | Cause::RateLimited) =>
             {
                 self.issuer.ends_again_at = at.plus(rotation::ENDED_AGAIN_AFTER);
                 return;
             }
-            (Purpose::Revocation, _) => record.to_revoke = None,
+            (Purpose::Revocation { is_by_former: true }, Outcome::Failed(_)) => {
+                self.issuer.distrusts_former = true;
+                return;
+            }
+            (Purpose::Revocation { .. }, _) => record.to_revoke = None,
             (Purpose::Deactivation(name), _) => return out.delete_document(&DocKey::secret(&name)),
             (Purpose::Window, outcome) => return self.window_fetched(cluster, record, outcome, out),
             (_, Outcome::Failed(error)) => return order_failed(cluster, record, error, out),
@@ -485,7 +496,7 @@ impl ClusterState {
         self.certificates.ingress.iter().copied().filter(is_reachable)
     }
 
-    fn account(&self, name: &SecretName) -> Option<Account> {
+    pub(super) fn account(&self, name: &SecretName) -> Option<Account> {
         let Readability::Readable(credentials) = self.readability(name) else { return None };
         Some(Account { settings: self.certificates.settings.clone(), credentials })
     }

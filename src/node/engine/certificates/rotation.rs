@@ -5,6 +5,7 @@ use std::time::Duration;
 use narun_core::ids::SecretName;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::certificate::task::Account;
 use narun_crdt::certificate::{Record, Settings};
 
 use super::CertificateTable;
@@ -37,9 +38,22 @@ impl CertificateTable {
         Some(Record { rotations, to_revoke, is_requested: true, next_key: None, order: None, ..record.clone() })
     }
 
+    /// Whether a certificate is about to be revoked. A host whose order fails may not get that far for a long time.
+    pub(super) fn revokes_soon(&self) -> bool {
+        let mut records = self.ordered().filter_map(|host| self.records.get(host));
+        records.any(|it| it.failure.is_none() && (it.to_revoke.is_some() || it.rotations != self.settings.rotations))
+    }
+
     /// The accounts from before the rotations. Their keys exist until they are closed.
     pub(super) fn former_accounts(&self) -> impl Iterator<Item = SecretName> {
         (0..self.settings.rotations).map(|rotations| Settings { rotations, ..self.settings.clone() }.account())
+    }
+}
+
+impl ClusterState {
+    /// The oldest account from before a rotation that is not closed yet.
+    pub(super) fn former_account(&self) -> Option<Account> {
+        self.certificates.former_accounts().find_map(|name| self.account(&name))
     }
 }
 

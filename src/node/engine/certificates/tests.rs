@@ -380,6 +380,7 @@ fn an_error_of_the_ca_for_one_host_delays_no_other() {
 #[test]
 fn one_order_meets_a_rate_limit_and_all_resume_at_the_time_of_the_ca() {
     let mut world = World::serving(&[true]);
+    world.wait(SECOND);
     world.ca.error = Some(TaskError { retry_after: Some(5 * SECOND), ..error(Cause::RateLimited, "too many") });
     let hosts: Vec<String> = (0..12).map(|n| format!("h{n}.example.com")).collect();
     let before = world.ca.requests;
@@ -422,4 +423,12 @@ fn a_rotation_replaces_every_key_before_it_revokes_a_certificate() {
     world.ca.blocked.clear();
     world.until(|world| !world.ca.revoked.is_empty());
     assert!(world.ca.revoked == [old.clone()] && world.serves(HOST) && !world.served(HOST).contains(&Some(old)));
+}
+
+#[test]
+fn the_old_account_revokes_its_certificates_before_it_is_closed() {
+    let mut world = World::serving(&[true]);
+    world.node().request(Request::RotateCertificates).unwrap();
+    world.until(|world| world.ca.closed_accounts == 1);
+    assert_eq!(world.ca.revoked.len(), 1);
 }

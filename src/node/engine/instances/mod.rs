@@ -764,7 +764,8 @@ impl Instances {
             None => Choice { version: current.clone(), desired: as_it_is(one) },
         };
         let hold = |successors: &mut Successors, cannot_start, reason| {
-            let pending = PendingRevision { revision: current.rev.revision.number, cannot_start, reason };
+            let pending =
+                PendingRevision { revision: current.rev.revision.number, cannot_start, reason, is_starting: false };
             successors.hold(service, index, hash, Some(pending));
         };
         if !current.executable {
@@ -842,7 +843,7 @@ impl Instances {
                 let revision = one.target().revision;
                 let reason = one.wrong().map(str::to_owned);
                 let cannot_start = one.is_given_up() || (!is_undone && one.is_late().is_some());
-                let pending = Some(PendingRevision { revision, cannot_start, reason });
+                let pending = Some(PendingRevision { revision, cannot_start, reason, is_starting: !one.has_error() });
                 return InstanceReport {
                     pending,
                     retiring: one.stopping(),

@@ -455,6 +455,11 @@ impl Supervisor {
         self.error.as_deref().or(self.checkup.wrong())
     }
 
+    /// Whether anything but a health check has failed.
+    pub fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
+
     /// Records a probe result. If the instance was and still is healthy, nothing needs settling, and this returns the
     /// next deadline.
     pub fn probed(&mut self, now: Mono, name: RunId, wrong: Option<String>) -> Option<Mono> {

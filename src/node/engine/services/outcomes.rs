@@ -82,6 +82,11 @@ impl<'a> Outcomes<'a> {
         })
     }
 
+    /// Whether any revision has been healthy, or has failed.
+    pub(crate) fn has_verdict(&self) -> bool {
+        self.of.values().any(|outcome| outcome.was_healthy || outcome.has_failed)
+    }
+
     /// Whether all desired instances of a revision were ready when it was replaced.
     pub(crate) fn was_complete(&self, rev: &Rev) -> bool {
         self.of.get(&rev.id).is_some_and(|outcome| outcome.was_complete)

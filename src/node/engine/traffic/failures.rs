@@ -139,9 +139,12 @@ impl ClusterState {
         let nodes = list(&found.nodes.iter().filter_map(|node| self.name_of(node)).collect());
         let output = format!("`narun logs {name} --tail 20` shows the program's output");
         let (why, hint) = match found.cause {
-            Cause::Unusable(_, why) => {
-                (format!("on {nodes}, {why}"), format!("fix that, or change the route and deploy `{name}` again"))
-            }
+            Cause::Unusable(_, why) => (
+                format!("on {nodes}, {why}"),
+                format!(
+                    "a secret or a server counts once it is corrected; other files or routes need a deploy of `{name}`"
+                ),
+            ),
             Cause::Vacant => ("no instance is ready".to_owned(), format!("`narun why {name}` shows the instances")),
             Cause::Closed(RunPort { instance, port, .. }, error) => (
                 format!("`{instance}` on {nodes} accepts no connections on port `{}` ({error})", port_text(port)),
@@ -176,7 +179,7 @@ pub(super) struct Found<'a> {
 fn cause_text(cause: FailureCause) -> &'static str {
     match cause {
         FailureCause::NoInstance | FailureCause::Maintenance => "no instance is ready",
-        FailureCause::Refused => "the connection is refused",
+        FailureCause::Refused => "the connection fails",
         FailureCause::Unreachable => "the instance's node is unreachable",
         FailureCause::BadResponse | FailureCause::Timeout => "the program sends no valid response",
         FailureCause::Overloaded => "the proxy is at one of its limits",

@@ -148,6 +148,51 @@ fn an_ingress_node_withdraws_for_a_closed_tunnel_but_not_for_a_route_that_fails_
 }
 
 #[test]
+fn an_ingress_node_withdraws_for_a_broken_port_unless_all_have_one() {
+    let ([mut a, mut b], [near, far], _) = two_ingress_nodes("n2");
+    let broken = || status(Paths { listener: Some("timed out".into()), ..Paths::default() });
+    a.input(Input::Proxy(near, broken()));
+    wait(&mut a, &mut b, 6);
+    assert_eq!((a.withdrawal(), b.withdrawal()), (Some(Withdrawal::CutOff), None));
+    b.input(Input::Proxy(far, broken()));
+    wait(&mut a, &mut b, 6);
+    assert_eq!((a.sent_table().unwrap().withdrawal, b.withdrawal()), (None, None));
+}
+
+#[test]
+fn an_update_whose_program_is_slow_to_listen_is_no_problem() {
+    let (mut node, ..) = serving("");
+    node.open_ingress();
+    node.deploy(&format!("{{name: web, tag: v2, {ROUTED}}}")).unwrap();
+    node.serve_without(20_000);
+    assert!(node.engine.view().instances[0].pending.as_ref().is_some_and(|pending| pending.reason.is_some()));
+    assert_eq!(node.codes(), []);
+}
+
+#[test]
+fn a_first_revision_that_never_listens_is_overdue_once_it_has_failed() {
+    let mut node = Node::founder();
+    node.open_ingress();
+    node.deploy(&format!("{{name: web, tag: v1, {ROUTED}}}")).unwrap();
+    node.serve_without(20_000);
+    assert!(!node.sent_table().unwrap().services[&web()].is_overdue);
+    node.wait(Duration::from_secs(310));
+    assert!(node.sent_table().unwrap().services[&web()].is_overdue);
+}
+
+#[test]
+fn no_route_of_a_service_with_passwords_forwards_a_claimed_user() {
+    let mut node = Node::founder();
+    node.open_ingress();
+    let routes = "[{host: a.test, tls: off}, {host: a.test, tls: off, path: /admin, basicAuth: {secret: staff}}]";
+    node.deploy(&format!("{{name: web, tag: v1, ports: [{{name: http}}], routes: {routes}}}")).unwrap();
+    for route in node.engine.cluster.proxy_table().routes {
+        let removal = route.options.request_headers.get(narun_core::route_options::USER_HEADER);
+        assert_eq!(removal.map(String::as_str), (route.path == "/").then_some(""));
+    }
+}
+
+#[test]
 fn a_deploy_moves_a_service_only_along_the_paths_that_worked() {
     for has_worked in [true, false] {
         let ([mut a, mut b], [near, _], old) = two_ingress_nodes("n1");

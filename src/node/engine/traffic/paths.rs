@@ -87,10 +87,10 @@ impl ClusterState {
             && routes.any(|route| matches!(route.target, Target::Forward { .. }) && self.traffic.holds(name, route))
     }
 
-    /// Whether load balancers should prefer the other ingress nodes, because this one cannot reach some instances. Of
-    /// the ingress nodes that see each other, at least one is never cut off.
+    /// Whether load balancers should prefer the other ingress nodes, because this one cannot reach some instances or
+    /// has a broken port. Of the ingress nodes that see each other, at least one is never cut off.
     pub(super) fn is_cut_off(&self, own: &Paths) -> bool {
-        if own.stranded.is_empty() {
+        if own.stranded.is_empty() && !own.has_broken_port() {
             return false;
         }
         let members = self.nodes.members();
@@ -98,18 +98,19 @@ impl ClusterState {
         let does_better = |other: &NodeKey| {
             let is_candidate = self.is_up(other) && self.drain_of(other) == Drain::No;
             let Some(theirs) = self.reports.paths().get(other).filter(|_| is_candidate) else { return false };
+
             let reaches =
                 |home: &NodeKey| home == other || self.name_of(home).is_some_and(|home| theirs.reached.contains(home));
             let mut homes = own.stranded.difference(&theirs.stranded).flat_map(|service| self.ready_nodes(service));
-            theirs.listener.is_none()
+            !theirs.has_broken_port()
                 && theirs.stranded.is_subset(&own.stranded)
-                && homes.any(|home| *home != self.me && self.is_up(home) && reaches(home))
+                && (own.has_broken_port() || homes.any(|home| *home != self.me && self.is_up(home) && reaches(home)))
         };
         // A minority takes itself to be the side that is cut off. Half of the members do if they have nothing to lose.
         let seen = members.keys().filter(|node| **node == self.me || self.is_up(node)).count();
         let serves_nothing =
             || self.traffic.routed.keys().all(|it| !self.gets_requests(it) || own.stranded.contains(it));
         let is_isolated = seen * 2 < members.len() || (seen * 2 == members.len() && serves_nothing());
-        others().any(|other| does_better(other) || (is_isolated && !self.is_up(other)))
+        others().any(|other| does_better(other) || (is_isolated && !own.stranded.is_empty() && !self.is_up(other)))
     }
 }

@@ -148,8 +148,15 @@ impl Proxies {
         runs.max_by_key(|run| run.since)?.status.as_ref()
     }
 
-    fn paths(&self) -> Option<&Paths> {
-        self.serving()?.paths.as_deref()
+    fn paths(&self) -> Option<Paths> {
+        let lacks_port = matches!(self.failure, Some(Failure::NotStarted(_))) && self.is_partial();
+        Some(Paths { lacks_port, ..*self.serving()?.paths.clone()? })
+    }
+
+    /// Whether a run serves without some of the wanted sockets.
+    fn is_partial(&self) -> bool {
+        let mut serving = self.runs.values().filter(|run| !run.is_retiring && run.status.is_some());
+        serving.any(|run| self.wanted.as_ref() != Some(&run.sockets))
     }
 
     /// Whether a load balancer may still send clients to this node.
@@ -176,9 +183,7 @@ impl Proxies {
 
     pub(crate) fn problem(&self) -> Option<HostProblem> {
         let see_log = format!("run `narun logs {PROXY_SERVICE}`");
-        let is_partial =
-            |run: &ProxyRun| !run.is_retiring && run.status.is_some() && self.wanted.as_ref() != Some(&run.sockets);
-        let state = if self.runs.values().any(is_partial) { "runs without some of its ports" } else { "cannot start" };
+        let state = if self.is_partial() { "runs without some of its ports" } else { "cannot start" };
         let (message, hint) = match self.failure.as_ref()? {
             Failure::NotStarted(error) => (
                 format!("the proxy {state}: {error}"),
@@ -355,7 +360,7 @@ impl Proxies {
             self.settle_proxy_runs(cluster, out);
             // An adopted run reports in a moment, and a failure must not seem to have ended until then.
             if self.serving().is_some() || !self.runs.values().any(|run| run.is_adopted && !run.is_retiring) {
-                out.publish(cluster, Subject::paths(), self.paths());
+                out.publish(cluster, Subject::paths(), self.paths().as_ref());
             }
         }
         Some(self.wanted.is_some())
@@ -411,7 +416,7 @@ impl Proxies {
 
     fn withdrawal(&mut self, cluster: &ClusterState) -> Option<Withdrawal> {
         let is_ingress = cluster.proxy_facts().is_ingress();
-        let is_cut_off = is_ingress && self.paths().is_some_and(|own| cluster.is_cut_off(own));
+        let is_cut_off = is_ingress && self.paths().is_some_and(|own| cluster.is_cut_off(&own));
         if std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off {
             self.withdraws_at = is_cut_off.then(|| cluster.now.mono + CUT_OFF_AFTER);
         }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use narun_core::confinement::Protocol;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, NodeName, RunId, ServiceName};
 use narun_core::ports::GivenPort;
-use narun_core::route_options::RouteOptions;
+use narun_core::route_options::{RouteOptions, USER_HEADER};
 use narun_core::traffic::{Action, Backend, LocalPorts, Peer, Place, Port, Route, Table, Upstream};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::traffic::{self as declared, Target, Tls};
@@ -90,7 +90,11 @@ impl ClusterState {
             let (spec, served) = self.route_of_ready_runs(&spec.name, route).unwrap_or((spec, route));
             // Who may use a route never waits for an instance.
             let RouteOptions { basic_auth, allow, .. } = route.options.clone();
-            let options = RouteOptions { basic_auth, allow, ..served.options.clone() };
+            let mut options = RouteOptions { basic_auth, allow, ..served.options.clone() };
+            // A program that believes this header on one route must not get it from a load balancer's client on another.
+            if options.basic_auth.is_none() && spec.traffic.routes.iter().any(|it| it.options.basic_auth.is_some()) {
+                options.request_headers.entry(USER_HEADER.to_owned()).or_default();
+            }
             self.route(spec, &declared::Route { tls: route.tls.clone(), options, ..served.clone() })
         };
         self.traffic.winning().filter_map(route).chain(api).collect()
@@ -150,7 +154,8 @@ impl ClusterState {
         // No instance of a stopped service is worth waiting for.
         let hold_seconds = if service.wants_instances() { service.current.spec.traffic.hold_seconds } else { 0 };
         let checked = service.wants_instances().then(|| self.used_ports(service).into_iter().collect());
-        Some(Upstream { backends, hold_seconds, checked })
+        let is_overdue = is_called && backends.iter().all(|it| it.is_draining) && self.outcomes(service).has_verdict();
+        Some(Upstream { backends, hold_seconds, checked, is_overdue })
     }
 
     fn remote_backends(&self, service: &Service) -> Vec<Backend> {
