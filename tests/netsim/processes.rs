@@ -216,7 +216,9 @@ impl Keeper {
     pub(crate) fn die(&self, again: bool) {
         let mut state = self.lock();
         state.generation += 1;
-        state.is_hung = false;
+        if std::mem::take(&mut state.is_hung) {
+            state.report_silence();
+        }
         for stamp in state.runs.values().filter_map(|run| run.stamp) {
             self.0.stamps.end(stamp);
         }

@@ -8,7 +8,7 @@ use narun_core::ids::RunId;
 use narun_core::plan::ProcessEvent;
 use narun_engine::input::Input;
 
-use super::{Keeper, SIGKILL, SIGTERM};
+use super::{Keeper, SIGKILL, SIGTERM, State};
 
 /// How long after a keeper has stopped responding the client reports that, and kills the keeper.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
@@ -44,17 +44,21 @@ impl Keeper {
             return;
         }
         let (keeper, generation) = (self.clone(), self.lock().generation);
-        let report = |keeper: &Self, is_silent| {
-            keeper.lock().node.iter().for_each(|node| node.put(Input::Process(ProcessEvent::KeeperSilent(is_silent))));
-        };
+
         tokio::spawn(async move {
             sleep(SILENT_AFTER).await;
-            report(&keeper, keeper.is_hung());
+            keeper.lock().report_silence();
             sleep(KILLED_AFTER - SILENT_AFTER).await;
-            report(&keeper, false);
+
             if keeper.lock().generation == generation {
                 keeper.die(true);
             }
         });
+    }
+}
+
+impl State {
+    pub(super) fn report_silence(&self) {
+        self.node.iter().for_each(|node| node.put(Input::Process(ProcessEvent::KeeperSilent(self.is_hung))));
     }
 }

@@ -24,10 +24,4 @@ impl Known {
     }
 }
 
-pub(super) const KNOWN: &[Known] = &[Known {
-    name: "a token deletes or replaces the secret of the external account at the CA",
-    checks: &[Check::TokensStayWithinGrants],
-    symptoms: &["Secret eab", "the settings of an administrator use that"],
-    needs: &["tokens::create", "traffic::change_acme"],
-    seed: 4280,
-}];
+pub(super) const KNOWN: &[Known] = &[];

@@ -536,15 +536,19 @@ impl List<'_> {
         }
     }
 
-    /// The services whose routes use a secret as their certificate.
-    fn users_of_certificate(&mut self, name: &SecretName) {
+    /// The services whose routes use a secret as their certificate or for their passwords, and the settings that use it.
+    fn users_in_traffic(&mut self, name: &SecretName) {
         let (cluster, tls) = (self.cluster, Tls::Secret(name.clone()));
-        let users = cluster.traffic.declared().filter(|(_, route)| route.tls == tls).map(|(spec, _)| &spec.name);
-        for user in users.collect::<BTreeSet<_>>() {
+        let users =
+            cluster.traffic.declared().filter(|(_, it)| it.tls == tls || it.options.basic_auth.as_ref() == Some(name));
+        for user in users.map(|(spec, _)| &spec.name).collect::<BTreeSet<_>>() {
             self.service(user, Some(&Object::new("secret", name)));
         }
         if cluster.traffic.api_tls() == Some(&tls) {
             self.items.push(Affected::Reserved("changing the certificate of the API's route".to_owned()));
+        }
+        if cluster.certificates.is_external_key(name) {
+            self.items.push(Affected::Reserved("changing the key of the external account at the CA".to_owned()));
         }
     }
 
@@ -772,7 +776,7 @@ impl List<'_> {
         let (cluster, through) = (self.cluster, Object::new("secret", name));
         let used = Used::Secret(name.clone());
         self.users(&through, &used, |spec| spec.uses_secret(name), |outline| outline.secrets.contains_key(name));
-        self.users_of_certificate(name);
+        self.users_in_traffic(name);
         // Jobs and steps get the value that a secret has when they start.
         for (work, body) in &self.survey.unstarted {
             match cluster.rev_of_job(body) {

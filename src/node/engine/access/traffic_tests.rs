@@ -4,6 +4,7 @@ use narun_core::refusal::RefusalCode;
 use narun_crdt::traffic::DEFAULT_PAGE;
 
 use super::tests::{By, PLAIN, World};
+use crate::certificates::SettingsChange;
 use crate::input::Request;
 use crate::requests::Answer;
 use crate::solo_cluster::name;
@@ -61,4 +62,18 @@ fn a_certificate_and_a_page_need_rights_over_their_service() {
     let page = |page: &str| Request::SetMaintenance { service: name("b1"), page: Some(page.to_owned()) };
     assert!(is_allowed(world.ask(PLAIN, page(DEFAULT_PAGE))) && !is_allowed(world.ask(SCOPED, page(DEFAULT_PAGE))));
     assert!(is_allowed(world.ask(APP, page("own"))) && !is_allowed(world.ask(PLAIN, page("own"))));
+}
+
+#[test]
+fn the_passwords_of_a_route_and_the_key_of_an_external_account_are_protected() {
+    let mut world = World::new();
+    for secret in ["a-staff", "a-eab"] {
+        assert!(is_allowed(world.set_secret(SCOPED, secret, None)));
+    }
+    world.deploy(None, "b1", &routed("host: b.test, tls: off, basicAuth: {secret: a-staff}")).unwrap();
+    assert!(!is_allowed(world.set_secret(SCOPED, "a-staff", None)));
+    let (external_id, external_secret) = (Some("id".to_owned()), Some("a-eab".to_owned()));
+    let change = SettingsChange { external_id, external_secret, ..Default::default() };
+    world.ask(None, Request::ChangeAcme(Box::new(change))).unwrap();
+    assert!(!is_allowed(world.set_secret(APP, "a-eab", None)));
 }

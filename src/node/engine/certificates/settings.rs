@@ -131,3 +131,10 @@ impl ClusterState {
         })
     }
 }
+
+impl super::CertificateTable {
+    /// Whether a secret has the key of the external account.
+    pub(crate) fn is_external_key(&self, name: &SecretName) -> bool {
+        self.settings.external_account.as_ref().is_some_and(|account| account.secret == *name)
+    }
+}
