@@ -45,8 +45,8 @@ pub(crate) struct Renew {
 
 /// Replace the ACME account and the keys of all certificates from the CA
 ///
-/// Use this command after an ingress node was compromised. narun creates a new account, closes the old one, and orders a
-/// new certificate for each host. Each old certificate is served until its successor exists, and is revoked a minute
+/// Use this command after an ingress node was compromised. narun creates a new account, closes the old one, and orders
+/// a new certificate for each host. Each old certificate is served until its successor exists, and is revoked a minute
 /// later. JSON keys: those of `certificate settings`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun certificate rotate")]

@@ -20,8 +20,8 @@ pub(crate) enum Route {
 ///
 /// Columns: HOST PATH METHODS SERVICE TARGET TLS STATE READY. TARGET is a port, a redirect, static files, an
 /// upstream or the API. STATE is `active`, `failing` (`narun status` says why), `maintenance`, `conflict` (an earlier
-/// route has the host and path) or `no-ingress` (no node accepts its requests). READY counts instances. JSON keys: host,
-/// path, methods, service, port, redirect, static, upstream, tls, secret, state, ready.
+/// route has the host and path) or `no-ingress` (no node accepts its requests). READY counts instances. JSON keys:
+/// host, path, methods, service, port, redirect, static, upstream, tls, secret, state, ready.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun route list")]
 pub(crate) struct List {}

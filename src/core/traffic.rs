@@ -37,8 +37,8 @@ pub mod socket {
     pub const NAMES: &str = "names";
 }
 
-/// The name of the file descriptor that follows the sockets: a file in memory, in which the proxy keeps its keys and its
-/// table. The keeper holds it, so a proxy that it restarts needs no node.
+/// The name of the file descriptor that follows the sockets: a file in memory, in which the proxy keeps its keys and
+/// its table. The keeper holds it, so a proxy that it restarts needs no node.
 pub const MEMORY: &str = "memory";
 
 /// Returns [`Table::proof`]. It is among the paths of ACME challenges, which other proxies in front pass on.

@@ -147,8 +147,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Chooses a backend, and waits for one until the service's `holdSeconds` have passed. It also waits for the end of a
-    /// short outage of the network, as TCP would.
+    /// Chooses a backend, and waits for one until the service's `holdSeconds` have passed. It also waits for the end of
+    /// a short outage of the network, as TCP would.
     pub(crate) async fn next(&mut self) -> Result<Lease, Failed> {
         let now = if self.last_failure.is_some() { Instant::now() } else { self.started };
         if let Ok(lease) = self.choose(&self.shared.snapshot(), now) {

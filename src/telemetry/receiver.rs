@@ -113,8 +113,8 @@ impl Receiver {
         Self { exporter: exporter.clone(), signal, web: None, settings, failing, losing }
     }
 
-    /// Sends compressed requests from the last to the first, and leaves those that must be sent again. A request that is
-    /// too large is halved, and one that is invalid is dropped.
+    /// Sends compressed requests from the last to the first, and leaves those that must be sent again. A request that
+    /// is too large is halved, and one that is invalid is dropped.
     pub(crate) async fn send_all(&mut self, requests: &mut Vec<Vec<u8>>) -> Result<(), Failure> {
         while let Some(body) = requests.pop() {
             let Err(failure) = self.send(body.clone()).await else { continue };

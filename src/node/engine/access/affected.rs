@@ -536,7 +536,8 @@ impl List<'_> {
         }
     }
 
-    /// The services whose routes use a secret as their certificate or for their passwords, and the settings that use it.
+    /// The services whose routes use a secret as their certificate or for their passwords, and the settings that use
+    /// it.
     fn users_in_traffic(&mut self, name: &SecretName) {
         let (cluster, tls) = (self.cluster, Tls::Secret(name.clone()));
         let users =

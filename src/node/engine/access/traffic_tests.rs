@@ -1,6 +1,8 @@
 //! Tests of which hosts, services and certificates a token can reach with `routes` and `connect`.
 
 use narun_core::refusal::RefusalCode;
+use narun_core::route_options::USER_HEADER;
+use narun_crdt::node_settings::IngressPorts;
 use narun_crdt::traffic::DEFAULT_PAGE;
 
 use super::tests::{By, PLAIN, World};
@@ -76,4 +78,17 @@ fn the_passwords_of_a_route_and_the_key_of_an_external_account_are_protected() {
     let change = SettingsChange { external_id, external_secret, ..Default::default() };
     world.ask(None, Request::ChangeAcme(Box::new(change))).unwrap();
     assert!(!is_allowed(world.set_secret(APP, "a-eab", None)));
+}
+
+#[test]
+fn no_route_of_a_service_with_passwords_forwards_a_claimed_user() {
+    let mut world = World::new();
+    let ports = Some(IngressPorts { http: Some(([127, 0, 0, 1], 80).into()), https: None });
+    world.ask(None, Request::SetIngress { node: "n1".parse().unwrap(), ports }).unwrap();
+    world.set_secret(None, "staff", None).unwrap();
+    let routes = "host: a.test, tls: off}, {host: a.test, tls: off, path: /admin, basicAuth: {secret: staff}";
+    world.deploy(None, "web", &routed(routes)).unwrap();
+    let routes = world.solo.node.engine.cluster.proxy_table().routes;
+    let removals = routes.iter().map(|it| (it.path.as_str(), it.options.request_headers.contains_key(USER_HEADER)));
+    assert_eq!(Vec::from_iter(removals), [("/", true), ("/admin", false)]);
 }

@@ -30,8 +30,8 @@ use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
 use crate::secrets::{Readability, put_secret};
 
-/// How many orders are open at once, apart from those in backoff, and how many tasks run. They are placed one at a time,
-/// so that only one meets a rate limit.
+/// How many orders are open at once, apart from those in backoff, and how many tasks run. They are placed one at a
+/// time, so that only one meets a rate limit.
 const AT_ONCE: usize = 8;
 
 /// How long an order waits for a live ingress node whose proxy does not answer its challenge. After that the proxy
@@ -329,7 +329,8 @@ impl Certificates {
         let (Running { mut record, directory, purpose }, at) = (running, cluster.now.wall);
         // Another issuer may be at work. It gets the same result from the CA.
         let is_current = cluster.certificates.records.get(&record.host).is_none_or(|known| *known == record);
-        // On an overloaded host the lease can lapse during every task, and a certificate or an account is not lost then.
+        // On an overloaded host the lease can lapse during every task, and a certificate or an account is not lost
+        // then.
         let is_finished = match (&purpose, &outcome) {
             (Purpose::Account(key), Outcome::Key(_)) => !cluster.secrets.all().contains_key(&key.name),
             (_, outcome) => matches!(outcome, Outcome::Issued { .. }),

@@ -118,7 +118,8 @@ impl ClusterState {
         self.certificates.hosts.get(host).map_or(&[], |host| &host.services)
     }
 
-    /// Refuses a specification whose certificates or passwords are in secrets that do not exist or are not for this service.
+    /// Refuses a specification whose certificates or passwords are in secrets that do not exist or are not for this
+    /// service.
     pub(crate) fn check_certificates(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.name.as_str() == ISSUER {
             return Err(Refusal::invalid(format!("the name `{ISSUER}` is reserved")));

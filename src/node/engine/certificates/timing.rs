@@ -88,8 +88,8 @@ pub(super) fn retry_at(failure: &Failure, (settings, revision): InForce<'_>) -> 
 }
 
 /// Until when a failure to place an order keeps the other hosts from the CA. Only the CA's own word, or a refused
-/// account, is certain to concern all of them. After any other failure they wait briefly, so that they neither flood a CA
-/// that is down nor depend on one host.
+/// account, is certain to concern all of them. After any other failure they wait briefly, so that they neither flood a
+/// CA that is down nor depend on one host.
 pub(super) fn pauses_others_until(failure: &Failure, retry_at: Wall) -> Wall {
     let briefly = failure.at.map_or(retry_at, |at| retry_at.min(at.plus(OTHERS_PAUSE_MAX)));
     match failure.cause {

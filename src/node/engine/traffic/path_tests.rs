@@ -177,19 +177,8 @@ fn a_first_revision_that_never_listens_is_overdue_once_it_has_failed() {
     node.serve_without(20_000);
     assert!(!node.sent_table().unwrap().services[&web()].is_overdue);
     node.wait(Duration::from_secs(310));
+    node.serve_without(20_000);
     assert!(node.sent_table().unwrap().services[&web()].is_overdue);
-}
-
-#[test]
-fn no_route_of_a_service_with_passwords_forwards_a_claimed_user() {
-    let mut node = Node::founder();
-    node.open_ingress();
-    let routes = "[{host: a.test, tls: off}, {host: a.test, tls: off, path: /admin, basicAuth: {secret: staff}}]";
-    node.deploy(&format!("{{name: web, tag: v1, ports: [{{name: http}}], routes: {routes}}}")).unwrap();
-    for route in node.engine.cluster.proxy_table().routes {
-        let removal = route.options.request_headers.get(narun_core::route_options::USER_HEADER);
-        assert_eq!(removal.map(String::as_str), (route.path == "/").then_some(""));
-    }
 }
 
 #[test]

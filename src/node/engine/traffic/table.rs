@@ -91,7 +91,8 @@ impl ClusterState {
             // Who may use a route never waits for an instance.
             let RouteOptions { basic_auth, allow, .. } = route.options.clone();
             let mut options = RouteOptions { basic_auth, allow, ..served.options.clone() };
-            // A program that believes this header on one route must not get it from a load balancer's client on another.
+            // A program that believes this header on one route must not get it from a load balancer's client on
+            // another.
             if options.basic_auth.is_none() && spec.traffic.routes.iter().any(|it| it.options.basic_auth.is_some()) {
                 options.request_headers.entry(USER_HEADER.to_owned()).or_default();
             }
