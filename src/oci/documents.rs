@@ -47,6 +47,7 @@ pub(crate) struct Manifest {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Descriptor {
     media_type: Option<String>,
+    artifact_type: Option<String>,
     digest: String,
     pub(crate) size: u64,
     platform: Option<WrittenPlatform>,
@@ -88,8 +89,13 @@ impl Descriptor {
     }
 
     /// Whether the entry describes another image instead of being one.
-    pub(crate) fn is_attestation(&self) -> bool {
+    fn is_artifact(&self) -> bool {
         self.platform.as_ref().is_some_and(|platform| platform.os == "unknown")
+            || self.artifact_type.as_deref().is_some_and(|kind| !kind.is_empty() && !CONFIG_TYPES.contains(&kind))
+    }
+
+    pub(crate) fn has_platform(&self) -> bool {
+        self.platform.is_some()
     }
 }
 
@@ -133,7 +139,7 @@ impl<'a> Selection<'a> {
     /// The best entry of an index for each wanted platform, then the entries that do not state their platform.
     pub(crate) fn entries(&mut self, entries: Vec<Descriptor>) -> Vec<Descriptor> {
         let (mut best, mut unstated) = (BTreeMap::<Platform, (u8, Descriptor)>::new(), Vec::new());
-        for entry in entries.into_iter().filter(|entry| !entry.is_attestation()) {
+        for entry in entries.into_iter().filter(|entry| !entry.is_artifact()) {
             match entry.platform.as_ref().map(|written| (written.platform(), written.rank())) {
                 Some((platform, rank)) if self.accepts(&platform) => {
                     if best.get(&platform).is_none_or(|(known, _)| rank < *known) {

@@ -4,15 +4,22 @@
 
 use std::error::Error;
 use std::io;
+use std::time::Duration;
 
-use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
 use rustls::Error as Tls;
+use serde::Deserialize;
 
 use narun_core::oci::Reference;
 use narun_core::refusal::Refusal;
 
 use super::Access;
 use crate::shown;
+
+/// The pauses between attempts. They outlast a limit on requests per second or a restart, and a user still waits.
+const PAUSES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
+
+/// The longest `Retry-After` that a pull waits for. It covers a limit on requests per minute.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) enum Failure {
     /// No connection could be made.
@@ -25,9 +32,10 @@ pub(super) enum Failure {
     Interrupted(String),
     Denied,
     NotFound,
-    RateLimited,
-    /// Another HTTP status.
-    Status(u16),
+    /// With the response's `Retry-After`.
+    RateLimited(Option<Duration>),
+    /// Another HTTP status, and its `Retry-After`.
+    Status(u16, Option<Duration>),
     /// Repeating the request cannot help.
     Final(Refusal),
 }
@@ -38,47 +46,66 @@ impl From<Refusal> for Failure {
     }
 }
 
-impl From<OciDistributionError> for Failure {
-    fn from(error: OciDistributionError) -> Self {
-        use OciDistributionError as Library;
-        use OciErrorCode::{
-            BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Toomanyrequests, Unauthorized,
-        };
-        match error {
-            Library::RequestError(error) if matches!(tls_error(&error), Some(Tls::InvalidCertificate(_))) => {
-                Self::Untrusted(cause(&error.without_url()))
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        let error = error.without_url();
+        match tls_error(&error) {
+            Some(Tls::InvalidCertificate(_)) => Self::Untrusted(cause(&error)),
+            Some(Tls::InvalidMessage(_)) => Self::NoTls,
+            _ if error.is_connect() => Self::Unreachable(cause(&error)),
+            _ if error.is_builder() => {
+                Refusal::invalid(format!("cannot follow the registry's redirect: {}", cause(&error))).into()
             }
-            Library::RequestError(error) if matches!(tls_error(&error), Some(Tls::InvalidMessage(_))) => Self::NoTls,
-            Library::RequestError(error) if error.is_connect() => Self::Unreachable(cause(&error.without_url())),
-            Library::RequestError(error) if error.is_redirect() || error.is_builder() => {
-                Refusal::invalid(format!("cannot follow the registry's redirect: {}", cause(&error.without_url())))
-                    .into()
-            }
-            Library::RequestError(error) => Self::Interrupted(cause(&error.without_url())),
-            Library::UnauthorizedError { .. }
-            | Library::AuthenticationFailure(_)
-            | Library::ServerError { code: 403, .. } => Self::Denied,
-            Library::ServerError { code: 404, .. } => Self::NotFound,
-            Library::ServerError { code: 429, .. } => Self::RateLimited,
-            Library::ServerError { code, .. } => Self::Status(code),
-            Library::RegistryError { envelope, .. } => match envelope.errors.first().map(|first| &first.code) {
-                Some(Denied | Unauthorized) => Self::Denied,
-                Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound) => Self::NotFound,
-                Some(Toomanyrequests) => Self::RateLimited,
-                _ => Refusal::invalid(format!("the registry refused the request: {}", shown(&envelope.to_string())))
-                    .into(),
-            },
-            Library::DigestError(error) => {
-                Refusal::invalid(format!("wrong digest: {}", shown(&error.to_string()))).into()
-            }
-            _ => Refusal::invalid("the server's response is not that of a registry").into(),
+            _ => Self::Interrupted(cause(&error)),
         }
     }
 }
 
+/// The error format of the distribution specification.
+#[derive(Deserialize)]
+struct Envelope {
+    errors: Vec<Reported>,
+}
+
+#[derive(Deserialize)]
+struct Reported {
+    code: String,
+    message: Option<String>,
+}
+
 impl Failure {
-    pub(super) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Interrupted(_) | Self::RateLimited | Self::Status(408 | 500..))
+    pub(super) fn not_a_registry() -> Self {
+        Refusal::invalid("the server's response is not that of a registry").into()
+    }
+
+    /// The failure of an unsuccessful response, whose `Retry-After` is `wait`.
+    pub(super) fn of_response(status: u16, wait: Option<Duration>, body: &[u8]) -> Self {
+        let reported = serde_json::from_slice::<Envelope>(body).ok().and_then(|it| it.errors.into_iter().next());
+        match (status, reported.as_ref().map(|it| it.code.as_str())) {
+            (429, _) | (_, Some("TOOMANYREQUESTS")) => Self::RateLimited(wait),
+            (408 | 500.., _) => Self::Status(status, wait),
+            (401 | 403, _) | (_, Some("DENIED" | "UNAUTHORIZED")) => Self::Denied,
+            (404, _) | (_, Some("BLOB_UNKNOWN" | "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND")) => Self::NotFound,
+            _ => reported.map_or(Self::Status(status, wait), |Reported { code, message }| {
+                Refusal::invalid(format!("the registry refused the request: {}", shown(&message.unwrap_or(code))))
+                    .into()
+            }),
+        }
+    }
+
+    /// Token servers refuse an account with various statuses.
+    pub(super) fn of_token_server(self) -> Self {
+        if matches!(self, Self::NotFound | Self::Status(400, _)) { Self::Denied } else { self }
+    }
+
+    /// The time until the next attempt, after so many earlier failures. `None` if there is none.
+    pub(super) fn pause(&self, failures: usize) -> Option<Duration> {
+        let wanted = match self {
+            Self::Interrupted(_) => None,
+            Self::RateLimited(wait) | Self::Status(408 | 500.., wait) => *wait,
+            _ => return None,
+        };
+        Some(wanted.unwrap_or_default().max(*PAUSES.get(failures)?)).filter(|pause| *pause <= PAUSE_MAX)
     }
 
     pub(super) fn refusal(self, reference: &Reference, access: &Access) -> Refusal {
@@ -104,14 +131,14 @@ impl Failure {
             }
             Self::NotFound => Refusal::not_found(format!("`{registry}` does not have this image"))
                 .hint("check the name and the tag; `narun image load` stores an image that is in no registry"),
-            Self::RateLimited => {
-                Refusal::limit(format!("the rate limit of `{registry}` is reached")).hint(if has_account {
-                    "try again later".to_owned()
-                } else {
-                    format!("try again later, or use {login}")
-                })
+            Self::RateLimited(wait) => {
+                let minutes = wait.filter(|wait| *wait > PAUSE_MAX).map(|wait| wait.as_secs().div_ceil(60));
+                let when = minutes.map_or_else(|| "later".to_owned(), |minutes| format!("in {minutes} minutes"));
+                let other = if has_account { String::new() } else { format!(", or use {login}") };
+                Refusal::limit(format!("the rate limit of `{registry}` is reached"))
+                    .hint(format!("try again {when}{other}"))
             }
-            Self::Status(code) => unavailable(format!("`{registry}` responded with HTTP status {code}")),
+            Self::Status(code, _) => unavailable(format!("`{registry}` responded with HTTP status {code}")),
             Self::Final(refusal) => refusal,
         }
     }
@@ -127,10 +154,6 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Tls> {
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     let next = wrapped.map(|wrapped| wrapped as &(dyn Error + 'static)).or(error.source());
     error.downcast_ref().or_else(|| tls_error(next?))
-}
-
-pub(super) fn is_mismatch(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<DigestError>())
 }
 
 #[cfg(test)]
@@ -151,6 +174,16 @@ mod tests {
             let _ = io::copy(&mut stream, &mut io::sink());
         });
         assert!(matches!(Repository::open_with(&reference, &Access::default(), false).await, Err(Failure::NoTls)));
+    }
+
+    #[test]
+    fn a_temporary_failure_is_retried_no_sooner_than_the_registry_asks() {
+        let pauses = |status, wait: Option<u64>| {
+            let failure = Failure::of_response(status, wait.map(Duration::from_secs), b"<html>");
+            Vec::from_iter((0..).map_while(|failures| failure.pause(failures)).map(|pause| pause.as_secs()))
+        };
+        assert_eq!((pauses(503, None), pauses(429, Some(3))), (vec![0, 2, 5], vec![3, 3, 5]));
+        assert!([pauses(429, Some(21_600)), pauses(404, Some(1)), pauses(400, None)].iter().all(Vec::is_empty));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::failure::{self, Failure};
 use crate::layer::{Fault, Hashed, Importer, mismatch};
 use crate::shown;
 
-/// One attempt to download a layer, which runs in a thread.
+/// The download of a layer, which runs in a thread.
 pub(super) struct Transfer {
     progress: Arc<Progress>,
     /// Whether the connection has failed, as opposed to the decompression.
@@ -69,7 +69,6 @@ impl Transfer {
         let found = if self.is_broken.load(Ordering::Relaxed) { None } else { raw.finish().ok() };
         match (found, stored) {
             (None, stored) => {
-                self.progress.done.fetch_sub(raw.len, Ordering::Relaxed);
                 let cause = if let Err(Fault::Unreadable(error)) = stored {
                     failure::cause(&error)
                 } else {

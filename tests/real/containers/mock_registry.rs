@@ -18,8 +18,21 @@ pub(crate) struct State {
     pub(super) account: Option<String>,
     /// How many of the next requests for manifests get status 429.
     pub(super) limited: u32,
-    /// How many of the next blobs are cut off.
+    /// How many of the next blobs are cut off. Blobs below `cut_from` bytes do not count.
     pub(super) cut: u32,
+    pub(super) cut_from: usize,
+    /// The `Retry-After` of status 429.
+    pub(super) retry_after: u32,
+    /// How many of the next requests for tokens get status 503.
+    pub(super) unavailable: u32,
+    /// How many tokens were granted. Only the last one is valid.
+    pub(super) tokens: u32,
+    /// Whether a token is valid for one blob only.
+    pub(super) expires_tokens: bool,
+    /// The path of the responses that never end.
+    pub(super) endless: Option<&'static str>,
+    /// The first byte of each range that was requested. `None` for a storage without ranges.
+    pub(super) ranges: Option<Vec<usize>>,
     /// The requests to the second server, each with its `Authorization`.
     pub(super) downloads: Vec<(String, Option<String>)>,
 }
@@ -90,22 +103,41 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, [registry, storage]: &[St
     let authorization = head.iter().find_map(|line| line.strip_prefix("authorization: ")).map(str::to_owned);
     let (name, mut state) = (path.rsplit('/').next()?, state.lock().unwrap());
     let (mut headers, mut body, mut is_cut) = (String::new(), Vec::new(), false);
-    let status = if path.starts_with("/token?") {
-        body = br#"{"token": "granted"}"#.into();
+    if state.endless.is_some_and(|endless| path.contains(endless)) && method == "GET" {
+        let status = if path.contains("/manifests/") { 200 } else { 400 };
+        drop(state);
+        write!(stream, "HTTP/1.1 {status} Status\r\n\r\n").ok()?;
+        return std::io::copy(&mut std::io::repeat(b' '), &mut stream).ok().map(drop);
+    }
+    let status = if path.starts_with("/token?") && state.unavailable > 0 {
+        state.unavailable -= 1;
+        503
+    } else if path.starts_with("/token?") {
+        state.tokens += 1;
+        body = format!(r#"{{"token": "{}"}}"#, state.tokens).into();
         if state.account.is_none() || state.account == authorization { 200 } else { 401 }
     } else if path.starts_with("/storage/") {
         state.downloads.push((name.to_owned(), authorization));
-        (body, is_cut) = (state.content.get(name)?.clone(), state.cut > 0);
-        state.cut = state.cut.saturating_sub(1);
-        200
-    } else if authorization.as_deref() != Some("Bearer granted") {
+        body.clone_from(state.content.get(name)?);
+        is_cut = state.cut > 0 && body.len() >= state.cut_from;
+        state.cut -= u32::from(is_cut);
+        let first = head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse().ok());
+        first.zip(state.ranges.as_mut()).map_or(200, |(first, ranges)| {
+            ranges.push(first);
+            headers = format!("content-range: bytes {first}-{}/{}\r\n", body.len() - 1, body.len());
+            body.drain(..first);
+            206
+        })
+    } else if authorization != Some(format!("Bearer {}", state.tokens)) {
         headers = format!("www-authenticate: Bearer realm=\"http://{registry}/token\",service=\"mock\"\r\n");
         401
     } else if path.contains("/blobs/") {
+        state.tokens += u32::from(state.expires_tokens);
         headers = format!("location: http://{storage}/storage/{name}\r\n");
         307
     } else if state.limited > 0 {
         state.limited -= 1;
+        headers = format!("retry-after: {}\r\n", state.retry_after);
         body = br#"{"errors": [{"code": "TOOMANYREQUESTS", "message": "slow down"}]}"#.into();
         429
     } else if let Some(manifest) = state.content.get(name) {

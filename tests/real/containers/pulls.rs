@@ -171,6 +171,67 @@ fn tokens_redirects_limits_and_indexes_work_as_on_public_registries() {
 }
 
 #[test]
+fn a_pull_outlasts_temporary_failures_and_downloads_nothing_twice() {
+    let (registry, cluster) = (MockRegistry::start(), Cluster::start(1));
+    for (tag, ranges) in [("ranges", Some(Vec::new())), ("whole", None)] {
+        let content: String = (0..2_000).map(|number| digest(format!("{tag}{number}").as_bytes())).collect();
+        let mut state = registry.state();
+        let (manifest, blobs) = state.add("own", &tiny(&content));
+        let mut labelled = descriptor("manifest.v1+json", b"absent");
+        labelled["artifactType"] = json!("application/spdx+json");
+        let signature = json!({ "config": { "mediaType": "application/vnd.oci.empty.v1+json" } }).to_string();
+        state.add_manifest("signature", signature.clone().into());
+        let entries =
+            [labelled, descriptor("manifest.v1+json", signature.as_bytes()), descriptor("manifest.v1+json", &manifest)];
+        state.add_manifest(tag, json!({ "manifests": entries }).to_string().into());
+        // Each response has half of the rest, so only ranges get past four cuts.
+        (state.cut, state.cut_from) = (if ranges.is_some() { 4 } else { 2 }, 10_000);
+        (state.unavailable, state.limited, state.retry_after, state.expires_tokens, state.ranges) =
+            (1, 1, 1, true, ranges);
+        drop(state);
+
+        cluster[0].ok(&["image", "pull", &format!("{}/app:{tag}", registry.address)]);
+        if let Some(ranges) = &registry.state().ranges {
+            assert!(ranges.len() == 4 && ranges.is_sorted() && ranges[0] == blobs[1].len() / 2, "{ranges:?}");
+        }
+    }
+}
+
+#[test]
+fn an_endless_response_or_a_long_rate_limit_ends_a_pull() {
+    let (registry, cluster) = (MockRegistry::start(), Cluster::start(1));
+    let pull = || cluster[0].run(&["image", "pull", &format!("{}/app:1", registry.address)]);
+    registry.state().add("1", &tiny("one"));
+    for (path, reason) in [("/manifests/", "larger than"), ("/blobs/", "status 400"), ("/token", "requires a login")] {
+        registry.state().endless = Some(path);
+        pull().refused(1, &[reason]);
+    }
+    let mut state = registry.state();
+    (state.endless, state.limited, state.retry_after) = (None, 2, 21_600);
+    drop(state);
+    pull().refused(1, &["the rate limit of", "in 360 minutes"]);
+    assert_eq!(registry.state().limited, 1);
+}
+
+#[test]
+fn a_mirror_comes_first_and_gets_only_its_own_login() {
+    let ([origin, mirror], cluster) = ([(); 2].map(|()| MockRegistry::start()), Cluster::start(1));
+    let (node, name) = (&cluster[0], |tag: &str| format!("{}/app:{tag}", origin.address));
+    origin.state().add("origin", &tiny("origin"));
+    mirror.state().add("mirror", &tiny("mirror"));
+    mirror.state().account = Some("Basic YW5uOndvcmQ=".to_owned());
+    node.feed(&["registry", "login", &origin.address, "-u", "ann"], "word").done();
+    node.ok(&["settings", "set", "images.mirrors", &format!("{}={}/cache", origin.address, mirror.address)]);
+
+    let denied = format!("`{}` requires a login", mirror.address);
+    node.run(&["image", "pull", &name("mirror")]).refused(1, &["does not have this image", &denied]);
+    node.feed(&["registry", "login", &mirror.address, "-u", "ann"], "word").done();
+    assert_eq!(node.json(&["image", "pull", &name("mirror")])["image"], name("mirror"));
+    assert_eq!(origin.state().downloads, []);
+    node.ok(&["image", "pull", &name("origin")]);
+}
+
+#[test]
 fn the_archives_of_other_tools_yield_the_same_layers() {
     if let Some(missing) = ["skopeo", "buildah"].into_iter().find(|name| program(name).is_none()) {
         return skip("archives", &format!("{missing} is not installed"));

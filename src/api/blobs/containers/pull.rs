@@ -16,6 +16,7 @@ use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::Blob;
 use narun_engine::blobs::containers::{self, LOGIN_PREFIX, Login};
+use narun_engine::settings::mirrors;
 use narun_engine::view::NodeStatus;
 use narun_oci::registry::{Access, Progress, Repository};
 use narun_oci::{Content, Limits, Store};
@@ -115,19 +116,39 @@ impl Wanted {
         if is_stored(state, &loaded).await? { Ok(loaded) } else { self.pull(state, progress).await }
     }
 
-    /// The image that the registry has under the name.
+    /// The image that a mirror, or else the registry, has under the name.
     pub(super) async fn pull(&self, state: &ApiState, progress: &Arc<Progress>) -> Result<Vec<Image>, Refusal> {
-        let named = |refusal: Refusal| Refusal {
-            message: format!("cannot pull `{}`: {}", self.reference, refusal.message),
+        let mut of_mirrors = String::new();
+        for mirror in mirrors::of(&state.node.view().settings.own, &self.reference) {
+            match self.pull_from(state, &mirror, progress).await {
+                Ok(images) => return Ok(images),
+                Err(Refusal { message, .. }) => {
+                    tracing::warn!(%mirror, error = message, "cannot pull an image from a mirror");
+                    of_mirrors = format!("; a mirror has failed too: {message}");
+                }
+            }
+        }
+        self.pull_from(state, &self.reference, progress).await.map_err(|refusal| Refusal {
+            message: format!("cannot pull `{}`: {}{of_mirrors}", self.reference, refusal.message),
             ..refusal
-        };
-        let (access, withheld) = match self.login(state).await {
+        })
+    }
+
+    /// Uses the login of the source's own registry, so that a mirror gets no password of another host.
+    async fn pull_from(
+        &self,
+        state: &ApiState,
+        source: &Reference,
+        progress: &Arc<Progress>,
+    ) -> Result<Vec<Image>, Refusal> {
+        let (access, withheld) = match self.login(state, source.registry()).await {
             Ok(access) => (access, None),
             // Public images need no login.
             Err(refusal) if refusal.code == RefusalCode::NotAllowed => (Access::default(), Some(refusal.message)),
-            Err(refusal) => return Err(named(refusal)),
+            Err(refusal) => return Err(refusal),
         };
-        self.pull_with(state, &access, progress).await.map_err(named).map_err(|refusal| match withheld {
+        let pulled = async { self.store(state, &Repository::open(source, &access).await?, progress).await };
+        pulled.await.map_err(|refusal| match withheld {
             Some(why) => {
                 refusal.hint(format!("the stored login was not used: {why}; see `narun registry login --for`"))
             }
@@ -135,16 +156,14 @@ impl Wanted {
         })
     }
 
-    async fn pull_with(
+    async fn store(
         &self,
         state: &ApiState,
-        access: &Access,
+        repository: &Repository,
         progress: &Arc<Progress>,
     ) -> Result<Vec<Image>, Refusal> {
         let Self { reference, platforms, .. } = self;
-        let arrivals = state.feature::<Arrivals>();
-        let repository = Repository::open(reference, access).await?;
-        let digest = repository.resolve().await?;
+        let (arrivals, digest) = (state.feature::<Arrivals>(), repository.digest());
         let _alone = arrivals.alone_with(digest).await;
         let recent = arrivals.find(reference, digest, Some(platforms));
         if is_stored(state, &recent).await? {
@@ -156,15 +175,15 @@ impl Wanted {
             known.entry(diff_id).or_insert(blob);
         }
         let store: Arc<dyn Store> = Arc::new(Layers { state: state.clone(), known });
-        let images = repository.pull(digest, platforms, (store, LIMITS), progress).await?;
+        let images = repository.pull(reference, platforms, (store, LIMITS), progress).await?;
         store_indexes(state, &images).await?;
         arrivals.remember(images.clone(), Some(platforms.clone()));
         state.note("pull-image", reference.to_string(), digest.to_string()).await;
         Ok(images)
     }
 
-    async fn login(&self, state: &ApiState) -> Result<Access, Refusal> {
-        let Ok(secret) = SecretName::new(&format!("{LOGIN_PREFIX}{}", self.reference.registry())) else {
+    async fn login(&self, state: &ApiState, registry: &str) -> Result<Access, Refusal> {
+        let Ok(secret) = SecretName::new(&format!("{LOGIN_PREFIX}{registry}")) else {
             return Ok(Access::default());
         };
         let unreadable = |why: &str| Refusal::unavailable(format!("cannot read the login `{secret}`: {why}"));

@@ -4,6 +4,7 @@
 //! document, so that changes of different settings never conflict. A secret value is an internal secret that every
 //! member can decrypt.
 
+pub mod mirrors;
 pub mod otlp;
 mod programs;
 mod table;

@@ -87,7 +87,9 @@ settings! {
         "How often metrics are exported by OTLP";
     UpgradeKeys "upgrade.keys" Cluster Text(crate::upgrades::check_keys), Unset,
         "The minisign public keys, separated by commas, whose signatures `narun upgrade` accepts";
-    // Further settings go above this line.
+        ImageMirrors "images.mirrors" Node Text(super::mirrors::check), Unset,
+        "Where images are pulled from first, as `docker.io=mirror.example.com,ghcr.io=cache.example.com/ghcr`";
+// Further settings go above this line.
 }
 
 /// The properties of a setting.
