@@ -64,6 +64,10 @@ pub struct GivenRoot {
     pub shm_len: u64,
     #[n(6)]
     pub mounts: Vec<RootMount>,
+    /// Whether the program cannot gain privileges although its user is the image's.
+    #[n(7)]
+    #[cbor(default)]
+    pub forbids_new_privileges: bool,
 }
 
 /// A mount in an image, other than a shared file, secret or volume.
@@ -125,7 +129,7 @@ impl LaunchPlan {
     pub fn may_gain_privileges(&self) -> bool {
         // A start check traces the program, which the early seccomp filter of such a start would forbid.
         let is_start_check = self.check.is_some() && self.probe().is_none();
-        self.root.as_ref().is_some_and(|root| !root.is_user_fixed)
+        self.root.as_ref().is_some_and(|root| !root.is_user_fixed && !root.forbids_new_privileges)
             && self.confinement.landlock.is_none()
             && !self.confinement.refuses_root
             && !is_start_check
@@ -148,6 +152,7 @@ mod tests {
             has_init: false,
             is_read_only: false,
             shm_len: 0,
+            forbids_new_privileges: false,
         };
         let mut plan = LaunchPlan { root: Some(Box::new(root)), ..plan(Path::new("sudo")) };
         assert!(plan.may_gain_privileges());

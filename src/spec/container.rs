@@ -34,6 +34,9 @@ pub struct Container {
     /// Whether `stopSignal` is set, and so replaces the image's `STOPSIGNAL`. Always false without an image.
     pub overrides_stop_signal: bool,
     pub has_read_only_root: bool,
+    /// Whether set-user-ID programs and file capabilities have no effect, even for the image's own user.
+    pub forbids_new_privileges: bool,
+
     /// Whether a service runs under narun's init process, instead of as process 1.
     pub has_init: bool,
     pub host_mounts: Vec<HostMount>,
@@ -55,6 +58,7 @@ impl Default for Container {
             uses_image_health: true,
             overrides_stop_signal: false,
             has_read_only_root: false,
+            forbids_new_privileges: false,
             has_init: false,
             host_mounts: Vec::new(),
             tmpfs: Vec::new(),
@@ -143,6 +147,7 @@ pub(crate) fn read(top: &Fields, mistakes: &mut Vec<Mistake>) -> Container {
         image,
         uses_image_health: tree::flag(top, "imageHealth") != Some(false),
         has_read_only_root: tree::flag(top, "readOnlyRoot") == Some(true),
+        forbids_new_privileges: tree::flag(top, "noNewPrivileges") == Some(true),
         has_init: tree::flag(top, "init") == Some(true),
         host_mounts: maps("hostMounts").filter_map(host_mount).collect(),
         tmpfs: maps("tmpfs").filter_map(tmpfs).collect(),
@@ -227,6 +232,7 @@ pub(crate) fn write(container: &Container) -> Map<String, Value> {
         uses_image_health,
         overrides_stop_signal: _,
         has_read_only_root,
+        forbids_new_privileges,
         has_init,
         host_mounts,
         tmpfs,
@@ -251,6 +257,7 @@ pub(crate) fn write(container: &Container) -> Map<String, Value> {
         ("image", image.as_ref().map(|image| json!(image.to_string()))),
         ("imageHealth", (!uses_image_health).then_some(json!(false))),
         ("readOnlyRoot", has_read_only_root.then_some(json!(true))),
+        ("noNewPrivileges", forbids_new_privileges.then_some(json!(true))),
         ("init", has_init.then_some(json!(true))),
         ("hostMounts", (!host_mounts.is_empty()).then(|| host_mounts.iter().map(host_mount).collect())),
         ("tmpfs", (!tmpfs.is_empty()).then(|| tmpfs.iter().map(in_memory).collect())),

@@ -329,6 +329,7 @@ pub(crate) const FIELDS: &[Field] = &[
     ordinary("imageHealth", Flag, Absent::Flag(true), "use the image's health check if there is no `health`")
         .since(0, 13),
     ordinary("readOnlyRoot", Flag, Absent::Flag(false), "make the image's files read-only").since(0, 13),
+    ordinary("noNewPrivileges", Flag, Absent::Flag(false), "disable the image's set-user-ID programs").since(0, 14),
     ordinary("init", Flag, Absent::Flag(false), "run the image's program under an init process").since(0, 13),
     field("hostMounts", List(&Map(HOST_MOUNT), ENTRIES_MAX), Empty, "files and directories of the node to mount")
         .since(0, 13)

@@ -68,6 +68,7 @@ services:
     image: localhost:1/shop
     build: {context: image, args: [WHO=built]}
     container_name: pages
+    security_opt: ["no-new-privileges:true"]
     command: httpd -f -p 80 -h /www
     stop_signal: SIGKILL
     volumes: ["./site:/www", "/www/cache"]
@@ -132,6 +133,7 @@ fn a_project_is_built_and_its_services_reach_each_other() {
     client_says(node, "v1", "v1 built one one 12");
     let shell = |line| node.run(&["exec", "shop-page_server-0", "--", "sh", "-c", line]);
     shell("echo lost >/www/page").refused(1, &["Read-only"]);
+    shell("grep -q 'NoNewPrivs:.1' /proc/self/status /proc/1/status").done();
     shell("echo kept >/www/cache/note").done();
 
     // The same image is built again, so only the services with the new variable change.

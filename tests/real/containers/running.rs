@@ -93,7 +93,7 @@ fn with_capable_chown(layer: Layer) -> Layer {
 
 /// Everything that an image defines about the files under `root`, except the times of directories.
 fn tree(root: &Path, path: &Path, files: &mut BTreeMap<PathBuf, String>) {
-    let provided = ["proc", "sys", "dev", ".narun", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
+    let provided = ["proc", "sys", "dev", ".narun", "etc/hosts", "etc/hostname", "etc/mtab", "etc/resolv.conf"];
     for entry in fs::read_dir(root.join(path)).unwrap().map(Result::unwrap) {
         let (path, whole) = (path.join(entry.file_name()), entry.path());
         if provided.iter().any(|provided| path == Path::new(provided)) {
@@ -221,6 +221,11 @@ fn root_in_an_image_cannot_reach_the_host() {
     assert_eq!(site.inside(&format!("su app -c '{capable}'")), "5");
     site.deploy("tmpfs: [{path: /away}]", &[]).refused(1, &["links it to `/proc/sys`"]);
     site.deploy("user: nobody", &[]).refused(1, &["the image has no user `nobody`"]);
+
+    site.inside("grep -q ' /proc ' /etc/mtab");
+    site.deploy("noNewPrivileges: true", &[]).done();
+    assert_eq!(site.inside(status), "CapEff: 00000000a00405fb CapBnd: 00000000a00405fb NoNewPrivs: 1 Seccomp: 2");
+    assert_eq!(site.inside(&format!("su app -c '{capable}; id -u' | uniq | wc -l")), "1");
 
     // Nothing in the image raises the privileges of a user that the specification names.
     site.deploy("init: true\nuser: '1000'\nreadOnlyRoot: true\ntmpfs: [{path: /tmp}]", &[]).done();

@@ -139,6 +139,8 @@ pub(crate) fn enter(start: &Start<'_>, overlay: &Overlay<'_>, given: ToMount) ->
     for (name, content) in files {
         write_in_etc(name, &content).map_err(not_provided(Path::new("/etc").join(name)))?;
     }
+    // Older versions of `df` and `mount` read this file. An image's own one is kept.
+    let _ = std::os::unix::fs::symlink("/proc/mounts", "/etc/mtab");
     let attach = |planned: &Planned| planned.attach().map_err(not_provided(&planned.path));
     let seal = |planned: &Planned| match &planned.source {
         Source::Tree { tree, is_sealed: true, .. } => tree.make_read_only().map_err(not_provided(&planned.path)),

@@ -128,6 +128,7 @@ pub(super) fn give_root(plan: &mut LaunchPlan, spec: &ServiceSpec, image: &Conta
         is_read_only: settings.has_read_only_root,
         shm_len: mebibytes(settings.shm_mb),
         mounts: of_host.chain(in_memory).collect(),
+        forbids_new_privileges: settings.forbids_new_privileges,
     }));
 }
 

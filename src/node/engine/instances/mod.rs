@@ -159,6 +159,10 @@ impl<'a> Version<'a> {
             restarts_max: self.rev.spec.supervision.restarts_max,
             health: health.or_else(|| is_startup_check.then(Timing::default)),
             is_startup_check,
+            // Images are made for Docker, where a check stops nothing. They initialize their data before they pass it.
+            is_patient: checked.container.image.is_some()
+                && matches!(checked.health, Some(Health { probe: Probe::Exec { .. }, .. })),
+
             watchdog_seconds: match &self.rev.spec.health {
                 Some(Health { probe: Probe::Notify { watchdog_seconds }, .. }) => *watchdog_seconds,
                 _ => 0,
@@ -989,6 +993,7 @@ fn as_it_is(one: &Supervisor) -> Desired {
         restarts_max: None,
         health: None,
         is_startup_check: false,
+        is_patient: false,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,

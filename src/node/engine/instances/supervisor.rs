@@ -121,6 +121,9 @@ pub struct Desired {
     pub health: Option<Timing>,
     /// Whether the check only delays readiness. It then ends once the program is ready, and never stops the program.
     pub is_startup_check: bool,
+    /// Whether a start that has not passed its check in time keeps running.
+    pub is_patient: bool,
+
     /// The watchdog timeout in seconds once the program is ready; 0 disables it.
     pub watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -219,6 +222,8 @@ pub struct Supervisor {
     /// The timing of the health check, if any.
     health: Option<Timing>,
     is_startup_check: bool,
+    /// Why a start that keeps running was not healthy in time.
+    overdue: Option<String>,
     /// The watchdog timeout in seconds; 0 disables it.
     watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -271,6 +276,7 @@ impl Supervisor {
             was_ready: false,
             health: None,
             is_startup_check: false,
+            overdue: None,
             watchdog_seconds: 0,
             ready_after: READY_AFTER,
             proven_after: READY_AFTER,
@@ -416,7 +422,11 @@ impl Supervisor {
     }
 
     fn is_unstable(&self) -> bool {
-        self.short_runs.is_some_and(|count| count >= SHORT_RUNS_MAX)
+        self.short_runs.is_some_and(|count| count >= SHORT_RUNS_MAX) || (self.overdue().is_some() && !self.was_ready)
+    }
+
+    fn overdue(&self) -> Option<&String> {
+        self.overdue.as_ref().filter(|_| matches!(self.phase, Phase::Running { ready: false, .. }))
     }
 
     /// Records whether the target has a health check.
@@ -457,7 +467,7 @@ impl Supervisor {
 
     /// Whether anything but a health check has failed.
     pub fn has_error(&self) -> bool {
-        self.error.is_some()
+        self.error.is_some() || self.overdue().is_some()
     }
 
     /// Records a probe result. If the instance was and still is healthy, nothing needs settling, and this returns the
@@ -634,7 +644,12 @@ impl Supervisor {
             self.phase = Phase::Stopping { pid: Some(pid), kill_at: self.kill_at(now), killed: false };
             return None;
         }
-        if let Some((error, well_for)) = self.unwell(now).filter(|_| !self.is_startup_check) {
+        let mut unwell = self.unwell(now).filter(|_| !self.is_startup_check);
+        let is_patient = desired.is_some_and(|desired| desired.is_patient) && !self.is_ready();
+        // The first reason is kept, because every change of a report is gossiped.
+        let overdue = unwell.take_if(|_| is_patient).map(|(error, _)| error);
+        self.overdue = overdue.map(|error| self.overdue.take().unwrap_or(error));
+        if let Some((error, well_for)) = unwell {
             self.fails_soon();
             self.count_short_run(now);
             (self.error, self.unwell_after) = (Some(error), Some(well_for));
@@ -1026,7 +1041,10 @@ impl Supervisor {
             started_at: self.started_at,
             restarts: self.restarts,
             exit: self.exit,
-            error: self.drains_until().map(|_| Reason::Draining.to_string()).or_else(|| self.error.clone()),
+            error: self
+                .drains_until()
+                .map(|_| Reason::Draining.to_string())
+                .or_else(|| self.overdue().or(self.error.as_ref()).cloned()),
             enforced: if self.is_idle() { Enforced::default() } else { self.enforced.clone() },
             retry_at,
             pending: None,

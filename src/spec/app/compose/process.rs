@@ -111,10 +111,10 @@ fn rights(service: &mut Service<'_>) {
         service.set(field, is_set);
     }
     for option in service.keys.texts("security_opt") {
-        match option.split([':', '=']).next() {
-            Some("no-new-privileges") => {
-                service.keys.note("security_opt", "ignored; a numeric `user` cannot gain privileges in any case");
-            }
+        let (name, value) = option.split_once([':', '=']).unwrap_or((&option, "true"));
+        match (name, value.to_ascii_lowercase().as_str()) {
+            ("no-new-privileges", "true" | "t" | "1") => service.set("noNewPrivileges", Some(true)),
+            ("no-new-privileges", "false" | "f" | "0") => {}
             _ => service.keys.refuse("security_opt", format!("`{}` is not supported", crate::tree::shortened(&option))),
         }
     }

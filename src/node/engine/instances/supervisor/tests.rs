@@ -21,6 +21,7 @@ fn desired(n: u8) -> Desired {
         restarts_max: None,
         health: None,
         is_startup_check: false,
+        is_patient: false,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,
@@ -409,6 +410,32 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
     assert_eq!((report.state(), report.restarts), (State::Backoff, 1), "whatever its exit code says");
     assert_eq!(report.error.as_deref(), Some("its health check failed: 503"));
     assert!(matches!(one.settle(at(Mono(43_500)), Some(&rare), &mut rng), Some(Act::Launch(_))));
+}
+
+#[test]
+fn a_patient_check_stops_only_a_program_that_has_passed_it() {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let (mut one, mut now) = (running(1, &mut rng), Mono(0));
+    let patient = Desired { is_patient: true, up_within: None, ..checked(1) };
+    // Returns whether the program was asked to stop.
+    let mut run = |one: &mut Supervisor, seconds: u64, wrong: Option<&str>| {
+        (0..seconds * 10).any(|_| {
+            now = now + Duration::from_millis(100);
+            let act = one.settle(at(now), Some(&patient), &mut rng);
+            if let Some(Act::Probe(name)) = act {
+                one.probed(now, name, wrong.map(str::to_owned));
+            }
+            matches!(act, Some(Act::Signal(..)))
+        })
+    };
+    let state = |one: &Supervisor| {
+        let report = one.report(0);
+        (report.ready, report.is_unstable, report.error.is_some())
+    };
+    assert_eq!((run(&mut one, 20, Some("importing")), state(&one)), (false, (false, false, false)));
+    assert_eq!((run(&mut one, 600, Some("importing")), state(&one)), (false, (false, true, true)));
+    assert_eq!((run(&mut one, 5, None), state(&one)), (false, (true, false, false)));
+    assert!(run(&mut one, 30, Some("hung")));
 }
 
 #[test]
