@@ -139,3 +139,22 @@ install_programs() {
         npm ci --prefix tests/page --no-audit --no-fund >&2 || echo "test: the tests of the web UI will be skipped" >&2
     fi
 }
+
+# Docker, for tests/compose, which only `scripts/test.sh --long` runs. Its packages are unpacked into the checkout,
+# because installing them would add a service that changes the host's firewall.
+install_docker() {
+    local downloads package packages=(docker.io containerd runc tini)
+    [[ ! -d $installed/docker ]] || return 0
+    install_packages iptables libdevmapper1.02.1 libseccomp2 || return
+    # Since Debian 13, the client has its own package.
+    [[ -z $(apt-cache madison docker-cli) ]] || packages+=(docker-cli)
+    mkdir -p "$installed" && downloads=$(mktemp -d -p "$installed") || return
+    (
+        trap 'rm -rf "$downloads"' EXIT
+        cd "$downloads" && apt-get download -qq "${packages[@]}" || exit
+        for package in *.deb; do
+            dpkg -x "$package" docker || exit
+        done
+        mv docker "$installed/docker"
+    )
+}

@@ -4,7 +4,7 @@
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
 #   scripts/test.sh --all         all tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
-#   scripts/test.sh --long        all tests with larger simulations, new seeds, the chaos test, and virtual machines
+#   scripts/test.sh --long        all tests with larger simulations, new seeds, chaos, Docker, and virtual machines
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
 #   scripts/test.sh -O ARG...     the same in the optimized build of --all, for many seeds
 #
@@ -54,7 +54,7 @@ optimized() {
 }
 
 # Every quarter of an hour of every calendar, clusters of 200 nodes, 1,000 new seeds of the search, and at least half an
-# hour of chaos with a new seed. The chaos test and the virtual machines need root.
+# hour of chaos with a new seed. The chaos test, the comparison with Docker and the virtual machines need root.
 long() {
     test_seconds_max=$((12 * 3600))
     NARUN_BUCKET_FAULTS=all NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 optimized 'quick|all'
@@ -62,6 +62,8 @@ long() {
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
+    install_docker
+    tests/compose/run
     scripts/check-tutorials.sh "${CARGO_TARGET_DIR:-target}/debug/narun" --bad-releases
     scripts/vm.sh setup systemd
     NARUN_BIN=${CARGO_TARGET_DIR:-target}/debug/narun DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/package.sh

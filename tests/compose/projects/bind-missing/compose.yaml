@@ -1,0 +1,5 @@
+services:
+  app:
+    image: localhost/base:1
+    environment: [REVISION]
+    volumes: ["./data:/seed"]

@@ -1,0 +1,4 @@
+services:
+  app:
+    image: localhost/base:1
+    volumes: ["./a/b:/slash", "./a-b:/hyphen"]
