@@ -92,11 +92,18 @@ class Service:
         self.same("environment", variables, part.get("env", {}))
         self.same("user", left.pop("user", ""), ":".join(part[key] for key in ("user", "group") if key in part))
         plain = {"working_dir": "workingDirectory", "read_only": "readOnlyRoot", "init": "init", "hostname": "hostname"}
+        plain |= {"tty": "tty", "stdin_open": "openStdin", "group_add": "extraGroups", "sysctls": "sysctls"}
+        plain |= {"dns": "dns", "dns_search": "dnsSearch", "dns_opt": "dnsOptions"}
         for key, field in plain.items():
             self.same(key, left.pop(key, None), part.get(field))
+        options = {option.replace("=", ":").removesuffix(":true") for option in left.pop("security_opt", [])}
+        self.same("security_opt", "no-new-privileges" in options, part.get("noNewPrivileges", False))
+        self.same("security_opt", "seccomp:unconfined" not in options, part.get("seccomp", True))
         kept = set(part.get("capabilities", []))
-        added, dropped = set(left.pop("cap_add", [])), set(left.pop("cap_drop", []))
-        if "capabilities" in part or added or dropped:
+        added, dropped = (
+            {name.upper().removeprefix("CAP_") for name in left.pop(key, [])} for key in ("cap_add", "cap_drop")
+        )
+        if "capabilities" in part or added - {"CHOWN", "SETGID", "SETUID", "NET_BIND_SERVICE"} or dropped - {"MKNOD"}:
             unwanted = kept - added if "ALL" in dropped else kept & dropped
             self.same("cap_add", [added, set()], [kept & added, unwanted])
 
@@ -131,6 +138,10 @@ class Service:
         self.same("cpus", float(limits.get("cpus", left.pop("cpus", 0))), part.get("cpuCores", 0))
         self.same("pids_limit", limits.get("pids", left.pop("pids_limit", None)), part.get("pidsMax"))
         self.same("shm_size", mebibytes(left.pop("shm_size", 0)), part.get("shmMB", 0))
+        for name, limit in left.pop("ulimits", {}).items():
+            theirs = {"soft": 0, "hard": 0} | limit if isinstance(limit, dict) else {"soft": limit, "hard": limit}
+            both = dict.fromkeys(theirs, part.get("openFilesMax"))
+            self.same("ulimits", theirs, part.get("ulimits", {}).get(name, both))
         others = [key for key, value in deploy.items() if value and key not in ("replicas", "resources")]
         left.update({f"deploy.{key}": None for key in others})
 
@@ -144,8 +155,11 @@ class Service:
             (port.get("address"), str(port.get("port", 0)), port["target"], port.get("protocol", "tcp"))
             for port in part.get("ports", [])
         ]
-        self.same("ports", theirs, ours)
-        self.same("network_mode", left.pop("network_mode", None), "none" if part.get("nonet") else part.get("network"))
+        mode = left.pop("network_mode", None)
+        is_internal = [self.project["networks"][name].get("internal") for name in left.get("networks", {})]
+        mode = "internal" if is_internal and all(is_internal) else None if mode == "bridge" else mode
+        self.same("network_mode", mode, "none" if part.get("nonet") else part.get("network"))
+        self.same("ports", theirs if mode is None else [], ours)
         hosts = dict(entry.split("=", 1) for entry in left.pop("extra_hosts", []))
         self.same("extra_hosts", hosts, part.get("extraHosts", {}))
         names = {self.name, left.pop("container_name", self.name)}
@@ -162,22 +176,30 @@ class Service:
 
     def storage(self) -> None:
         left, part = self.left, self.part
-        ours: Json = {entry["path"]: ("volume", entry["name"]) for entry in part.get("volumes", [])}
+        volumes = [*part.get("volumes", []), *part.get("sharedVolumes", []), *part.get("externalVolumes", [])]
+        ours: Json = {entry["path"]: ("volume", entry["name"], entry.get("readOnly", False)) for entry in volumes}
         ours |= {entry["path"]: ("tmpfs",) for entry in part.get("tmpfs", [])}
         ours |= {entry["path"]: ("stored", *entry["source"].values()) for entry in part.get("mounts", [])}
         for entry in part.get("hostMounts", []):
             ours[entry["path"]] = ("bind", os.path.normpath(entry["source"]), entry.get("readOnly", False))
-        for source, target in (entry.rsplit(":", 1) for entry in part.get("files", [])):
-            ours[target] = ("bind", self.local(source), True)
+        for entry in part.get("files", []):
+            source, target = (entry["path"] if isinstance(entry, dict) else entry).rsplit(":", 1)
+            ours[target] = ("bind", self.local(source), ours.get(target, (True,))[-1])
+        devices = [(entry["source"], entry["path"]) for entry in part.get("devices", [])]
+        self.same("devices", [(entry["source"], entry["target"]) for entry in left.pop("devices", [])], devices)
         for at, volume in enumerate(left.pop("volumes", [])):
             expected: tuple[object, ...] = ("tmpfs",)
-            found = ours.pop(os.path.normpath(volume["target"]), ("missing",))
+            found = ours.pop(os.path.normpath(volume["target"]), ("missing", ""))
             if volume["type"] == "bind":
                 expected = ("bind", os.path.normpath(volume["source"]), volume.get("read_only", False))
             elif volume["type"] == "volume":
-                expected = ("volume", part_name(volume["source"]) if "source" in volume else found[-1])
+                declared = self.project.get("volumes", {}).get(volume.get("source"), {})
+                name = declared["name"] if declared.get("external") else part_name(volume.get("source", found[1]))
+                expected = ("volume", name, volume.get("read_only", False))
+                if device := declared.get("driver_opts", {}).get("device"):
+                    expected = ("bind", self.local(device), expected[-1])
             # A note may explain that a writable mount has become a copy, but it must be a copy of the same path.
-            is_explicable = found[:2] == expected[:2] or found[0] == "volume" and expected[0] == "bind"
+            is_explicable = found[:2] == expected[:2] or found[0] in ("volume", "tmpfs") and expected[0] == "bind"
             self.same(f"volumes[{at}]" if is_explicable else f"volumes[{at}] (source)", expected, found)
         for entry in left.pop("tmpfs", []):
             self.same("tmpfs", ("tmpfs",), ours.pop(entry.split(":")[0], None))

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use crate::call::Call;
 use crate::empty;
 use crate::endpoints::*;
-use crate::wire::sessions::{JobEvent, JobEvents, NewExec, Told};
+use crate::wire::sessions::{FirstTold, JobEvent, JobEvents, NewExec, Told};
 use crate::{Client, ClientError, broken, chain};
 
 /// An interactive connection to a program.
@@ -64,8 +64,13 @@ impl Client {
 
     /// Runs a command beside an instance.
     pub async fn exec(&self, new: NewExec) -> Result<Line, ClientError> {
+        self.exec_as(new, None).await
+    }
+
+    /// Like [`Self::exec`], optionally as `USER` or `USER:GROUP`.
+    pub async fn exec_as(&self, new: NewExec, user: Option<String>) -> Result<Line, ClientError> {
         let mut line = self.line(EXEC.at([])).await?;
-        line.to.tell(&Told::Exec(new)).await?;
+        line.to.tell_as_json(&FirstTold { user, told: Told::Exec(new) }).await?;
         Ok(line)
     }
 
@@ -125,6 +130,10 @@ impl ToProgram {
 
     /// Sends a control message.
     pub async fn tell(&mut self, told: &Told) -> Result<(), ClientError> {
+        self.tell_as_json(told).await
+    }
+
+    async fn tell_as_json(&mut self, told: &impl serde::Serialize) -> Result<(), ClientError> {
         let text = serde_json::to_string(told).map_err(broken)?;
         self.0.send(Message::Text(text.into())).await.map_err(|error| broken(chain(&error)))
     }

@@ -169,6 +169,11 @@ impl Layout {
         self.deleted_volumes().join(format!("{}@{}@{}", folder_of(&id.instance, id.origin), id.name, at.0))
     }
 
+    /// The folder of a volume that belongs to no service.
+    pub fn external_volume(&self, name: &str) -> PathBuf {
+        self.root.join("external-volumes").join(name)
+    }
+
     /// The volumes that restores and moves are unpacking, one directory per instance.
     pub fn staged_volumes(&self) -> PathBuf {
         self.volumes().join(".staged")

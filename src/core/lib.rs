@@ -9,6 +9,7 @@ pub mod confinement;
 pub mod ids;
 pub mod image;
 pub mod inspection;
+pub mod kernel_settings;
 pub mod layout;
 pub mod network;
 pub mod oci;

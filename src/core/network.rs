@@ -13,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use minicbor::{Decode, Encode};
 
 use crate::ids::{AppName, ServiceName};
+use resolver::Dns;
 use subnet::Subnet;
 
 /// The prefix of the names of the host's interfaces that lead to instances.
@@ -20,9 +21,6 @@ pub const LINK_PREFIX: &str = "narun";
 
 /// The range of virtual addresses. It is reserved (RFC 1112), so it hides no real host.
 pub const VIRTUAL: Subnet = Subnet::new(Ipv4Addr::new(240, 0, 0, 0), 5);
-
-/// The address at which an instance reaches a resolver that only the host can reach.
-pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 53);
 
 /// The number of virtual addresses, from the first, that are not given to services.
 const RESERVED: u32 = 256;
@@ -48,6 +46,11 @@ pub struct OwnNetwork {
     /// The process shell fills this in, and updates it while the run lasts.
     #[n(5)]
     pub names: Names,
+    #[cbor(n(6), default)]
+    pub dns: Dns,
+    /// Whether the run reaches only services and its host.
+    #[cbor(n(7), default)]
+    pub is_internal: bool,
 }
 
 /// The names of services in one run's network.
@@ -73,6 +76,8 @@ pub struct Directory {
     pub addresses: BTreeMap<ServiceName, Ipv4Addr>,
     /// For each app with own networks, its services by full name, short name and alias.
     pub apps: BTreeMap<AppName, BTreeMap<String, ServiceName>>,
+    /// The parts that have `networks`. Two of them have names for each other only if they share one.
+    pub networks: BTreeMap<ServiceName, BTreeSet<String>>,
 }
 
 impl Directory {
@@ -81,6 +86,9 @@ impl Directory {
         let mut targets: BTreeMap<&str, &ServiceName> = BTreeMap::from([(service.as_str(), service)]);
         targets.extend(network.connects.values().map(|target| (target.as_str(), target)));
         let of_app = network.app.as_ref().and_then(|app| self.apps.get(app)).into_iter().flatten();
+        let of_app = of_app.filter(|(_, other)| {
+            self.networks.get(service).zip(self.networks.get(*other)).is_none_or(|(own, its)| !own.is_disjoint(its))
+        });
         targets.extend(of_app.chain(&network.connects).map(|(name, target)| (name.as_str(), target)));
         let mut names = Names { proxy_port: self.proxy_port, ..Names::default() };
         for (name, target) in targets {
@@ -111,16 +119,40 @@ pub fn virtual_addresses<'a>(services: impl IntoIterator<Item = &'a ServiceName>
 }
 
 impl OwnNetwork {
-    /// The content of `/etc/hosts` for a run with this address. Each name has one line, because a resolver may return
-    /// all lines that match: `extraHosts` overrides the run's own names, and those override other services.
-    pub fn hosts_file(&self, address: Ipv4Addr, gateway: Ipv4Addr) -> String {
+    /// The address of each name in the network of a run with this address. `extraHosts` overrides the run's own names,
+    /// and those override other services.
+    pub fn hosts(&self, address: Ipv4Addr, gateway: Ipv4Addr) -> Hosts {
         let extra = self.extra_hosts.iter().map(|(name, ip)| (name, ip.unwrap_or(gateway.into())));
         let own = std::iter::once(&self.hostname).chain(&self.names.own).map(|name| (name, address.into()));
         let others = self.names.others.iter().map(|(name, ip)| (name, IpAddr::V4(*ip)));
         let mut seen = BTreeSet::from(["localhost"]);
         let entries = extra.chain(own).chain(others).filter(|(name, _)| seen.insert(name.as_str()));
-        let lines: String = entries.map(|(name, ip)| format!("{ip}\t{name}\n")).collect();
+        Hosts(entries.map(|(name, ip)| (name.clone(), ip)).collect())
+    }
+}
+
+/// The names in a run's network. Each has one address, because a resolver may return all lines of a file that match.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Hosts(Vec<(String, IpAddr)>);
+
+impl Hosts {
+    pub fn address_of(&self, name: &str) -> Option<IpAddr> {
+        self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, address)| *address)
+    }
+
+    /// The content of `/etc/hosts`.
+    pub fn file(&self) -> String {
+        let lines: String = self.0.iter().map(|(name, ip)| format!("{ip}\t{name}\n")).collect();
         format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{lines}")
+    }
+
+    /// The next content of a file that was written for the names `before`. The lines that a program has added or
+    /// removed since stay so.
+    pub fn update(&self, before: &Self, found: &str) -> String {
+        let (old, new) = (before.file(), self.file());
+        let (were, are): (BTreeSet<&str>, BTreeSet<&str>) = (old.lines().collect(), new.lines().collect());
+        let kept = found.lines().filter(|line| are.contains(line) || !were.contains(line));
+        kept.chain(new.lines().filter(|line| !were.contains(line))).flat_map(|line| [line, "\n"]).collect()
     }
 }
 
@@ -138,7 +170,7 @@ mod tests {
         let services: Vec<ServiceName> = (0..40_000).map(|number| name(&format!("s{number}"))).collect();
         let all = virtual_addresses(&services);
         assert_eq!(all.values().collect::<BTreeSet<_>>().len(), services.len());
-        assert!(all.values().all(|address| VIRTUAL.contains(*address) && *address != RESOLVER));
+        assert!(all.values().all(|address| VIRTUAL.contains(*address)));
         assert!(virtual_addresses(&services[..20_000]).iter().all(|(service, address)| all[service] == *address));
     }
 
@@ -153,6 +185,7 @@ mod tests {
                 "shop".parse().unwrap(),
                 shop.map(|(short, full)| (short.to_owned(), name(full))).into(),
             )]),
+            networks: BTreeMap::new(),
         };
         let mut network = OwnNetwork {
             hostname: "shop-web-0".to_owned(),
@@ -163,11 +196,25 @@ mod tests {
         };
         network.names = directory.names(&services[0], &network);
         let (db, mail) = (directory.addresses[&services[1]], directory.addresses[&services[2]]);
-        let file = network.hosts_file(Ipv4Addr::new(10, 87, 0, 2), Ipv4Addr::new(10, 87, 0, 1));
+        let file = network.hosts(Ipv4Addr::new(10, 87, 0, 2), Ipv4Addr::new(10, 87, 0, 1)).file();
         let wanted = format!(
             "10.87.0.1\tshop-db\n10.87.0.2\tshop-web-0\n10.87.0.2\tshop-web\n10.87.0.2\tweb\n\
              {db}\tdb\n{mail}\tmail\n{mail}\tsmtp\n"
         );
         assert_eq!(file.split_once("ip6-loopback\n").unwrap().1, wanted);
+
+        let networks = [(name("shop-web"), ["front".to_owned()].into()), (name("shop-db"), ["back".to_owned()].into())];
+        let names = Directory { networks: networks.into(), ..directory }.names(&services[0], &network);
+        assert_eq!(Vec::from_iter(names.others.keys()), ["mail", "smtp"]);
+    }
+
+    #[test]
+    fn new_names_leave_the_lines_of_a_program_alone() {
+        let hosts =
+            |names: &[&str]| Hosts(names.iter().map(|name| ((*name).to_owned(), [240, 0, 1, 1].into())).collect());
+        let (before, after) = (hosts(&["old", "kept", "removed"]), hosts(&["kept", "removed", "new"]));
+        let edited = before.file().replace("240.0.1.1\tremoved\n", "") + "192.0.2.1 own";
+        let updated = after.update(&before, &edited);
+        assert_eq!(updated, hosts(&["kept"]).file() + "192.0.2.1 own\n240.0.1.1\tnew\n");
     }
 }

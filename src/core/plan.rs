@@ -232,6 +232,15 @@ pub struct GivenVolume {
     pub is_shared: bool,
     #[cbor(n(6), default)]
     pub is_read_only: bool,
+    /// The directory in the volume that is mounted, if it is not the whole volume.
+    #[n(7)]
+    pub subpath: Option<String>,
+    /// The file or directory that fills the volume, and updates it at each start.
+    #[n(8)]
+    pub upload: Option<Box<GivenFile>>,
+    /// Whether the volume counts as empty until a program changes what it was filled with.
+    #[cbor(n(9), default)]
+    pub binds_when_written: bool,
 }
 
 /// A secret for a program.
@@ -286,6 +295,9 @@ pub struct GivenFile {
     /// The secret to use as content instead.
     #[n(8)]
     pub secret: Option<SecretName>,
+    /// Whether the mount is read-only even if `mode` allows writing.
+    #[cbor(n(9), default)]
+    pub is_read_only: bool,
 }
 
 /// The directory, next to the working directory, for an instance's files that are mounted elsewhere.

@@ -2,9 +2,12 @@
 
 mod accounts;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::confinement::Capabilities;
+use crate::kernel_settings::Limit;
+use crate::network::resolver::Dns;
 use crate::plan::LaunchPlan;
 use crate::release::GivenRelease;
 
@@ -20,7 +23,7 @@ pub const WORK_DIR: &str = "/.narun/work";
 pub const STEPS_DIR: &str = "/.narun/steps";
 
 /// The default capabilities of root in an image. They are Docker's, without two that need further restrictions to be
-/// safe: `MKNOD` gives access to the host's disks, and `NET_RAW` lets an instance forge packets.
+/// safe: `MKNOD` gives access to the host's disks, and [`RAW_SOCKETS`] lets an instance forge packets.
 pub const CAPABILITIES: [&str; 12] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -36,13 +39,16 @@ pub const CAPABILITIES: [&str; 12] = [
     "SYS_CHROOT",
 ];
 
+/// A further default capability in an own network, whose packets the host checks.
+pub const RAW_SOCKETS: &str = "NET_RAW";
+
 /// [`CAPABILITIES`] as a set.
 pub fn default_capabilities() -> Capabilities {
     CAPABILITIES.into_iter().filter_map(Capabilities::named).fold(Capabilities::default(), Capabilities::and)
 }
 
 /// A container image for a program. The plan's absolute paths and user names refer to the image.
-#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenRoot {
     /// The unpacked image, `bin/<hash>` in the data directory.
@@ -68,6 +74,40 @@ pub struct GivenRoot {
     #[n(7)]
     #[cbor(default)]
     pub forbids_new_privileges: bool,
+    /// Whether a numeric user of the specification has the groups of the image's account.
+    #[cbor(n(8), default)]
+    pub has_image_groups: bool,
+    /// Further groups of the program, by name or number.
+    #[cbor(n(9), default)]
+    pub extra_groups: Vec<String>,
+    /// Whether the default capabilities include [`RAW_SOCKETS`].
+    #[cbor(n(10), default)]
+    pub has_raw_sockets: bool,
+    /// The directories of the writable layer that exist and are writable, even in a read-only root.
+    #[cbor(n(11), default)]
+    pub temporary: Vec<String>,
+    #[cbor(n(12), default)]
+    pub limits: BTreeMap<String, Limit>,
+    /// Kernel parameters of the instance's namespaces.
+    #[cbor(n(13), default)]
+    pub parameters: BTreeMap<String, String>,
+    /// The DNS settings if the instance has no network of its own.
+    #[cbor(n(14), default)]
+    pub dns: Dns,
+    /// Whether standard input is a pipe that stays open and empty.
+    #[cbor(n(15), default)]
+    pub has_open_input: bool,
+    /// Whether the program has no seccomp filter.
+    #[cbor(n(16), default)]
+    pub is_unfiltered: bool,
+}
+
+impl GivenRoot {
+    /// The capabilities of the program if its specification names none.
+    pub fn default_capabilities(&self) -> Capabilities {
+        let raw = Capabilities::named(RAW_SOCKETS).filter(|_| self.has_raw_sockets);
+        raw.into_iter().fold(default_capabilities(), Capabilities::and)
+    }
 }
 
 /// A mount in an image, other than a shared file, secret or volume.
@@ -92,9 +132,30 @@ pub enum MountSource {
         #[n(1)]
         is_read_only: bool,
     },
-    /// An empty directory in memory, with its size limit in bytes.
+    /// An empty directory in memory.
     #[n(1)]
-    Memory(#[n(0)] Option<u64>),
+    Memory {
+        /// The size limit in bytes.
+        #[n(0)]
+        len_max: Option<u64>,
+        #[n(1)]
+        mode: Option<u32>,
+        /// Whether its files cannot be executed.
+        #[cbor(n(2), default)]
+        is_inert: bool,
+    },
+    /// A device of the host.
+    #[n(2)]
+    Device(#[n(0)] String),
+    /// A volume of the host that belongs to no service.
+    #[n(3)]
+    External {
+        #[n(0)]
+        #[cbor(with = "crate::plan::path")]
+        folder: PathBuf,
+        #[n(1)]
+        is_read_only: bool,
+    },
 }
 
 impl GivenRelease {
@@ -143,18 +204,7 @@ mod tests {
 
     #[test]
     fn the_user_of_an_image_cannot_become_root_where_root_is_refused() {
-        let (layers, hostname, mounts) = Default::default();
-        let root = GivenRoot {
-            layers,
-            hostname,
-            mounts,
-            is_user_fixed: false,
-            has_init: false,
-            is_read_only: false,
-            shm_len: 0,
-            forbids_new_privileges: false,
-        };
-        let mut plan = LaunchPlan { root: Some(Box::new(root)), ..plan(Path::new("sudo")) };
+        let mut plan = LaunchPlan { root: Some(Box::default()), ..plan(Path::new("sudo")) };
         assert!(plan.may_gain_privileges());
         plan.confinement.refuses_root = true;
         assert!(!plan.may_gain_privileges());

@@ -276,7 +276,7 @@ pub enum Port {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Upstream {
-    /// Ready runs on all nodes, and draining runs on this node.
+    /// Ready and starting runs on all nodes, and draining runs on this node.
     #[n(0)]
     pub backends: Vec<Backend>,
     /// How long a request or a connection waits for a backend.
@@ -304,9 +304,17 @@ pub struct Backend {
     /// Whether the run is about to be stopped, and gets no new requests.
     #[n(3)]
     pub is_draining: bool,
+    /// Whether the run has yet to pass its health check. It gets only connections to its names, and only if no run is
+    /// ready.
+    #[cbor(n(4), default)]
+    pub is_starting: bool,
 }
 
 impl Backend {
+    pub fn is_ready(&self) -> bool {
+        !self.is_draining && !self.is_starting
+    }
+
     /// `None` for a local run.
     pub fn node(&self) -> Option<&NodeName> {
         match &self.place {

@@ -503,6 +503,9 @@ pub struct InstanceReport {
     /// Why no second instance could run beside this one, as last observed.
     #[n(23)]
     pub collision: Option<Collision>,
+    /// Whether the instance has run for so long without becoming healthy that the parts in `mayNeed` should start.
+    #[cbor(n(24), default, skip_if = "std::ops::Not::not")]
+    pub is_slow: bool,
 }
 
 /// A revision that will replace an instance. The instance keeps running until the revision can start.
@@ -807,6 +810,7 @@ mod tests {
             is_unstable: false,
             retiring: None,
             collision: None,
+            is_slow: false,
         }
     }
 

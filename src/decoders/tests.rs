@@ -111,6 +111,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         past: vec![Sample { minute: 1, memory: 2, cpu_us: 3 }],
     };
     let exec = sessions::Question::Exec {
+        user: None,
         grant: Some(narun_crdt::access::Grant::of(narun_crdt::access::Right::Operate)),
         instance: InstanceId { service: ServiceName::new("web").unwrap(), index: 0 },
         job: None,

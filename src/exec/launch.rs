@@ -30,7 +30,7 @@ use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Modes, Pat
 
 use narun_core::plan::{Identity, LaunchPlan, Probe};
 use narun_core::reason::{self, Reason};
-use narun_core::root::{OWN_DIR, WORK_DIR, default_capabilities};
+use narun_core::root::{OWN_DIR, WORK_DIR};
 use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 
@@ -297,6 +297,7 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     let plan = start.plan;
     start.ignored.reset();
     no_core_dumps()?;
+    root::kernel::set_limits(start)?;
     if plan.root.is_some() {
         confine_image(start, kept, &mut enforced);
     }
@@ -306,15 +307,15 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
         // Changing the user resets both settings.
         prctl::set_dumpable(false).map_err(|e| LaunchError::Dumpable(e.into()))?;
         die_with_parent(start)?;
-        // The proxy uses only relative paths.
-        if !plan.is_proxy() {
+        // The proxy uses only relative paths, and a command in an image may be of another user than its instance.
+        if !plan.is_proxy() && (plan.root.is_none() || plan.probe().is_none()) {
             work_dir::is_within_reach(&plan.work_dir, &user.name)?;
         }
     }
     // As in Docker, the other users of an image get capabilities only from the files that they execute.
     let held = if plan.root.is_some() && !runs_as_root(plan) { Capabilities::default() } else { kept };
     capabilities::keep_only(held, kept)?;
-    if place.is_read_only && start.stdin.is_none() {
+    if place.is_read_only && start.stdin.is_none() && !has_open_input(plan) {
         reopen_null()?;
     }
     if is_mapped || !plan.may_gain_privileges() {
@@ -389,8 +390,9 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
     let (plan, confinement) = (start.plan, &start.plan.confinement);
     or_left_out(start, enforced, network::network(start))?;
     if let Some(handle) = start.network {
-        enforced.address = Some(handle.enter(&mut enforced.missing, start.report).map_err(LaunchError::OwnNetwork)?);
+        enforced.address = Some(handle.enter(start.report).map_err(LaunchError::OwnNetwork)?);
     }
+    root::kernel::set_parameters(start)?;
     enter_closed_groups(start, enforced);
     work_dir::enter(&plan.work_dir, user)?;
     volumes::limit_work_dir(plan, &mut enforced.missing)?;
@@ -401,7 +403,7 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
     checks::write_placeholder(plan)?;
     let overlay = Overlay::mount(start)?;
     if let Some(overlay) = overlay.as_ref().filter(|_| plan.check.is_none()) {
-        overlay.fill(&plan.volumes, user)?;
+        root::fill(overlay, plan, user, &mut enforced.missing)?;
     }
     let can_mount = mounts::part_for_files(start)?;
     if plan.overlaps && !can_mount && plan.slot != 0 && !plan.files.is_empty() {
@@ -561,6 +563,13 @@ fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
     let failed = |number| move |e: Errno| LaunchError::Descriptor { number, cause: e.into() };
     match start.stdin {
         Some(stdin) => unistd::dup2_stdin(stdin.as_fd()).map_err(failed(0))?,
+        None if has_open_input(start.plan) => {
+            // A pipe never ends while it is also open for writing.
+            let (read, _write) = unistd::pipe2(OFlag::O_CLOEXEC).map_err(failed(0))?;
+            let both = File::options().read(true).write(true).open(format!("/proc/self/fd/{}", read.as_raw_fd()));
+            let both = both.map_err(|e| LaunchError::Descriptor { number: 0, cause: e.into() })?;
+            unistd::dup2_stdin(both.as_fd()).map_err(failed(0))?;
+        }
         None => {
             let null = File::open("/dev/null").map_err(|e| LaunchError::Descriptor { number: 0, cause: e.into() })?;
             unistd::dup2_stdin(null.as_fd()).map_err(failed(0))?;
@@ -572,6 +581,10 @@ fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
         terminal::take_control().map_err(|e| LaunchError::Terminal(e.into()))?;
     }
     close_others_on_exec().map_err(|e| LaunchError::CloseOthers(e.into()))
+}
+
+fn has_open_input(plan: &LaunchPlan) -> bool {
+    plan.new_root().is_some_and(|root| root.has_open_input)
 }
 
 /// Reopens standard input on a read-only mount, or on an image's own device. Through the host's mount, root could
@@ -623,7 +636,7 @@ fn capabilities_to_keep(start: &Start<'_>, enforced: &mut Enforced) -> Result<Ca
 /// The capabilities that a plan's program keeps, and the names of requested ones that the keeper lacks.
 pub(crate) fn capabilities_of(plan: &LaunchPlan, own: Capabilities) -> (Capabilities, Vec<&'static str>) {
     match (plan.confinement.capabilities, &plan.root) {
-        (None, Some(_)) => (Capabilities(default_capabilities().0 & own.0), Vec::new()),
+        (None, Some(root)) => (Capabilities(root.default_capabilities().0 & own.0), Vec::new()),
         // Without root, a program in an image has no other user or file to use capabilities on.
         (Some(_), Some(_)) if own == Capabilities::default() => (own, Vec::new()),
         (asked, _) => capabilities::to_keep(asked, runs_as_root(plan), own),
@@ -756,10 +769,7 @@ fn has_own_mounts(start: &Start<'_>) -> bool {
 /// all the keeper's file descriptors, which may exceed the limit. This step must therefore come after everything is
 /// opened.
 fn open_files(start: &Start<'_>) -> Result<(), LaunchError> {
-    let (soft, hard) = match start.plan.confinement.limits.open_files {
-        0 => start.open_files,
-        most => (most.into(), most.into()),
-    };
+    let (soft, hard) = root::kernel::open_files(start.plan).map_or(start.open_files, |it| (it.soft, it.hard));
     let failed = |e: Errno| LaunchError::OpenFiles { wanted: hard, own: start.open_files.1, cause: e.into() };
     setrlimit(Resource::RLIMIT_NOFILE, soft, hard).map_err(failed)
 }
@@ -824,7 +834,9 @@ fn restrict(
 
 /// Installs the seccomp filter. The user did not request it, so a kernel without seccomp is only reported.
 fn filter_calls(start: &Start<'_>, enforced: &mut Enforced) {
-    if let Err(error) = start.filter.install() {
+    if start.plan.root.as_ref().is_none_or(|root| !root.is_unfiltered)
+        && let Err(error) = start.filter.install()
+    {
         enforced.missing.push(error.to_string());
     }
 }

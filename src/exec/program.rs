@@ -117,7 +117,8 @@ pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<Launch
         return Ok(plan);
     }
     let binary = locate(&plan, name)?;
-    Ok(LaunchPlan { called: Some(binary.to_string_lossy().into_owned()), interpreter: None, binary, ..plan })
+    let called = if plan.root.is_some() { name.to_owned() } else { binary.to_string_lossy().into_owned() };
+    Ok(LaunchPlan { called: Some(called), interpreter: None, binary, ..plan })
 }
 
 /// The path of a command. A relative path starts at the working directory, or where the program of a release or image

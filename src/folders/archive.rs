@@ -1,8 +1,8 @@
 //! Packs and unpacks directories as tar archives, the stored form of shared directories. Shell over the `tar` crate.
 //!
-//! An archive records only names, contents, the executable bit and the symbolic links that stay inside the directory,
-//! so equal directories give equal archives. Packing follows all other links. Reading accepts nothing else, so no entry
-//! can point outside the destination.
+//! An archive records only names, contents, the executable bit, unusual modes on request, and the symbolic links that
+//! stay inside the directory, so equal directories give equal archives. Packing follows all other links. Reading
+//! accepts nothing else, so no entry can point outside the destination.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -29,6 +29,20 @@ pub enum Links {
     Followed,
 }
 
+/// Which modes are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Modes {
+    /// Only the executable bit.
+    Executable,
+    /// Also each [`unusual_mode`].
+    Unusual,
+}
+
+/// The permissions of a file that others cannot read, or can write to. The remaining ones differ between checkouts.
+pub fn unusual_mode(mode: u32) -> Option<u32> {
+    (mode & 0o006 != 0o004).then_some(mode & 0o777)
+}
+
 /// What [`pack`] would store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Survey {
@@ -44,22 +58,23 @@ pub type Filter<'a> = &'a mut dyn FnMut(&Path, bool) -> bool;
 
 /// Writes a directory's archive to `sink`. An error names the path that could not be stored.
 pub fn pack(root: &Path, links: Links, sink: impl Write) -> io::Result<()> {
-    pack_only(root, links, &mut |_, _| true, sink)
+    pack_only(root, (links, Modes::Executable), &mut |_, _| true, sink)
 }
 
 /// Like [`pack`], for the entries that `is_kept` selects.
-pub fn pack_only(root: &Path, links: Links, is_kept: Filter<'_>, sink: impl Write) -> io::Result<()> {
-    let builder = Packer::run(root, links, is_kept, Some(Builder::new(sink)))?.builder;
+pub fn pack_only(root: &Path, how: (Links, Modes), is_kept: Filter<'_>, sink: impl Write) -> io::Result<()> {
+    let builder = Packer::run(root, how, is_kept, Some(Builder::new(sink)))?.builder;
     builder.map_or(Ok(()), |builder| builder.into_inner()?.flush())
 }
 
 /// Visits what [`pack_only`] would store. Reads no file.
 pub fn survey(root: &Path, links: Links, is_kept: Filter<'_>) -> io::Result<Survey> {
-    Ok(Packer::<io::Sink>::run(root, links, is_kept, None)?.survey)
+    Ok(Packer::<io::Sink>::run(root, (links, Modes::Executable), is_kept, None)?.survey)
 }
 
 struct Packer<'a, W: Write> {
     is_kept: Filter<'a>,
+    modes: Modes,
     /// `None` if the directory is only surveyed.
     builder: Option<Builder<W>>,
     /// The directory's path without links, if links are kept.
@@ -71,9 +86,14 @@ struct Packer<'a, W: Write> {
 }
 
 impl<'a, W: Write> Packer<'a, W> {
-    fn run(path: &Path, links: Links, is_kept: Filter<'a>, builder: Option<Builder<W>>) -> io::Result<Self> {
+    fn run(
+        path: &Path,
+        (links, modes): (Links, Modes),
+        is_kept: Filter<'a>,
+        builder: Option<Builder<W>>,
+    ) -> io::Result<Self> {
         let root = Some(fs::canonicalize(path).map_err(|error| told(path, &error))?).filter(|_| links == Links::Kept);
-        let mut packer = Self { is_kept, builder, root, survey: Survey::default(), count: 0, above: Vec::new() };
+        let mut packer = Self { is_kept, modes, builder, root, survey: Survey::default(), count: 0, above: Vec::new() };
         packer.folder(path, Path::new(""))?;
         Ok(packer)
     }
@@ -131,9 +151,10 @@ impl<'a, W: Write> Packer<'a, W> {
             Ok(link) if link.is_symlink() => wrong(from, "is a broken symbolic link"),
             _ => told(from, &error),
         })?;
+        let unusual = unusual_mode(metadata.mode()).filter(|_| self.modes == Modes::Unusual);
         if metadata.is_dir() {
             header.set_entry_type(EntryType::Directory);
-            header.set_mode(0o755);
+            header.set_mode(unusual.unwrap_or(0o755));
             header.set_size(0);
             if let Some(builder) = &mut self.builder {
                 builder.append_data(&mut header, to, io::empty())?;
@@ -149,7 +170,7 @@ impl<'a, W: Write> Packer<'a, W> {
             return Ok(());
         };
         let file = File::open(from).map_err(|error| told(from, &error))?;
-        header.set_mode(if metadata.mode() & 0o111 == 0 { 0o644 } else { 0o755 });
+        header.set_mode(unusual.unwrap_or(if metadata.mode() & 0o111 == 0 { 0o644 } else { 0o755 }));
         header.set_size(metadata.len());
         let mut content = file.take(metadata.len());
         builder.append_data(&mut header, to, &mut content)?;
@@ -184,6 +205,8 @@ pub struct Item {
     pub len: u64,
     /// The target, if the item is a symbolic link.
     pub link: Option<PathBuf>,
+    /// The [`unusual_mode`], if the archive has one.
+    pub mode: Option<u32>,
 }
 
 /// Lists an archive without reading the contents.
@@ -224,7 +247,8 @@ fn item<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Item> {
         _ => return Err(wrong(&path, "in the archive is not a file, a directory or a symbolic link")),
     };
     let is_executable = link.is_none() && entry.header().mode()? & 0o111 != 0;
-    Ok(Item { path, is_folder, is_executable, len: entry.size(), link })
+    let mode = unusual_mode(entry.header().mode()?).filter(|_| link.is_none());
+    Ok(Item { path, is_folder, is_executable, len: entry.size(), link, mode })
 }
 
 /// Unpacks an archive into an empty directory.

@@ -16,6 +16,8 @@ pub mod mark;
 pub mod quota;
 pub mod release;
 pub mod remove;
+pub mod unwritten;
+pub mod upload;
 pub mod walk;
 
 pub use beneath::open_left;

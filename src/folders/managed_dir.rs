@@ -133,8 +133,8 @@ impl ManagedDir {
         // The marks for an item, unless it is in place.
         let missing = |(item, digits): (&Item, u32)| {
             let found = self.folder.entry(path.join(&item.path)).ok();
-            let marks =
-                if item.is_folder { *marks } else { marks.of_item(digits, found.as_ref().map(Entry::metadata)) };
+            let marks = Marks { modes: item.mode.map_or(marks.modes, |mode| (mode, mode)), ..*marks };
+            let marks = if item.is_folder { marks } else { marks.of_item(digits, found.as_ref().map(Entry::metadata)) };
             let is_placed = found.is_some_and(|found| match &item.link {
                 Some(target) => found.link_target().is_ok_and(|found| found == *target),
                 None if item.is_folder => found.metadata().is_dir() && marks.are_on_folder(found.metadata()),

@@ -13,6 +13,7 @@ use narun_core::time::Wall;
 
 use crate::beneath::Folder;
 use crate::durable::write_durably;
+use crate::unwritten;
 
 const MOUNTED: &str = "mounted";
 
@@ -27,14 +28,29 @@ struct Mark {
 /// The time of a volume's mark. Writes the mark if the volume has any data. `None` if the data is not in place.
 pub fn refresh(volume: &Path, now: Wall) -> Option<Wall> {
     let (known, is_mounted) = (read(volume), is_mount_point(volume));
-    if is_displaced(volume) || (known.is_none() && !is_mounted && is_empty(volume)) {
+    if is_displaced(volume) || (known.is_none() && !is_mounted && (is_empty(volume) || is_unwritten(volume))) {
         return None;
+    }
+    if known.is_none() {
+        unwritten::forget(volume);
     }
     let mark = Mark { at: known.map_or(now, |known| known.at), is_mounted, birth: birth(volume) };
     let birth = mark.birth.map(|birth| format!(" {birth}")).unwrap_or_default();
     let text = format!("{} {}{birth}\n", mark.at.0, if is_mounted { MOUNTED } else { "plain" });
     let is_stored = known == Some(mark) || write_durably(&volume_mark(volume), text.as_bytes()).is_ok();
     (is_stored || known.is_some()).then_some(mark.at)
+}
+
+/// A volume also counts as unwritten while a start holds the lock to update its upload. The start is followed by a
+/// scan.
+fn is_unwritten(volume: &Path) -> bool {
+    let Some(Ok(above)) = volume.parent().map(fs::File::open).filter(|_| unwritten::is_recorded(volume)) else {
+        return false;
+    };
+    let is_unwritten = above.try_lock_shared().is_err() || unwritten::is_unwritten(volume);
+    // Closing the file would not release the lock if another thread has forked in the meantime.
+    let _ = above.unlock();
+    is_unwritten
 }
 
 /// Whether the disk of a volume is not mounted, or an empty directory or disk has taken the volume's place.

@@ -121,6 +121,8 @@ impl HostWatch {
                 hint: "log lines are being dropped; check where the node's standard error goes".to_owned(),
             });
         }
+        let blocked = narun_exec::blocked_traffic(&self.data_dir);
+        host_problems.extend(blocked.map(|(message, hint)| HostProblem { message, hint }));
         host_problems.extend(self.certificate.iter().flat_map(|problems| problems.borrow().clone()));
         host_problems.extend(self.of_tasks.current());
         let limitations = self.limitations.borrow().clone();

@@ -45,14 +45,17 @@ impl Failed {
     }
 }
 
-/// Connects to any backend of a service, for a TCP connection. Keep the lease until the connection ends.
+/// Connects to any backend of a service, for a TCP connection. Keep the lease until the connection ends. With
+/// `takes_starting`, a run that is not ready yet gets the connection if no run is.
 pub(crate) async fn connect(
     shared: &Shared,
     tunnels: &Tunnels,
     service: &ServiceName,
     port: &Port,
+    takes_starting: bool,
 ) -> Result<(Lease, Stream), Failed> {
-    let mut search = Search::new(shared, tunnels, service, port, Usage::Connection, Instant::now());
+    let mut search =
+        Search { takes_starting, ..Search::new(shared, tunnels, service, port, Usage::Connection, Instant::now()) };
     loop {
         let lease = search.next().await?;
         match open(tunnels, &lease, port, false).await {
@@ -103,6 +106,7 @@ pub(crate) struct Search<'a> {
     usage: Usage,
     started: Instant,
     pub(crate) affinity: Option<Affinity>,
+    takes_starting: bool,
     attempts: Attempts,
     last_failure: Option<Box<(Arc<Run>, Failed)>>,
 }
@@ -142,6 +146,7 @@ impl<'a> Search<'a> {
             usage,
             started,
             affinity: None,
+            takes_starting: false,
             attempts: Attempts::default(),
             last_failure: None,
         }
@@ -210,7 +215,9 @@ impl<'a> Search<'a> {
     fn choose(&self, snapshot: &Snapshot, now: Instant) -> Result<Lease, Unavailable> {
         let mut choice = Choice::new(snapshot.next_turn(self.service));
         let mut unavailable = Unavailable::default();
-        for (backend, run) in snapshot.backends(self.service).filter(|(_, run)| run.is_serving()) {
+        let takes_starting = self.takes_starting && !snapshot.backends(self.service).any(|(it, _)| it.is_ready());
+        let offered = snapshot.backends(self.service).filter(|(it, _)| takes_starting || !it.is_starting);
+        for (backend, run) in offered.filter(|(_, run)| run.is_serving()) {
             let address = match &backend.place {
                 Place::Local(ports) => ports.address(self.port),
                 Place::Remote(_) => None,

@@ -35,7 +35,7 @@ type Resolve = fn(&Table, &TcpStream) -> Option<(ServiceName, Port)>;
 
 /// Serves the addresses of `connect` until the shutdown.
 pub(crate) async fn serve_connect(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener) {
-    serve(shared, tunnels, listener, |table, client| {
+    serve(shared, tunnels, listener, false, |table, client| {
         let SocketAddr::V4(local) = client.local_addr().ok()? else { return None };
         let address = table.addresses.get(local.ip())?;
         Some((address.service.clone(), address.port.clone()))
@@ -45,7 +45,7 @@ pub(crate) async fn serve_connect(shared: Arc<Shared>, tunnels: Arc<Tunnels>, li
 
 /// Serves the names in the networks of instances until the shutdown.
 pub(crate) async fn serve_names(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener) {
-    serve(shared, tunnels, listener, |table, client| {
+    serve(shared, tunnels, listener, true, |table, client| {
         let original = original_destination(client)?;
         Some((table.names.get(original.ip())?.clone(), Port::Number(original.port())))
     })
@@ -57,19 +57,31 @@ pub(crate) fn reset(socket: &TcpStream) {
     let _ = setsockopt(socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
 }
 
-async fn serve(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener, resolve: Resolve) {
+async fn serve(
+    shared: Arc<Shared>,
+    tunnels: Arc<Tunnels>,
+    listener: TcpListener,
+    takes_starting: bool,
+    resolve: Resolve,
+) {
     let for_connections = shared.clone();
     let serve = move |Accepted { mut stream, .. }: Accepted| async move {
-        if relay(&for_connections, &tunnels, &mut stream, resolve).await.is_none() {
+        if relay(&for_connections, &tunnels, &mut stream, takes_starting, resolve).await.is_none() {
             reset(&stream);
         }
     };
     shared.workers.accept(listener, serve).await;
 }
 
-async fn relay(shared: &Shared, tunnels: &Tunnels, client: &mut TcpStream, resolve: Resolve) -> Option<()> {
+async fn relay(
+    shared: &Shared,
+    tunnels: &Tunnels,
+    client: &mut TcpStream,
+    takes_starting: bool,
+    resolve: Resolve,
+) -> Option<()> {
     let (service, port) = target(shared, client, resolve).await?;
-    let (lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port)).await.ok()?;
+    let (lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port, takes_starting)).await.ok()?;
     let ended = carry_connection(client, &mut backend, lease).await;
     ended.inspect_err(|_| backend.socket().into_iter().for_each(reset)).ok()
 }

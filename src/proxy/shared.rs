@@ -126,7 +126,9 @@ impl Shared {
         let snapshot = self.snapshot();
         let mut backends = snapshot.backends(&instance.service);
         let (backend, run) = backends.find(|(backend, _)| backend.instance == *instance && backend.run == run)?;
-        let Place::Local(ports) = &backend.place else { return None };
+        let Some(Place::Local(ports)) = Some(&backend.place).filter(|_| !is_http || !backend.is_starting) else {
+            return None;
+        };
         Lease::new(run, Some(ports.address(port)?), if is_http { Usage::HttpTunnel } else { Usage::Connection })
     }
 }

@@ -7,13 +7,16 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use narun_core::confinement::Network;
+use narun_core::kernel_settings::{Namespace, namespace_of};
+use narun_core::network::resolver::Dns;
 use narun_core::oci::Reference;
 
-use crate::ServiceSpec;
+use crate::kernel::{self, Kernel};
 use crate::mistake::Mistake;
-use crate::mounts::cleaned;
+use crate::mounts::{cleaned, permissions};
 use crate::traffic::address;
 use crate::tree::{self, Fields, Node, shortened};
+use crate::{RunMode, ServiceSpec};
 
 /// The default size of `/dev/shm` in MiB, as in Docker.
 pub const SHM_MB: u64 = 64;
@@ -23,6 +26,33 @@ const HOST_GATEWAY: &str = "host-gateway";
 
 /// The directories of an image that narun provides itself.
 const RESERVED_PATHS: [&str; 2] = ["/proc", "/.narun"];
+
+/// The paths whose content is alike on all nodes.
+const ON_EVERY_NODE: [&str; 14] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/usr/share/zoneinfo",
+    "/etc/ssl/certs",
+    "/etc/ca-certificates",
+    "/usr/share/ca-certificates",
+    "/lib/modules",
+    "/usr/lib/modules",
+    "/dev/net/tun",
+    "/dev/fuse",
+    "/dev/null",
+    "/dev/zero",
+    "/dev/random",
+    "/dev/urandom",
+];
+
+/// Whether a program that reads this path of its node can run on any other.
+pub(crate) fn is_on_every_node(path: &str) -> bool {
+    ON_EVERY_NODE.iter().any(|known| Path::new(path).starts_with(known))
+}
+
+pub(crate) fn is_reserved(path: &str) -> bool {
+    RESERVED_PATHS.iter().any(|reserved| Path::new(path).starts_with(reserved))
+}
 
 /// The settings of an instance that runs in an image.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,10 +66,26 @@ pub struct Container {
     pub has_read_only_root: bool,
     /// Whether set-user-ID programs and file capabilities have no effect, even for the image's own user.
     pub forbids_new_privileges: bool,
-
+    /// Whether the image's `VOLUME` implies volumes.
+    pub keeps_image_volumes: bool,
+    /// Whether a numeric `user` has the groups of the image's account.
+    pub has_image_groups: bool,
+    pub extra_groups: Vec<String>,
+    /// Whether the program's input and output are a terminal.
+    pub has_terminal: bool,
+    /// Whether the program's input stays open and empty.
+    pub has_open_input: bool,
+    /// Whether the program has no seccomp filter.
+    pub is_unfiltered: bool,
+    pub kernel: Kernel,
+    /// The keys of the dependents without which the service may be unable to pass its health check.
+    pub may_need: Vec<String>,
     /// Whether a service runs under narun's init process, instead of as process 1.
     pub has_init: bool,
     pub host_mounts: Vec<HostMount>,
+    /// Each `source` is the name of a volume that belongs to no service.
+    pub external_volumes: Vec<HostMount>,
+    pub devices: Vec<HostMount>,
     pub tmpfs: Vec<Tmpfs>,
     pub shm_mb: u64,
     /// `None` means an own network for an image if the node can provide one, and otherwise the host's.
@@ -49,6 +95,9 @@ pub struct Container {
     pub aliases: Vec<String>,
     /// Further entries of the instance's hosts file.
     pub extra_hosts: BTreeMap<String, HostAddress>,
+    pub dns: Dns,
+    /// Two parts of an app reach each other if they share one of these names, or if one of them has none.
+    pub networks: Vec<String>,
 }
 
 impl Default for Container {
@@ -59,14 +108,26 @@ impl Default for Container {
             overrides_stop_signal: false,
             has_read_only_root: false,
             forbids_new_privileges: false,
+            keeps_image_volumes: true,
+            has_image_groups: false,
+            extra_groups: Vec::new(),
+            has_terminal: false,
+            has_open_input: false,
+            is_unfiltered: false,
+            kernel: Kernel::default(),
+            may_need: Vec::new(),
             has_init: false,
             host_mounts: Vec::new(),
+            external_volumes: Vec::new(),
+            devices: Vec::new(),
             tmpfs: Vec::new(),
             shm_mb: SHM_MB,
             network: None,
             hostname: None,
             aliases: Vec::new(),
             extra_hosts: BTreeMap::new(),
+            dns: Dns::default(),
+            networks: Vec::new(),
         }
     }
 }
@@ -76,7 +137,13 @@ impl Default for Container {
 pub enum NetworkMode {
     Own,
     Host,
+    /// An own network from which only services and the node can be reached.
+    Internal,
 }
+
+/// The values of `network`.
+const NETWORK_MODES: [(&str, NetworkMode); 3] =
+    [("own", NetworkMode::Own), ("host", NetworkMode::Host), ("internal", NetworkMode::Internal)];
 
 /// A file or directory of the node that is bound into the image's root.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +162,10 @@ pub struct Tmpfs {
     pub path: String,
     /// 0 means the kernel's default.
     pub size_mb: u64,
+    /// By default, every user can create files in it.
+    pub mode: Option<u32>,
+    /// Whether its files cannot be executed.
+    pub is_inert: bool,
 }
 
 /// The address of a name in `extraHosts`.
@@ -109,7 +180,20 @@ impl ServiceSpec {
     /// Whether instances get a network of their own on a node that can provide one.
     pub fn wants_own_network(&self) -> bool {
         let by_default = self.container.image.is_some() && self.confinement.network == Network::Host;
-        self.container.network.map_or(by_default, |mode| mode == NetworkMode::Own)
+        self.container.network.map_or(by_default, |mode| mode != NetworkMode::Host)
+    }
+
+    /// The paths and external volumes of its node that the program would find different on another.
+    pub fn node_paths(&self) -> impl Iterator<Item = &String> {
+        let Container { host_mounts, external_volumes, devices, .. } = &self.container;
+        let mounts = host_mounts.iter().filter(|it| !it.is_read_only || !is_on_every_node(&it.source));
+        let devices = devices.iter().filter(|it| !is_on_every_node(&it.source));
+        mounts.chain(external_volumes).chain(devices).map(|it| &it.source)
+    }
+
+    /// Whether the program can write to paths or external volumes of its node.
+    pub fn writes_to_node(&self) -> bool {
+        self.container.host_mounts.iter().chain(&self.container.external_volumes).any(|it| !it.is_read_only)
     }
 
     /// The program and its arguments in an image with this `ENTRYPOINT` and `CMD`. `command` replaces both, and `args`
@@ -135,27 +219,53 @@ pub(crate) fn read(top: &Fields, mistakes: &mut Vec<Mistake>) -> Container {
         let is_read_only = tree::flag(given, "readOnly") == Some(true);
         Some(HostMount { source, path: path(given, "path")?, is_read_only })
     };
-    let tmpfs =
-        |given: &Fields| Some(Tmpfs { path: path(given, "path")?, size_mb: tree::whole(given, "sizeMB").unwrap_or(0) });
+    let tmpfs = |given: &Fields| {
+        let (size_mb, is_inert) =
+            (tree::whole(given, "sizeMB").unwrap_or(0), tree::flag(given, "noexec") == Some(true));
+        Some(Tmpfs {
+            path: path(given, "path")?,
+            size_mb,
+            mode: tree::text(given, "mode").and_then(permissions),
+            is_inert,
+        })
+    };
     let image = word("image").and_then(|image| image.parse::<Reference>().ok());
-    let mut aliases: Vec<String> =
-        tree::list(top, "aliases").iter().filter_map(Node::text).map(str::to_ascii_lowercase).collect();
-    aliases.sort();
-    aliases.dedup();
+    let external = |given: &Fields| {
+        let (source, is_read_only) =
+            (tree::text(given, "name")?.to_owned(), tree::flag(given, "readOnly") == Some(true));
+        Some(HostMount { source, path: path(given, "path")?, is_read_only })
+    };
+    let texts = |name: &str| tree::list(top, name).iter().filter_map(Node::text).filter(|text| !text.is_empty());
+    let words = |name: &str| texts(name).map(str::to_owned).collect::<Vec<_>>();
+    let names = |name: &str| Vec::from_iter(texts(name).map(str::to_ascii_lowercase).collect::<BTreeSet<_>>());
+    let servers = texts("dns").filter_map(|text| text.parse().ok()).collect();
+    let network = NETWORK_MODES.into_iter().find(|(known, _)| Some(*known) == word("network"));
     Container {
         overrides_stop_signal: image.is_some() && word("stopSignal").is_some(),
         image,
         uses_image_health: tree::flag(top, "imageHealth") != Some(false),
         has_read_only_root: tree::flag(top, "readOnlyRoot") == Some(true),
         forbids_new_privileges: tree::flag(top, "noNewPrivileges") == Some(true),
+        keeps_image_volumes: tree::flag(top, "imageVolumes") != Some(false),
+        has_image_groups: tree::flag(top, "imageGroups") == Some(true),
+        extra_groups: words("extraGroups"),
+        has_terminal: tree::flag(top, "tty") == Some(true),
+        has_open_input: tree::flag(top, "openStdin") == Some(true),
+        is_unfiltered: tree::flag(top, "seccomp") == Some(false),
+        kernel: kernel::read(top, mistakes),
+        may_need: names("mayNeed"),
         has_init: tree::flag(top, "init") == Some(true),
         host_mounts: maps("hostMounts").filter_map(host_mount).collect(),
+        external_volumes: maps("externalVolumes").filter_map(external).collect(),
+        devices: maps("devices").filter_map(host_mount).collect(),
         tmpfs: maps("tmpfs").filter_map(tmpfs).collect(),
         shm_mb: tree::whole(top, "shmMB").unwrap_or(SHM_MB),
-        network: word("network").map(|word| if word == "host" { NetworkMode::Host } else { NetworkMode::Own }),
+        network: network.map(|(_, mode)| mode),
         hostname: word("hostname").map(str::to_owned),
-        aliases,
+        aliases: names("aliases"),
         extra_hosts: extra_hosts(tree::field(top, "extraHosts"), mistakes),
+        dns: Dns { servers, search: words("dnsSearch"), options: words("dnsOptions") },
+        networks: names("networks"),
     }
 }
 
@@ -196,6 +306,18 @@ pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
     if container.image.is_some() && !container.extra_hosts.is_empty() && !spec.wants_own_network() {
         wrong("extraHosts", "requires the image's own network");
     }
+    let is_of_network = |name: &&String| namespace_of(name) == Some(Namespace::Network) && !spec.wants_own_network();
+    for name in container.kernel.parameters.keys().filter(is_of_network) {
+        wrong(&format!("sysctls.{}", shortened(name)), "requires the image's own network");
+    }
+    for (field, is_set) in [("tty", container.has_terminal), ("openStdin", container.has_open_input)] {
+        if is_set && spec.mode != RunMode::Service {
+            wrong(field, "applies only to services");
+        }
+    }
+    if spec.has_filled_volumes() && spec.on_change.is_live() {
+        wrong("onChange", "a mount that fills a volume is updated only at a start");
+    }
     for (at, port) in spec.ports.iter().enumerate().filter(|_| !spec.wants_own_network()) {
         if port.target.is_some() && port.target != port.port {
             wrong(&format!("ports[{at}].target"), "requires an `image` with its own network");
@@ -204,8 +326,10 @@ pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
             wrong(&format!("ports[{at}].address"), "requires an `image` with its own network");
         }
     }
-    let lists: [(&str, Vec<&String>); 5] = [
+    let lists: [(&str, Vec<&String>); 7] = [
         ("mounts", spec.mounts.iter().map(|mount| &mount.path).collect()),
+        ("externalVolumes", container.external_volumes.iter().map(|mount| &mount.path).collect()),
+        ("devices", container.devices.iter().map(|mount| &mount.path).collect()),
         ("volumes", spec.volumes.iter().map(|volume| &volume.path).collect()),
         ("sharedVolumes", spec.shared_volumes.iter().map(|volume| &volume.path).collect()),
         ("hostMounts", container.host_mounts.iter().map(|mount| &mount.path).collect()),
@@ -214,8 +338,9 @@ pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
     let mut seen = BTreeSet::new();
     for (field, paths) in lists.into_iter().filter(|_| container.image.is_some()) {
         for (at, path) in paths.into_iter().enumerate() {
-            let why = match RESERVED_PATHS.iter().any(|reserved| Path::new(path).starts_with(reserved)) {
+            let why = match is_reserved(path) {
                 true => "is reserved in an image",
+                false if matches!(field, "volumes" | "sharedVolumes") && spec.is_filled(path) => continue,
                 false if !seen.insert(path) => "is listed more than once",
                 false => continue,
             };
@@ -233,27 +358,50 @@ pub(crate) fn write(container: &Container) -> Map<String, Value> {
         overrides_stop_signal: _,
         has_read_only_root,
         forbids_new_privileges,
+        keeps_image_volumes,
+        has_image_groups,
+        extra_groups,
+        has_terminal,
+        has_open_input,
+        is_unfiltered,
+        kernel,
+        may_need,
         has_init,
         host_mounts,
+        external_volumes,
+        devices,
         tmpfs,
         shm_mb,
         network,
         hostname,
         aliases,
         extra_hosts,
+        dns: Dns { servers, search, options },
+        networks,
     } = container;
+    let external = |HostMount { source, path, is_read_only }: &HostMount| {
+        let read_only = is_read_only.then_some(json!(true));
+        tree::present([("name", Some(json!(source))), ("path", Some(json!(path))), ("readOnly", read_only)])
+    };
+    let list = |words: &[String]| (!words.is_empty()).then(|| json!(words));
+    let network = NETWORK_MODES.into_iter().find(|(_, mode)| Some(*mode) == *network);
     let host_mount = |HostMount { source, path, is_read_only }: &HostMount| {
         let read_only = is_read_only.then_some(json!(true));
         tree::present([("path", Some(json!(path))), ("source", Some(json!(source))), ("readOnly", read_only)])
     };
-    let in_memory = |Tmpfs { path, size_mb }: &Tmpfs| {
-        tree::present([("path", Some(json!(path))), ("sizeMB", (*size_mb != 0).then(|| json!(size_mb)))])
+    let in_memory = |Tmpfs { path, size_mb, mode, is_inert }: &Tmpfs| {
+        tree::present([
+            ("path", Some(json!(path))),
+            ("sizeMB", (*size_mb != 0).then(|| json!(size_mb))),
+            ("mode", mode.map(|mode| json!(format!("{mode:04o}")))),
+            ("noexec", is_inert.then_some(json!(true))),
+        ])
     };
     let host = |(name, address): (&String, &HostAddress)| match address {
         HostAddress::Ip(ip) => (name.clone(), ip.to_string()),
         HostAddress::Gateway => (name.clone(), HOST_GATEWAY.to_owned()),
     };
-    tree::present([
+    let mut fields = tree::present([
         ("image", image.as_ref().map(|image| json!(image.to_string()))),
         ("imageHealth", (!uses_image_health).then_some(json!(false))),
         ("readOnlyRoot", has_read_only_root.then_some(json!(true))),
@@ -262,9 +410,24 @@ pub(crate) fn write(container: &Container) -> Map<String, Value> {
         ("hostMounts", (!host_mounts.is_empty()).then(|| host_mounts.iter().map(host_mount).collect())),
         ("tmpfs", (!tmpfs.is_empty()).then(|| tmpfs.iter().map(in_memory).collect())),
         ("shmMB", (*shm_mb != SHM_MB).then(|| json!(shm_mb))),
-        ("network", network.map(|mode| json!(if mode == NetworkMode::Own { "own" } else { "host" }))),
+        ("network", network.map(|(word, _)| json!(word))),
         ("hostname", hostname.as_ref().map(|name| json!(name))),
-        ("aliases", (!aliases.is_empty()).then(|| json!(aliases))),
+        ("aliases", list(aliases)),
         ("extraHosts", (!extra_hosts.is_empty()).then(|| extra_hosts.iter().map(host).collect())),
-    ])
+        ("imageVolumes", (!keeps_image_volumes).then_some(json!(false))),
+        ("imageGroups", has_image_groups.then_some(json!(true))),
+        ("extraGroups", list(extra_groups)),
+        ("tty", has_terminal.then_some(json!(true))),
+        ("openStdin", has_open_input.then_some(json!(true))),
+        ("seccomp", is_unfiltered.then_some(json!(false))),
+        ("mayNeed", list(may_need)),
+        ("externalVolumes", (!external_volumes.is_empty()).then(|| external_volumes.iter().map(external).collect())),
+        ("devices", (!devices.is_empty()).then(|| devices.iter().map(host_mount).collect())),
+        ("dns", (!servers.is_empty()).then(|| servers.iter().map(ToString::to_string).collect())),
+        ("dnsSearch", list(search)),
+        ("dnsOptions", list(options)),
+        ("networks", list(networks)),
+    ]);
+    fields.extend(kernel::write(kernel));
+    fields
 }

@@ -330,14 +330,39 @@ pub(crate) const FIELDS: &[Field] = &[
         .since(0, 13),
     ordinary("readOnlyRoot", Flag, Absent::Flag(false), "make the image's files read-only").since(0, 13),
     ordinary("noNewPrivileges", Flag, Absent::Flag(false), "disable the image's set-user-ID programs").since(0, 14),
+    ordinary("imageVolumes", Flag, Absent::Flag(true), "keep the data below the image's `VOLUME`").since(0, 14),
+    ordinary("imageGroups", Flag, Absent::Flag(false), "give a numeric `user` the groups of the image's account")
+        .since(0, 14),
+    field("extraGroups", List(&Text(&words::USER), ENTRIES_MAX), Empty, "further groups of the program")
+        .since(0, 14)
+        .class(Privileged("`extraGroups`", privileges::has_extra_groups)),
+    field("seccomp", Flag, Absent::Flag(true), "filter the program's system calls")
+        .since(0, 14)
+        .class(Privileged("`seccomp: false`", privileges::is_unfiltered)),
+    ordinary("tty", Flag, Absent::Flag(false), "give the program a terminal").since(0, 14),
+    ordinary("openStdin", Flag, Absent::Flag(false), "keep the program's input open and empty").since(0, 14),
+    field("ulimits", Shape::Own(r#"{"type": "object"}"#), Empty, "resource limits: numbers, or `soft` and `hard`")
+        .since(0, 14)
+        .class(Privileged("`ulimits`", privileges::has_other_limits)),
+    field("sysctls", Shape::Own(r#"{"type": "object"}"#), Empty, "kernel parameters of the instance's namespaces")
+        .since(0, 14)
+        .class(Privileged("`sysctls`", privileges::has_kernel_parameters)),
+    ordinary("mayNeed", List(&Text(&words::SERVICE), ENTRIES_MAX), Empty, "dependents that its health may require")
+        .since(0, 14),
     ordinary("init", Flag, Absent::Flag(false), "run the image's program under an init process").since(0, 13),
     field("hostMounts", List(&Map(HOST_MOUNT), ENTRIES_MAX), Empty, "files and directories of the node to mount")
         .since(0, 13)
         .class(Privileged("`hostMounts`", privileges::mounts_host)),
+    field("externalVolumes", List(&Map(EXTERNAL), ENTRIES_MAX), Empty, "volumes of the node that no service owns")
+        .since(0, 14)
+        .class(Privileged("`externalVolumes`", privileges::has_external_volumes)),
+    field("devices", List(&Map(DEVICE), ENTRIES_MAX), Empty, "devices of the node")
+        .since(0, 14)
+        .class(Privileged("`devices`", privileges::has_devices)),
     ordinary("tmpfs", List(&Map(TMPFS), ENTRIES_MAX), Empty, "empty directories in memory").since(0, 13),
     ordinary("shmMB", Whole(1, MEBIBYTES_MAX), Absent::Whole(container::SHM_MB), "the size of `/dev/shm`, in MiB")
         .since(0, 13),
-    ordinary("network", Choice(&["own", "host"]), Unlike, "the network of an image; default: its own, if possible")
+    ordinary("network", Choice(&["own", "host", "internal"]), Unlike, "the network of an image; default: its own")
         .since(0, 13)
         .in_steps(),
     ordinary("hostname", Text(&words::HOSTNAME), Empty, "the host name that the program sees").since(0, 13),
@@ -350,6 +375,12 @@ pub(crate) const FIELDS: &[Field] = &[
         "further entries of `/etc/hosts`: names, each with an IP address or `host-gateway`",
     )
     .since(0, 13),
+    ordinary("networks", List(&Text(&words::NAME), ENTRIES_MAX), Empty, "the groups of parts that it reaches")
+        .since(0, 14),
+    ordinary("dns", List(&Text(&words::IP), ENTRIES_MAX), Empty, "the DNS servers; default: the node's").since(0, 14),
+    ordinary("dnsSearch", List(&Text(&words::OF_RESOLVER), ENTRIES_MAX), Empty, "the DNS search domains").since(0, 14),
+    ordinary("dnsOptions", List(&Text(&words::OF_RESOLVER), ENTRIES_MAX), Empty, "the options in `resolv.conf`")
+        .since(0, 14),
     // How it is reached.
     field("routes", List(&Map(ROUTE_FIELDS), ROUTES_MAX), Empty, "the hosts and paths whose requests it receives")
         .since(0, 13)
@@ -480,6 +511,7 @@ const MOUNT: &[Field] = &[
     field("source", Map(MOUNT_SOURCE), Refused, "the shared file or secret to mount"),
     field("mode", Text(&words::PERMISSIONS), Empty, "the file permissions, such as `0400`"),
     field("owner", Text(&words::USER), Empty, "the user that owns the files"),
+    field("readOnly", Flag, Absent::Flag(false), "mount it read-only, whatever `mode` allows"),
 ];
 
 const MOUNT_SOURCE: &[Field] = &[
@@ -497,6 +529,7 @@ const VOLUME: &[Field] = &[
 
 const SHARED_VOLUME: &[Field] = &[
     field("name", Text(&words::VOLUME), Refused, "a key of the app's `sharedVolumes`"),
+    field("subpath", Text(&words::BELOW), Unlike, "the directory in the volume to mount"),
     field("path", Text(&words::TARGET), Refused, "a path under the working directory, or an absolute path"),
     field("readOnly", Flag, Absent::Flag(false), "mount it read-only"),
 ];
@@ -515,9 +548,22 @@ const HOST_MOUNT: &[Field] = &[
     field("readOnly", Flag, Absent::Flag(false), "mount it read-only"),
 ];
 
+const EXTERNAL: &[Field] = &[
+    field("name", Text(&words::EXTERNAL), Refused, "the volume's name on the node"),
+    field("path", Text(&words::IN_IMAGE), Refused, "an absolute path in the image"),
+    field("readOnly", Flag, Absent::Flag(false), "mount it read-only"),
+];
+
+const DEVICE: &[Field] = &[
+    field("path", Text(&words::IN_IMAGE), Refused, "an absolute path in the image"),
+    field("source", Text(&words::ON_HOST), Refused, "a device, or a directory of devices, on the node"),
+];
+
 const TMPFS: &[Field] = &[
     field("path", Text(&words::IN_IMAGE), Refused, "an absolute path in the image"),
     field("sizeMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the size limit, in MiB; 0: the kernel's default"),
+    field("mode", Text(&words::PERMISSIONS), Empty, "its permissions; default: every user can create files"),
+    field("noexec", Flag, Absent::Flag(false), "its files cannot be executed"),
 ];
 
 const LANDLOCK: &[Field] = &[

@@ -24,6 +24,7 @@ pub mod backup;
 pub mod container;
 pub mod convert;
 pub mod dotenv;
+pub mod image_volumes;
 pub mod inherit;
 pub mod platform;
 pub mod queue_labels;
@@ -46,6 +47,7 @@ mod health;
 mod http_check;
 mod job;
 mod json;
+mod kernel;
 mod logs;
 mod mistake;
 mod mounts;
@@ -99,7 +101,7 @@ pub use sockets::{ListenSocket, SOCKETS_MAX};
 pub use stored::StoredError;
 pub use tree::WRITTEN_LEN_MAX;
 pub use variables::EnvFiles;
-pub use volumes::{FormerName, SharedVolume, Volume};
+pub use volumes::{FormerName, SharedVolume, VOLUMES_MAX, Volume};
 
 use std::collections::BTreeMap;
 

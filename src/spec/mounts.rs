@@ -23,6 +23,15 @@ pub struct Mount {
     pub mode: Option<u32>,
     /// The owner's name or ID. By default, the user that the program runs as.
     pub owner: Option<String>,
+    /// Whether the mount is read-only even if `mode` allows writing.
+    pub is_read_only: bool,
+}
+
+impl Mount {
+    /// Whether the mount fills a volume that has this path in an image.
+    pub(crate) fn fills(&self, path: &str) -> bool {
+        self.path == path && path.starts_with('/') && matches!(self.source, Source::File(_))
+    }
 }
 
 /// What is mounted.
@@ -38,6 +47,17 @@ impl ServiceSpec {
     /// Whether running instances get the values that `narun up` sends. Those that must pass `preDeploy` replace them.
     pub fn reloads_secrets(&self) -> bool {
         self.on_change.is_live() && self.pre_deploy.is_empty()
+    }
+
+    /// Whether a shared file fills the volume at this path.
+    pub fn is_filled(&self, path: &str) -> bool {
+        self.mounts.iter().any(|mount| mount.fills(path))
+    }
+
+    /// Whether a shared file fills any volume.
+    pub(crate) fn has_filled_volumes(&self) -> bool {
+        let own = self.volumes.iter().map(|it| &it.path);
+        own.chain(self.shared_volumes.iter().map(|it| &it.path)).any(|path| self.is_filled(path))
     }
 
     /// The mounted shared files, in mount order.
@@ -79,7 +99,7 @@ impl ServiceSpec {
         if self.mounts.iter().any(|other| other.path == path) {
             return Err(format!("`{path}` is already mounted"));
         }
-        self.mounts.push(Mount { path, source, mode, owner: None });
+        self.mounts.push(Mount { path, source, mode, owner: None, is_read_only: false });
         Ok(())
     }
 }
@@ -180,6 +200,7 @@ pub(crate) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
             source,
             mode: text(given, "mode").and_then(permissions),
             owner: text(given, "owner").filter(|owner| !owner.is_empty()).map(str::to_owned),
+            is_read_only: tree::flag(given, "readOnly") == Some(true),
         });
     }
     mounts
@@ -213,7 +234,7 @@ pub(crate) fn write(mounts: &[Mount], on_change: OnChange) -> Map<String, Value>
 }
 
 fn written(mount: &Mount) -> Value {
-    let Mount { path, source, mode, owner } = mount;
+    let Mount { path, source, mode, owner, is_read_only } = mount;
     let source = match source {
         Source::File(file) => json!({ "objectStore": file.as_str() }),
         Source::Secret(secret) => json!({ "secret": secret.as_str() }),
@@ -223,6 +244,7 @@ fn written(mount: &Mount) -> Value {
     fields.insert("source".to_owned(), source);
     fields.extend(mode.map(|mode| ("mode".to_owned(), json!(format!("{mode:04o}")))));
     fields.extend(owner.as_ref().map(|owner| ("owner".to_owned(), json!(owner))));
+    fields.extend(is_read_only.then(|| ("readOnly".to_owned(), json!(true))));
     Value::Object(fields)
 }
 

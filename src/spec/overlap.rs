@@ -30,7 +30,7 @@ impl ServiceSpec {
         match () {
             () if self.singleton => Some("it is a singleton"),
             () if has_fixed_port => Some("it has a fixed port"),
-            () if self.container.host_mounts.iter().any(|it| !it.is_read_only) => Some("it writes to a host path"),
+            () if self.writes_to_node() => Some("it writes to a host path"),
             () => None,
         }
     }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::confinement::{Network, Reach};
+use narun_core::root::default_capabilities;
 use narun_core::user::id_in_image;
 
 use crate::ServiceSpec;
@@ -57,8 +58,36 @@ pub(crate) fn probes_beyond_loopback(spec: &ServiceSpec) -> bool {
     spec.http_request().and_then(|request| request.address).is_some_and(|address| !address.is_loopback())
 }
 
+/// A list that only drops some of an image's default capabilities does not count.
 pub(crate) fn has_capabilities(spec: &ServiceSpec) -> bool {
-    spec.confinement.capabilities.is_some()
+    let usual = spec.container.image.as_ref().map(|_| default_capabilities());
+    spec.confinement.capabilities.is_some_and(|kept| usual.is_none_or(|usual| kept.0 & !usual.0 != 0))
+}
+
+pub(crate) fn has_extra_groups(spec: &ServiceSpec) -> bool {
+    !spec.container.extra_groups.is_empty()
+}
+
+/// The limit on open files needs no role up to `openFilesMax`.
+pub(crate) fn has_other_limits(spec: &ServiceSpec) -> bool {
+    let hard_max = u64::from(spec.confinement.limits.open_files);
+    spec.container.kernel.limits.iter().any(|(name, limit)| name != "nofile" || limit.hard > hard_max)
+}
+
+pub(crate) fn has_kernel_parameters(spec: &ServiceSpec) -> bool {
+    !spec.container.kernel.parameters.is_empty()
+}
+
+pub(crate) fn is_unfiltered(spec: &ServiceSpec) -> bool {
+    spec.container.is_unfiltered
+}
+
+pub(crate) fn has_devices(spec: &ServiceSpec) -> bool {
+    !spec.container.devices.is_empty()
+}
+
+pub(crate) fn has_external_volumes(spec: &ServiceSpec) -> bool {
+    !spec.container.external_volumes.is_empty()
 }
 
 pub(crate) fn has_cgroup_parent(spec: &ServiceSpec) -> bool {

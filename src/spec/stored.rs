@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use narun_core::confinement::Protocol;
 
-use crate::container::{self, Container};
+use crate::container::{self, Container, NetworkMode};
 use crate::fields::FIELDS;
 use crate::mistake::Mistakes;
 use crate::tree::{Node, WRITTEN_LEN_MAX};
@@ -153,7 +153,7 @@ impl ServiceSpec {
         if !mounts.is_empty() {
             input.push(Value::Object(mounts::write(mounts, OnChange::default())));
         }
-        if !volumes.is_empty() {
+        if volumes.iter().any(|volume| !volume.is_implicit) {
             // The node takes snapshots of an instance that is already running, and a rename changes `name`.
             let mounted = volumes.iter().map(|it| crate::Volume { backup: None, renamed_from: None, ..it.clone() });
             input.push(Value::Object(volumes::write(&mounted.collect::<Vec<_>>())));
@@ -184,8 +184,9 @@ impl ServiceSpec {
         if *shows_secrets {
             input.push(json!("shows secrets"));
         }
-        // Aliases concern the instances of other services.
-        let container = container::write(&Container { aliases: Vec::new(), ..container.clone() });
+        // These concern the instances of other services.
+        let (aliases, networks, may_need) = Default::default();
+        let container = container::write(&Container { aliases, networks, may_need, ..container.clone() });
         if !container.is_empty() {
             input.push(Value::Object(container));
         }
@@ -222,10 +223,19 @@ impl ServiceSpec {
         let has_backup = self.volumes.iter().any(|volume| volume.backup.is_some()).then_some("volumes[].backup");
         let has_max_age = self.failover.and_then(|it| it.max_age_seconds).map(|_| "failover.maxAgeSeconds");
         let has_rename = self.volumes.iter().any(|it| it.renamed_from.is_some()).then_some("volumes[].renamedFrom");
+        let of_images = [
+            (self.mounts.iter().any(|mount| mount.is_read_only), "mounts[].readOnly"),
+            (self.container.tmpfs.iter().any(|it| it.mode.is_some()), "tmpfs[].mode"),
+            (self.container.tmpfs.iter().any(|it| it.is_inert), "tmpfs[].noexec"),
+            (self.has_filled_volumes(), "mounts[].path"),
+            (self.volumes.iter().filter(|it| !it.is_implicit).count() > volumes::VOLUMES_MAX_OF_0_13, "volumes[16]"),
+            (self.container.network == Some(NetworkMode::Internal), "network: internal"),
+        ];
+        let of_images = of_images.into_iter().filter_map(|(is_given, path)| is_given.then_some(path));
         let of_routes = self.traffic.routes.iter().flat_map(crate::traffic::Route::fields_since_0_14);
-        gated
-            .chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13))))
-            .chain(has_max_age.into_iter().chain(has_rename).chain(of_routes).map(|path| (path, (0, 14))))
+        gated.chain(nested.chain(has_udp).chain(has_target).chain(has_backup).map(|path| (path, (0, 13)))).chain(
+            has_max_age.into_iter().chain(has_rename).chain(of_routes).chain(of_images).map(|path| (path, (0, 14))),
+        )
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.

@@ -12,8 +12,12 @@ use crate::mounts::{Mount, cleaned};
 use crate::tree::{self, Fields, Node, shortened};
 use crate::{CronScope, Placement, RunMode, ServiceSpec};
 
-/// Maximum number of volumes of one service. Each node reports all its volumes to every other node.
-pub(crate) const VOLUMES_MAX: usize = 16;
+/// Maximum number of volumes of one service, and so of an app's shared volumes. Large Compose projects have about 50.
+/// Each node reports all its volumes to every other node.
+pub const VOLUMES_MAX: usize = 64;
+
+/// The same limit in versions before 0.14.
+pub(crate) const VOLUMES_MAX_OF_0_13: usize = 16;
 
 /// A volume of each instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +31,21 @@ pub struct Volume {
     pub backup: Option<Backup>,
     /// The volume whose data this one takes over when it is added.
     pub renamed_from: Option<FormerName>,
+    /// Like `renamed_from`, but a node has inferred it for one deploy. It is not stored.
+    pub continues: Option<FormerName>,
+    /// Whether only the image's `VOLUME` declares it. It is then not stored.
+    pub is_implicit: bool,
+}
+
+impl Volume {
+    pub fn new(name: VolumeName, path: String) -> Self {
+        Self { name, path, size_mb: 0, backup: None, renamed_from: None, continues: None, is_implicit: false }
+    }
+
+    #[must_use]
+    pub fn implicit(self) -> Self {
+        Self { is_implicit: true, ..self }
+    }
 }
 
 /// The value of `renamedFrom`: `VOLUME`, or `SERVICE/VOLUME`.
@@ -65,6 +84,8 @@ pub struct SharedVolume {
     /// As for a [`Volume`].
     pub path: String,
     pub is_read_only: bool,
+    /// The directory in the volume that is mounted, if it is not the whole volume.
+    pub subpath: Option<String>,
 }
 
 impl ServiceSpec {
@@ -96,13 +117,12 @@ impl<'a> Reader<'a> {
     pub(crate) fn volumes(&self, mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
         let entries = self.entries("volumes", mistakes);
         let volume = |(position, given, name, path): Entry<'a>| Volume {
-            name,
-            path,
             size_mb: tree::whole(given, "sizeMB").unwrap_or(0),
             backup: tree::field(given, "backup")
                 .and_then(Node::fields)
                 .map(|given| backup::read(given, &format!("volumes[{position}].backup"), mistakes)),
             renamed_from: tree::text(given, "renamedFrom").and_then(|text| text.parse().ok()),
+            ..Volume::new(name, path)
         };
         entries.into_iter().map(volume).collect()
     }
@@ -112,6 +132,7 @@ impl<'a> Reader<'a> {
             name,
             path,
             is_read_only: tree::flag(given, "readOnly") == Some(true),
+            subpath: tree::text(given, "subpath").and_then(cleaned),
         };
         self.entries("sharedVolumes", mistakes).into_iter().map(volume).collect()
     }
@@ -123,9 +144,10 @@ impl<'a> Reader<'a> {
             let Node::Map(given) = node else { continue };
             let name = tree::text(given, "name").and_then(|name| VolumeName::new(name).ok());
             let (Some(name), Some(path)) = (name, tree::text(given, "path").and_then(cleaned)) else { continue };
-            let mut paths = entries.iter().map(|(.., path)| path).chain(self.mounts.iter().map(|mount| &mount.path));
+            let mounts = self.mounts.iter().filter(|mount| !(self.can_nest && mount.fills(&path)));
+            let mut paths = entries.iter().map(|(.., path)| path).chain(mounts.map(|mount| &mount.path));
             let (key, message) = match paths.find(|other| **other == path || !self.can_nest && overlap(&path, other)) {
-                _ if entries.iter().any(|(_, _, other, _)| *other == name) => {
+                _ if field == "volumes" && entries.iter().any(|(_, _, other, _)| *other == name) => {
                     ("name", format!("`{name}` is listed more than once"))
                 }
                 Some(other) if *other == path => ("path", format!("`{}` is listed more than once", shortened(&path))),
@@ -181,19 +203,21 @@ pub(crate) fn write(volumes: &[Volume]) -> Map<String, Value> {
         Value::Object(fields)
     };
     let mut fields = Map::new();
-    if !volumes.is_empty() {
-        fields.insert("volumes".to_owned(), volumes.iter().map(written).collect());
+    let declared: Vec<Value> = volumes.iter().filter(|volume| !volume.is_implicit).map(written).collect();
+    if !declared.is_empty() {
+        fields.insert("volumes".to_owned(), declared.into());
     }
     fields
 }
 
 /// Writes the `sharedVolumes` field, unless it is empty.
 pub(crate) fn write_shared(volumes: &[SharedVolume]) -> Map<String, Value> {
-    let written = |SharedVolume { name, path, is_read_only }: &SharedVolume| {
+    let written = |SharedVolume { name, path, is_read_only, subpath }: &SharedVolume| {
         Value::Object(tree::present([
             ("name", Some(json!(name.as_str()))),
             ("path", Some(json!(path))),
             ("readOnly", is_read_only.then_some(json!(true))),
+            ("subpath", subpath.as_ref().map(|path| json!(path))),
         ]))
     };
     tree::present([("sharedVolumes", (!volumes.is_empty()).then(|| volumes.iter().map(written).collect()))])

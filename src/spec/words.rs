@@ -133,10 +133,31 @@ pub(crate) const PUBLISHED: TextRule = rule(LABEL_LEN_MAX, None, |text| optional
 pub(crate) const ON_HOST: TextRule = rule(PATH_LEN_MAX, Some("^/"), |text| not_empty(text).and(absolute(text)));
 /// A mount point in an image.
 pub(crate) const IN_IMAGE: TextRule = rule(PATH_LEN_MAX, Some("^/.+$"), |text| absolute(text).and(target(text)));
+/// A path below a directory.
+pub(crate) const BELOW: TextRule = rule(PATH_LEN_MAX, Some("^[^/].*$"), |text| match text.starts_with('/') {
+    true => Err("expected a path that does not start with `/`".to_owned()),
+    false => target(text),
+});
+/// An IPv4 or IPv6 address.
+pub(crate) const IP: TextRule =
+    rule(LABEL_LEN_MAX, None, |text| not_empty(text).and(optional(text, str::parse::<std::net::IpAddr>)));
+/// A domain or an option in resolv.conf(5).
+pub(crate) const OF_RESOLVER: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9.:_-]+$"), |text| word(text, ".:_-"));
+/// The name of a volume that belongs to no service, by Docker's rules.
+pub(crate) const EXTERNAL: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9][A-Za-z0-9._-]*$"), |text| {
+    word(text, "._-").and(word(&text[..text.ceil_char_boundary(1)], ""))
+});
 /// A time zone.
 pub(crate) const TIMEZONE: TextRule = rule(LABEL_LEN_MAX, None, timezone);
 /// A cron expression. Empty means omitted.
 pub(crate) const SCHEDULE: TextRule = rule(EXPRESSION_LEN_MAX, None, schedule);
+
+fn word(text: &str, others: &str) -> Result<(), String> {
+    match text.chars().find(|c| !c.is_ascii_alphanumeric() && !others.contains(*c)) {
+        Some(found) => Err(format!("`{}` is not allowed there", found.escape_debug())),
+        None => not_empty(text),
+    }
+}
 
 fn optional<T, E: ToString>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<(), String> {
     if text.is_empty() { Ok(()) } else { parse(text).map(drop).map_err(|error| error.to_string()) }

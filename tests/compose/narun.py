@@ -26,7 +26,7 @@ class Narun(Side):
         self.must_run([*self.narun, "image", "load", str(archive)])
 
     def create_volume(self, name: str) -> None:
-        """narun has no command for this, so the first `up` has to create an external volume."""
+        """The first `up` creates an external volume."""
 
     def validate(self, checkout: Checkout) -> Result:
         return self.run([*self.narun, "up", "--print"], checkout)

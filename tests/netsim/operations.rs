@@ -157,7 +157,7 @@ impl Deployment {
 
     pub(crate) fn volume(mut self, name: &str) -> Self {
         let name = VolumeName::new(name).expect("the simulator's volumes have good names");
-        self.volumes.push(Volume { path: name.to_string(), name, size_mb: 0, backup: None, renamed_from: None });
+        self.volumes.push(Volume::new(name.clone(), name.to_string()));
         self
     }
 

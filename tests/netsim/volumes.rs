@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{InstanceId, VolumeId};
+use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
 use narun_engine::effect::VolumeChange;
 use narun_engine::input::FilesEvent;
+use narun_spec::image_volumes::is_of_image;
 
 /// The numbers of the rows that programs have written.
 pub(crate) type Rows = BTreeSet<u64>;
@@ -75,6 +77,8 @@ impl Volumes {
     /// The result of a scan.
     pub(crate) fn listed(&self) -> FilesEvent {
         let (present, deleted) = (self.present.keys().cloned().collect(), self.deleted.keys().cloned().collect());
-        FilesEvent::Volumes { present, marks: BTreeMap::new(), deleted }
+        // Only the volume of an image depends on its mark.
+        let written = self.present.iter().filter(|(id, volume)| is_of_image(&id.name) && !volume.rows.is_empty());
+        FilesEvent::Volumes { present, marks: written.map(|(id, _)| (id.clone(), Wall(1))).collect(), deleted }
     }
 }

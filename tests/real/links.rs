@@ -60,6 +60,9 @@ fn volume(host: &Host, plan: &LaunchPlan, name: &str, path: &str) -> GivenVolume
         must_exist: false,
         is_shared: false,
         is_read_only: false,
+        subpath: None,
+        upload: None,
+        binds_when_written: false,
     }
 }
 
@@ -73,7 +76,18 @@ fn site(host: &Host) -> GivenFile {
     fs::write(&content, archive).unwrap();
     let (path, at) = ("site".to_owned(), Wall(0));
     let (mode, owner, owner_ids, secret) = (None, None, None, None);
-    GivenFile { path, content, is_folder: true, is_executable: false, mode, owner, owner_ids, at, secret }
+    GivenFile {
+        is_read_only: false,
+        path,
+        content,
+        is_folder: true,
+        is_executable: false,
+        mode,
+        owner,
+        owner_ids,
+        at,
+        secret,
+    }
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use narun_sys::testing::skip_even_in_ci;
 use crate::api::Beside;
 use crate::blobs::{MIB, program_of};
 use crate::cluster::{Cluster, Node, eventually, free_port, program, text};
+use crate::containers::fixture::{Layer, TestImage};
 use crate::handover::{Load, SERVER, get};
 use crate::host::{exe, is_root, keepers_of, kill, lives};
 use crate::netns::Namespace;
@@ -284,6 +285,28 @@ fn new_features_work_beside_the_keeper_of_0_4_0() {
     assert_eq!(node.messages(&["--app", "web", "--stream", "stdout"]), ["started", "stopped", "started"]);
     node.ok(&["stop"]);
     assert_eq!(keepers_of(node.data_dir()), [0; 0]);
+}
+
+#[test]
+fn an_instance_of_0_13_0_keeps_the_data_below_the_volume_of_its_image() {
+    let hosts = Cluster::empty();
+    let Some(image) = TestImage::busybox().filter(|_| is_root()) else { return };
+    let Some(mut node) = node_of(&hosts, V0_13_0) else { return };
+    let files =
+        Layer::default().dir("data", 0o755).file("data/kept", 0o644, "image ").file("data/removed", 0o644, "no");
+    let config = serde_json::json!({ "Cmd": ["sleep", "999"], "StopSignal": "SIGKILL", "Volumes": { "/data": {} } });
+    image.layer(files).config(config).load(&node, "localhost:1/db");
+    let file = hosts.file("shop/compose.yaml", "services: {db: {image: 'localhost:1/db', network_mode: none}}");
+    node.ok(&["up", &file]);
+    node.ok(&["exec", "shop-db-0", "--", "sh", "-c", "rm /data/removed; echo row >/data/table"]);
+    let before = node.running("shop-db", 1)[0].pid();
+    upgrade(&mut node, exe());
+    node.ok(&["up", &file]);
+    assert_eq!(node.running("shop-db", 1)[0].pid(), before);
+    for _ in 0..2 {
+        node.ok(&["service", "restart", "shop-db", "--wait"]);
+        assert_eq!(node.ok(&["exec", "shop-db-0", "--", "sh", "-c", "cat /data/*"]), "image row\n");
+    }
 }
 
 #[test]

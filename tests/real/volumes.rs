@@ -148,6 +148,9 @@ async fn limits_hold_in(quotas: PathBuf) {
         must_exist: false,
         is_shared: false,
         is_read_only: false,
+        subpath: None,
+        upload: None,
+        binds_when_written: false,
     };
     plan.work_dir = quotas.join("work");
     plan.volumes = vec![volume(Some(4 * MEBIBYTE))];

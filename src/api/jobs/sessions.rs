@@ -15,12 +15,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 
-use narun_client::wire::sessions::{At, JobEvent, JobEvents, NewExec, Told};
+use narun_client::wire::sessions::{At, FirstTold, JobEvent, JobEvents, NewExec, Told};
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::terminal::{SIDE_MAX, Size};
 use narun_describe::words::nearest;
 use narun_engine::access::Intent;
+use narun_engine::compat::Feature;
 use narun_engine::view::{InstanceState, name_of};
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
@@ -232,10 +233,10 @@ type Answers = futures::stream::BoxStream<'static, std::io::Result<Answer>>;
 /// Reads the request, finds the instance, and starts the command beside it.
 async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(Answers, Keys, Drawn), Refusal> {
     let asked = match told.next().await {
-        Some(Ok(Message::Text(text))) => serde_json::from_str::<Told>(&text).ok(),
+        Some(Ok(Message::Text(text))) => serde_json::from_str::<FirstTold>(&text).ok(),
         _ => None,
     };
-    let Some(Told::Exec(new)) = asked else {
+    let Some(FirstTold { user, told: Told::Exec(new) }) = asked else {
         return Err(Refusal::invalid("the first message must specify the command: `{\"kind\": \"exec\", …}`"));
     };
     if new.command.first().is_none_or(String::is_empty) {
@@ -243,6 +244,12 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     }
     let terminal = new.terminal.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
     let (node, instance, job) = place_of(state, &new).await?;
+    let view = state.node.view();
+    let version = view.nodes.iter().find(|it| it.key == node).and_then(|it| it.version.as_ref());
+    if user.is_some() && !version.is_some_and(|version| Feature::ExecUser.is_in(version)) {
+        let text = format!("node `{}` cannot run a command as another user", name_of(&view, &node));
+        return Err(Refusal::conflict(text).hint("upgrade it to 0.14 or later"));
+    }
     let intent = match &job {
         Some(body) => Intent::UseJob(Box::new(spec_of(body)?)),
         None => Intent::Enter(instance.service.clone()),
@@ -252,9 +259,10 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         Some(_) => super::name_and_id(&find(state, &new.instance).await?),
         None => new.instance.clone(),
     };
-    state.note("exec", subject, super::quoted(new.command.iter().map(String::as_str))).await;
+    let words = user.iter().flat_map(|user| ["--user", user, "--"]).chain(new.command.iter().map(String::as_str));
+    state.note("exec", subject, super::quoted(words)).await;
     let (command, env, grant) = (new.command, new.env.into_iter().collect(), state.access.grant().cloned());
-    let question = Question::Exec { instance, job, command, env, terminal, grant };
+    let question = Question::Exec { instance, job, command, env, terminal, grant, user };
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {
         let name = name_of(&state.node.view(), &node);

@@ -1,13 +1,22 @@
 //! The options and the files of a Compose project. Shell.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use narun_spec::Mistakes;
-use narun_spec::app::compose::{self, Converted, Entry, Host, Options};
+use narun_client::ClientError;
+use narun_client::wire::states::RevisionStatus;
+use narun_engine::compat::Feature;
+use narun_spec::app::compose::{self, Converted, Deployed, Entry, Host, Options};
+use narun_spec::{Mistakes, ServiceSpec};
 
+use super::file::folder_of;
+use crate::connection::Connection;
+use crate::console::failure::Failure;
+use crate::deploy::upload::all_members_have;
 use crate::local::env_files::FILE_LEN_MAX;
 use crate::local::home;
 
@@ -31,50 +40,83 @@ pub(super) struct ComposeArgs {
     project_name: Option<String>,
 }
 
-/// The project's folder, as the conversion sees it.
-struct Folder<'a> {
-    path: &'a Path,
-    /// The name and the text of the first file, which may come from a pipe and is already read.
-    first: Option<(&'a str, &'a str)>,
+/// A Compose project on this computer.
+pub(super) struct Project<'a> {
+    /// Its first file.
+    pub(super) path: PathBuf,
+    /// Whether the user has named that file. Otherwise the files in its folder are selected as Compose does.
+    is_named: bool,
+    options: &'a ComposeArgs,
+    /// The files that have been read. A project is converted twice, and a file may be a pipe.
+    read: RefCell<BTreeMap<String, Result<Vec<u8>, String>>>,
 }
 
 impl ComposeArgs {
     pub(super) fn is_given(&self) -> bool {
         *self != Self::default()
     }
+}
 
-    /// Converts the project in a folder. `first` is the path and the text of its first file, if the user named one.
-    pub(super) fn convert(&self, folder: &Path, first: Option<(&Path, &str)>) -> Result<Converted, Mistakes> {
+fn name_of(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+impl<'a> Project<'a> {
+    /// `text` is that of the first file, if the user has named it.
+    pub(super) fn new(path: PathBuf, text: Option<String>, options: &'a ComposeArgs) -> Self {
+        let read: BTreeMap<_, _> = text.map(|text| (name_of(&path), Ok(text.into_bytes()))).into_iter().collect();
+        Self { path, is_named: !read.is_empty(), options, read: read.into() }
+    }
+
+    /// What the cluster has of the project. The mistakes in a file are reported even if no node can be reached.
+    pub(super) async fn deployed(&self, connection: &Connection) -> Result<Deployed, Failure> {
+        let Ok(Converted { name, parts, refused, .. }) = self.convert(&Deployed::default()) else {
+            return Ok(Deployed::default());
+        };
+        let ask = async {
+            let client = connection.client()?;
+            let has_older_nodes = !all_members_have(&client, Feature::SharedVolumes).await?;
+            let mut deployed = Deployed { has_older_nodes, ..Deployed::default() };
+            for part in parts {
+                let history = match client.history(&format!("{name}-{part}")).await {
+                    // A new part has no history.
+                    Err(ClientError::Refused(_)) => Vec::new(),
+                    history => history?,
+                };
+                let last = history.iter().max_by_key(|it| (it.status == RevisionStatus::Current, it.revision));
+                deployed.parts.extend(last.and_then(|it| Some((part, ServiceSpec::from_yaml(&it.spec).ok()?))));
+            }
+            Ok(deployed)
+        };
+        ask.await.or_else(|failure| if refused.is_some() { Ok(Deployed::default()) } else { Err(failure) })
+    }
+
+    pub(super) fn convert(&self, deployed: &Deployed) -> Result<Converted, Mistakes> {
+        let (given, folder) = (self.options, folder_of(&self.path));
         let absolute = |path: &PathBuf| {
             let path = home::expanded(path.clone());
             std::path::absolute(&path).unwrap_or(path).display().to_string()
         };
-        let name = first.map(|(path, _)| path.file_name().unwrap_or_default().to_string_lossy().into_owned());
+        let name = self.is_named.then(|| name_of(&self.path));
         // Like Compose, name the app after the folder as the user's shell shows it, unless the path ends with `..`.
-        let named = std::path::absolute(folder).ok().filter(|path| path.file_name().is_some());
+        let named = std::path::absolute(&folder).ok().filter(|path| path.file_name().is_some());
         let named = named.or_else(|| folder.canonicalize().ok()).unwrap_or_default();
         let options = Options {
-            files: name.iter().cloned().chain(self.files.iter().skip(1).map(absolute)).collect(),
-            env_files: self.env_files.iter().map(absolute).collect(),
-            profiles: self.profiles.clone(),
-            name: self.project_name.clone(),
-            folder: named.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            files: name.iter().cloned().chain(given.files.iter().skip(1).map(absolute)).collect(),
+            env_files: given.env_files.iter().map(absolute).collect(),
+            profiles: given.profiles.clone(),
+            name: given.project_name.clone(),
+            folder: name_of(&named),
+            deployed: deployed.clone(),
         };
-        compose::convert(&options, &Folder { path: folder, first: name.as_deref().zip(first.map(|(_, text)| text)) })
+        compose::convert(&options, self)
     }
-}
 
-impl Folder<'_> {
     fn resolve(&self, path: &str) -> PathBuf {
-        self.path.join(home::expanded(path.into()))
+        folder_of(&self.path).join(home::expanded(path.into()))
     }
-}
 
-impl Host for Folder<'_> {
-    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        if let Some((_, text)) = self.first.filter(|(name, _)| *name == path) {
-            return Ok(text.into());
-        }
+    fn read_once(&self, path: &str) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
         let file = std::fs::File::open(self.resolve(path));
         file.and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
@@ -83,6 +125,12 @@ impl Host for Folder<'_> {
         } else {
             Ok(bytes)
         }
+    }
+}
+
+impl Host for Project<'_> {
+    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        self.read.borrow_mut().entry(path.to_owned()).or_insert_with(|| self.read_once(path)).clone()
     }
 
     fn entry(&self, path: &str) -> Entry {

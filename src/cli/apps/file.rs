@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use narun_spec::app::{self, App, compose};
 use narun_spec::{FileKind, Mistakes};
 
-use super::compose::ComposeArgs;
+use super::compose::{ComposeArgs, Project};
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::deploy::selection::Exclusions;
@@ -51,19 +51,26 @@ impl From<Failure> for Unusable {
     }
 }
 
-impl AppFile {
-    /// Reads a file, or the app file in a folder. With `keeps_secrets`, it does not read the `secretsFile`.
-    pub(super) fn read(given: &Path, options: &ComposeArgs, keeps_secrets: bool) -> Result<Self, Unusable> {
+/// The description of an app.
+pub(super) enum Found<'a> {
+    Compose(Project<'a>),
+    /// A `narun.yaml` or a Procfile.
+    Text(PathBuf, String),
+}
+
+impl<'a> Found<'a> {
+    /// Finds a file, or the app file in a folder.
+    pub(super) fn at(given: &Path, options: &'a ComposeArgs) -> Result<Self, Failure> {
         let mut path = home::expanded(options.files.first().map_or(given, PathBuf::as_path).to_owned());
         if path.is_dir() {
             let find = |names: &[&str]| names.iter().map(|name| path.join(name)).find(|file| file.exists());
             match (find(&NAMES), find(&compose::NAMES)) {
                 (Some(own), other) if other.is_none() || !options.is_given() => path = own,
-                (_, Some(file)) => return Self::of_compose(file, None, options),
+                (_, Some(file)) => return Ok(Self::Compose(Project::new(file, None, options))),
                 _ => {
                     let names = "no `narun.yaml`, no `compose.yaml` and no `Procfile`";
                     let hint = "name the app's file, as in `narun up FILE`; `narun deploy` deploys a single service";
-                    return Err(Failure::failed(format!("`{}` has {names}", path.display())).hint(hint).into());
+                    return Err(Failure::failed(format!("`{}` has {names}", path.display())).hint(hint));
                 }
             }
         }
@@ -72,21 +79,22 @@ impl AppFile {
         let is_own = name.starts_with("narun.") || name.starts_with(PROCFILE);
         if !is_own && (options.is_given() || name.contains("compose") || FileKind::of(&text) == Some(FileKind::Compose))
         {
-            return Self::of_compose(path, Some(&text), options);
+            return Ok(Self::Compose(Project::new(path, Some(text), options)));
         }
         if options.is_given() {
             let message = format!("{} is not a Compose file, so the Compose options do not apply", shown(&path));
-            return Err(Failure::usage(message).hint("name the file without `-f`, as in `narun up FILE`").into());
+            return Err(Failure::usage(message).hint("name the file without `-f`, as in `narun up FILE`"));
         }
-        Ok(Self::of_text(path, text, keeps_secrets)?)
+        Ok(Self::Text(path, text))
     }
+}
 
-    /// Converts a Compose project. Without a text, it selects the files in the folder of `path` as Compose does.
-    fn of_compose(path: PathBuf, text: Option<&str>, options: &ComposeArgs) -> Result<Self, Unusable> {
-        let folder = folder_of(&path);
+impl AppFile {
+    pub(super) fn of_compose(project: &Project<'_>, deployed: &compose::Deployed) -> Result<Self, Unusable> {
+        let (path, folder) = (project.path.clone(), folder_of(&project.path));
         let failed = |what: &str, it: &Mistakes| Failure::failed(format!("{what} {}:\n{}", shown(&path), indented(it)));
-        let converted = options.convert(&folder, text.map(|text| (path.as_path(), text)));
-        let compose::Converted { name, yaml, secrets, secret_files, notes, refused, has_unsupported } =
+        let converted = project.convert(deployed);
+        let compose::Converted { name, yaml, secrets, secret_files, notes, refused, has_unsupported, .. } =
             converted.map_err(|mistakes| failed("invalid Compose file", &mistakes))?;
         notes.iter().for_each(|text| note(format!("note: {text}")));
         let app = match refused {
@@ -110,8 +118,8 @@ impl AppFile {
         })
     }
 
-    /// Reads a `narun.yaml` or a Procfile.
-    fn of_text(path: PathBuf, mut text: String, keeps_secrets: bool) -> Result<Self, Failure> {
+    /// Reads a `narun.yaml` or a Procfile. With `keeps_secrets`, it does not read the `secretsFile`.
+    pub(super) fn of_text(path: PathBuf, mut text: String, keeps_secrets: bool) -> Result<Self, Failure> {
         let folder = folder_of(&path);
         let invalid = |it: Mistakes| Failure::failed(format!("invalid app file {}:\n{}", shown(&path), indented(&it)));
         let is_procfile =
@@ -172,7 +180,7 @@ impl AppFile {
     }
 }
 
-fn folder_of(file: &Path) -> PathBuf {
+pub(super) fn folder_of(file: &Path) -> PathBuf {
     Path::new(".").join(file.parent().unwrap_or(Path::new("")))
 }
 

@@ -5,6 +5,7 @@
 mod builder;
 mod compose;
 mod file;
+mod ports;
 mod report;
 mod secrets;
 mod text;

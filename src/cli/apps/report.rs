@@ -25,9 +25,9 @@ const LINES_MAX: u64 = 50;
 const LAST_LINES: u64 = 20;
 
 /// How long each of these reads may take.
-const READ_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const READ_WITHIN: Duration = Duration::from_secs(5);
 
-fn specs(revised: &AppRevised) -> impl Iterator<Item = ServiceSpec> {
+pub(super) fn specs(revised: &AppRevised) -> impl Iterator<Item = ServiceSpec> {
     revised.parts.iter().filter_map(|part| ServiceSpec::from_yaml(part.spec.as_ref()?).ok())
 }
 

@@ -119,12 +119,13 @@ fn mount_as_secrets(file: &mut AppFile) -> Result<(), Failure> {
     let (secret_files, own) = (file.secret_files(), file.app.secrets_file.as_deref().map(|path| file.resolve(path)));
     let mut parts = std::mem::take(&mut file.app.parts);
     for part in &mut parts {
-        for given in std::mem::take(&mut part.files) {
-            let resolved = file.resolve(&given).display().to_string();
+        for local in std::mem::take(&mut part.files) {
+            let given = &local.given;
+            let resolved = file.resolve(given).display().to_string();
             let (path, target) = path_and_target(&resolved);
             let is_kept = file.keeps_secrets && own.as_deref() == Some(Path::new(path));
             if !is_kept && !Path::new(path).canonicalize().is_ok_and(|path| secret_files.contains(&path)) {
-                part.files.push(given);
+                part.files.push(local);
                 continue;
             }
             let wrong =
@@ -139,11 +140,14 @@ fn mount_as_secrets(file: &mut AppFile) -> Result<(), Failure> {
             if !is_kept {
                 let bytes = std::fs::read_to_string(path).map_err(|error| wrong(&error))?.into_bytes();
                 if bytes.is_empty() {
-                    part.files.push(given);
+                    part.files.push(local);
                     continue;
                 }
                 file.app.secrets.push((name.clone(), SecretValue::new(bytes)));
             }
+            // A secret fills no volume.
+            part.spec.volumes.retain(|volume| volume.path != target);
+            part.spec.shared_volumes.retain(|volume| volume.path != target);
             part.spec.mount_as(&target, Source::Secret(name), Some(MOUNT_MODE)).map_err(|error| wrong(&error))?;
         }
     }

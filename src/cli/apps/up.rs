@@ -18,13 +18,15 @@ use narun_core::confinement::Limits;
 use narun_core::ids::FileName;
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
+use narun_folders::archive::Modes;
 use narun_spec::ServiceSpec;
+use narun_spec::app::compose::Deployed;
 use narun_spec::app::{Part, check_tag};
 use narun_spec::traffic::Tls;
 
 use super::builder::{Builder, Built};
 use super::compose::ComposeArgs;
-use super::file::{AppFile, Unusable};
+use super::file::{AppFile, Found, Unusable};
 use super::{builder, confirm_removal, print_notes, secrets, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -48,8 +50,9 @@ const UNTAGGED: &str = "latest";
 /// after a confirmation. The command waits until the changed parts are ready, or until --timeout (10m) expires. If a
 /// part fails, every part returns to the code and the secrets that it was running, and the command exits with 1.
 ///
-/// JSON keys: app, revision, tag, changed, dry_run, secrets, parts (service, change). With --diff, each part also has
-/// changes (field, before, after), files (path, change) and replaces.
+/// JSON keys: app, revision, tag, changed, dry_run, secrets, parts (service, change), urls, ports (instance, node,
+/// address, target, protocol). With --diff, each part also has changes (field, before, after), files (path, change) and
+/// replaces.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -116,7 +119,12 @@ impl Up {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
         let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
-        let mut file = match AppFile::read(&self.from, &self.compose, self.keep_secrets) {
+        let read = match Found::at(&self.from, &self.compose)? {
+            Found::Compose(project) if self.print => AppFile::of_compose(&project, &Deployed::default()),
+            Found::Compose(project) => AppFile::of_compose(&project, &project.deployed(connection).await?),
+            Found::Text(path, text) => AppFile::of_text(path, text, self.keep_secrets).map_err(Unusable::from),
+        };
+        let mut file = match read {
             Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
             Ok(file) => file,
             Err(Unusable { failure, converted }) => {
@@ -281,8 +289,9 @@ async fn prepare(
     if let Entry::Vacant(unknown) = programs.entry(source.clone()) {
         unknown.insert(Program::look_at_without(&source, spec.command.is_some(), of_releases)?);
     }
-    let given: Vec<String> = part.files.iter().map(|path| file.resolve(path).display().to_string()).collect();
-    let mut files = given_files(&given, &mut spec, of_mounts)?;
+    let given: Vec<String> = part.files.iter().map(|it| file.resolve(&it.given).display().to_string()).collect();
+    let modes = part.files.iter().map(|it| if it.keeps_modes { Modes::Unusual } else { Modes::Executable });
+    let mut files = given_files(given.iter().zip(modes), &mut spec, of_mounts)?;
     for (_, content) in &mut files {
         content.prepare(client).await?;
     }

@@ -70,7 +70,7 @@ pub(super) async fn revise(
     let parts: Vec<_> = parts.iter().map(part).collect();
     let value = json!({
         "app": name, "revision": revision, "tag": tag, "changed": changed, "dry_run": false, "parts": parts, "secrets": secrets,
-        "urls": urls,
+        "urls": urls, "ports": super::ports::show(client, &revised).await,
     });
     urls.iter().for_each(|url| note(one_line(url)));
     let done = if *changed { done } else { "is unchanged" };

@@ -32,6 +32,8 @@ impl Binary {
     /// Describes the binary for upload.
     pub(crate) fn content(&self) -> Content {
         Content {
+            modes: narun_folders::archive::Modes::Executable,
+            mode: None,
             path: self.path.clone(),
             file_name: self.file_name.clone(),
             is_folder: false,

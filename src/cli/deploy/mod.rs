@@ -30,6 +30,7 @@ use narun_core::ids::{FileName, NodeName};
 use narun_describe::slots::{self, Slot};
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
+use narun_folders::archive::Modes;
 use narun_spec::app::check_tag;
 use narun_spec::inherit::{self, Given};
 use narun_spec::{Flags, RunMode, ServiceSpec};
@@ -179,7 +180,8 @@ impl Deploy {
         if let Some(warning) = spec.port_warning(is_folder) {
             note(format!("warning: {warning}"));
         }
-        let mut given = given_files(&self.file, &mut spec, &Exclusions::default())?;
+        let mut given =
+            given_files(self.file.iter().map(|it| (it, Modes::Executable)), &mut spec, &Exclusions::default())?;
         let mut program = Program::look_at(&self.binaries, spec.command.is_some())?;
         given.extend(program.resolve_command(&mut spec)?);
         let client = connection.client()?;
@@ -427,15 +429,15 @@ fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {
 }
 
 /// Inspects each `--file`, chooses the name to store it under, and adds its mount to the specification.
-pub(crate) fn given_files(
-    all: &[String],
+pub(crate) fn given_files<'a>(
+    all: impl IntoIterator<Item = (&'a String, Modes)>,
     spec: &mut ServiceSpec,
     exclusions: &Exclusions,
 ) -> Result<Vec<(FileName, Content)>, Failure> {
     let mut files = Vec::new();
-    for given in all {
+    for (given, modes) in all {
         let (path, target) = path_and_target(given);
-        let content = Content::look_at(Path::new(path), exclusions)?;
+        let content = Content::with_modes(Path::new(path), exclusions, modes)?;
         let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("`--file {given}`: {why}"));
         let target = match target {
             // A trailing slash means a directory, as in `cp`.
@@ -447,6 +449,9 @@ pub(crate) fn given_files(
         let place = target.trim_matches('/').replace('/', ".");
         let name = FileName::new(&format!("{}.{place}", spec.name)).map_err(|error| wrong(&error))?;
         spec.mount(&target, name.clone()).map_err(|error| wrong(&error))?;
+        if let Some(mount) = spec.mounts.last_mut().filter(|_| content.mode.is_some()) {
+            (mount.mode, mount.is_read_only) = (content.mode, true);
+        }
         if files.iter().any(|(other, _)| *other == name) {
             return Err(wrong(&"its target conflicts with that of another `--file`")
                 .hint("store them with `narun files add` and mount them"));

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use narun_client::{Client, ClientError};
 use narun_core::ids::BlobHash;
 use narun_engine::compat::Feature;
-use narun_folders::archive::{self, Links};
+use narun_folders::archive::{self, Links, Modes};
 
 use super::selection::{Exclusions, Selection, is_env_file, tell};
 use super::send::{Sending, Source, check_size};
@@ -41,11 +41,18 @@ pub(crate) struct Content {
     pub(crate) private: Vec<PathBuf>,
     /// The entries of the directory that are not uploaded.
     pub(crate) left_out: BTreeSet<PathBuf>,
+    pub(crate) modes: Modes,
+    /// The unusual mode of a single file, if modes are kept.
+    pub(crate) mode: Option<u32>,
 }
 
 impl Content {
     /// Checks the size, then reads and hashes all the content, so that read errors are found before anything is sent.
     pub(crate) fn look_at(path: &Path, exclusions: &Exclusions) -> Result<Self, Failure> {
+        Self::with_modes(path, exclusions, Modes::Executable)
+    }
+
+    pub(crate) fn with_modes(path: &Path, exclusions: &Exclusions, modes: Modes) -> Result<Self, Failure> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Failure::failed(format!("`{}` does not exist", path.display())),
             _ => Failure::failed(format!("cannot read `{}`: {error}", path.display())),
@@ -73,7 +80,7 @@ impl Content {
         check_size(size).map_err(|reason| Failure::failed(format!("cannot upload {}: {reason}", path.display())))?;
         let mut hasher = blake3::Hasher::new();
         if found.is_dir() {
-            pack(path, Links::Kept, &left_out, &mut hasher).map_err(not_archived)?;
+            pack(path, (Links::Kept, modes), &left_out, &mut hasher).map_err(not_archived)?;
         } else if found.is_file() {
             hasher.update_reader(std::fs::File::open(path).map_err(failed)?).map_err(failed)?;
         } else {
@@ -98,6 +105,8 @@ impl Content {
                 None => is_env_file(path).then(|| path.to_owned()).into_iter().collect(),
             },
             left_out,
+            modes,
+            mode: archive::unusual_mode(found.mode()).filter(|_| found.is_file() && modes == Modes::Unusual),
         })
     }
 
@@ -112,7 +121,7 @@ impl Content {
                 "note: the symbolic links in `{path}` become copies until every node runs narun 0.13 or later"
             ));
             let mut hasher = blake3::Hasher::new();
-            pack(&self.path, Links::Followed, &self.left_out, &mut hasher)
+            pack(&self.path, (Links::Followed, self.modes), &self.left_out, &mut hasher)
                 .map_err(|error| Failure::failed(format!("cannot archive the directory: {error}")))?;
             (self.hash, self.size, self.has_links) = (BlobHash(*hasher.finalize().as_bytes()), hasher.count(), false);
         }
@@ -122,9 +131,9 @@ impl Content {
     /// Writes the file, or the archive of the directory.
     pub(crate) fn source(&self) -> Source {
         let (path, links) = (self.path.clone(), if self.has_links { Links::Kept } else { Links::Followed });
-        let left_out = self.left_out.clone();
+        let (left_out, modes) = (self.left_out.clone(), self.modes);
         match self.is_folder {
-            true => Arc::new(move |sink| pack(&path, links, &left_out, sink)),
+            true => Arc::new(move |sink| pack(&path, (links, modes), &left_out, sink)),
             false => Arc::new(move |sink| copy(std::fs::File::open(&path)?, sink)),
         }
     }
@@ -146,8 +155,8 @@ impl Content {
     }
 }
 
-fn pack(path: &Path, links: Links, left_out: &BTreeSet<PathBuf>, sink: impl Write) -> io::Result<()> {
-    archive::pack_only(path, links, &mut |entry, _| !left_out.contains(entry), sink)
+fn pack(path: &Path, how: (Links, Modes), left_out: &BTreeSet<PathBuf>, sink: impl Write) -> io::Result<()> {
+    archive::pack_only(path, how, &mut |entry, _| !left_out.contains(entry), sink)
 }
 
 /// Whether all members have a feature. If the caller may not list the members, only this node counts.

@@ -17,6 +17,7 @@ use narun_core::oci::Reference;
 use narun_core::platform::Platform;
 use narun_core::terminal::Size;
 use narun_engine::blobs::names::NOT_STORED;
+use narun_folders::archive::Modes;
 use narun_spec::ServiceSpec;
 
 use super::image_names;
@@ -238,7 +239,8 @@ impl Options {
         let text = Value::Object(fields).to_string();
         let mut spec = ServiceSpec::parse(&text)
             .map_err(|mistakes| Failure::usage(format!("invalid job options:\n{}", indented(&mistakes))))?;
-        let mut given = given_files(&self.file, &mut spec, &Exclusions::default())?;
+        let mut given =
+            given_files(self.file.iter().map(|it| (it, Modes::Executable)), &mut spec, &Exclusions::default())?;
         for (_, content) in &mut given {
             content.prepare(client).await?;
         }

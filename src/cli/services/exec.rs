@@ -37,6 +37,9 @@ pub(crate) struct Exec {
     /// Node of the instance, if several nodes have an instance with that name
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
+    /// User to run as, instead of the instance's
+    #[arg(short, long, value_name = "USER[:GROUP]")]
+    user: Option<String>,
     /// Environment variable; can be repeated
     #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
     env: Vec<String>,
@@ -71,7 +74,7 @@ impl Exec {
         let attach_options =
             AttachOptions { has_terminal, takes_input: true, awaits_end: true, ..AttachOptions::default() };
         let done = async {
-            let line = connection.client()?.exec(new).await?;
+            let line = connection.client()?.exec_as(new, self.user).await?;
             attach::stay_attached(line, attach_options).await
         };
         match done.await {

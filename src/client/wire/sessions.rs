@@ -175,7 +175,7 @@ pub struct JobEvents {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Told {
-    /// The command to run. Valid only as the first message of `GET /v1/exec`.
+    /// The command to run. Valid only as the first message of `GET /v1/exec`, which can also have `user`.
     Exec(NewExec),
     /// The terminal was resized.
     Resize { columns: u16, rows: u16 },
@@ -186,6 +186,16 @@ pub enum Told {
         /// 1 for standard output, 2 for standard error.
         stream: u8,
     },
+}
+
+/// The first message of `GET /v1/exec`.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct FirstTold {
+    /// `USER` or `USER:GROUP`, instead of the instance's. Nodes before 0.14 refuse it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(flatten)]
+    pub told: Told,
 }
 
 /// A command to run beside an instance.

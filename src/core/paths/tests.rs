@@ -14,6 +14,7 @@ fn far() -> NodeName {
 fn table(places: &[Place]) -> Table {
     let port = Port::Named("http".into());
     let backend = |(index, place): (u8, &Place)| Backend {
+        is_starting: false,
         instance: InstanceId { service: web(), index: index.into() },
         run: RunId([index; 16]),
         place: place.clone(),

@@ -38,7 +38,7 @@ pub struct Check {
 /// The ports of the ready local runs to which a route or a `connect` leads, each with the address that the proxy uses.
 pub fn checked_ports(table: &Table) -> impl Iterator<Item = (RunPort, SocketAddr)> {
     table.services.values().flat_map(|upstream| {
-        let ready = upstream.backends.iter().filter(|backend| !backend.is_draining);
+        let ready = upstream.backends.iter().filter(|backend| backend.is_ready());
         ready.flat_map(|Backend { instance, run, place, .. }| {
             upstream.checked.iter().flatten().filter_map(move |port| {
                 let Place::Local(ports) = place else { return None };
@@ -104,7 +104,7 @@ impl PathWatch {
                     ports.is_empty() || ports.iter().cloned().any(is_open)
                 }
             };
-            let mut ready = upstream.backends.iter().filter(|backend| !backend.is_draining).peekable();
+            let mut ready = upstream.backends.iter().filter(|backend| backend.is_ready()).peekable();
             if ready.peek().is_some() {
                 stranded.extend((!ready.any(is_usable)).then(|| (name.clone(), ())));
             } else if upstream.is_overdue || self.served.contains(name) {

@@ -78,13 +78,18 @@ impl Accounts {
 impl LaunchPlan {
     /// Resolves the plan's users in its image, and sets `HOME` unless it is set.
     pub fn take_accounts(&mut self, accounts: &Accounts) -> Result<(), AccountsError> {
-        for file in &mut self.files {
+        for file in self.files.iter_mut().chain(self.volumes.iter_mut().filter_map(|it| it.upload.as_deref_mut())) {
             let owner = file.owner.as_ref().map(|owner| accounts.identity(owner, None, true)).transpose()?;
             file.owner_ids = owner.map(|owner| (owner.uid, owner.gid));
         }
         let Some(user) = &self.confinement.user else { return Ok(()) };
-        let is_fixed = self.root.as_ref().is_some_and(|root| root.is_user_fixed);
-        self.identity = Some(accounts.identity(user, self.confinement.group.as_deref(), is_fixed)?);
+        let is_fixed = self.root.as_ref().is_some_and(|root| root.is_user_fixed && !root.has_image_groups);
+        let mut identity = accounts.identity(user, self.confinement.group.as_deref(), is_fixed)?;
+        for group in self.root.iter().flat_map(|root| &root.extra_groups) {
+            let number = accounts.group(group)?;
+            identity.groups.extend((!identity.groups.contains(&number)).then_some(number));
+        }
+        self.identity = Some(identity);
         let of_secrets = self.secrets.iter().flat_map(|secret| &secret.variables);
         if !self.env.iter().map(|(name, _)| name).chain(of_secrets).any(|name| name == "HOME") {
             self.env.push(("HOME".to_owned(), accounts.user(user)?.home.to_owned()));

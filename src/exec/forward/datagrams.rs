@@ -37,8 +37,6 @@ pub(super) struct Datagrams {
     /// Peer IDs by port and source address.
     numbers: BTreeMap<(usize, SocketAddr), u64>,
     next_peer: u64,
-    /// Where all ports lead. `None` means the address of each port.
-    pub(super) target: Option<SocketAddr>,
 }
 
 /// One source address of the program.
@@ -135,7 +133,7 @@ impl Datagrams {
 
     /// Creates a socket on the host's side, connected to the host's port.
     fn connected(&self, port: usize) -> io::Result<UdpSocket> {
-        let to = self.target.unwrap_or(self.ports[port].local_addr()?);
+        let to = self.ports[port].local_addr()?;
         let any = match to.ip() {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(Ipv6Addr::LOCALHOST) => IpAddr::V6(Ipv6Addr::LOCALHOST),

@@ -12,7 +12,7 @@ mod datagrams;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -58,8 +58,7 @@ pub(crate) struct Forward {
     /// The lowest file descriptor number that forwarding must not use.
     descriptors_end: rlim_t,
     listeners: Vec<TcpListener>,
-    /// Where all sockets lead. `None` means the address of each socket.
-    target: Option<SocketAddr>,
+
     /// Keyed by IDs that are never reused.
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
@@ -125,7 +124,7 @@ impl Forward {
             rings_at: None,
             descriptors_end: descriptors_max / 4 * DESCRIPTORS_QUARTERS,
             listeners: Vec::new(),
-            target: None,
+
             connections: BTreeMap::new(),
             next_connection: 0,
             datagrams: Datagrams::default(),
@@ -155,11 +154,6 @@ impl Forward {
             self.epoll.add(fd, EpollEvent::new(EpollFlags::EPOLLIN, token.number()))?;
         }
         Ok(())
-    }
-
-    /// Sends new connections and flows of all sockets to this address.
-    pub(crate) fn redirect(&mut self, target: SocketAddr) {
-        (self.target, self.datagrams.target) = (Some(target), Some(target));
     }
 
     /// Handles ready events without blocking.
@@ -221,7 +215,7 @@ impl Forward {
         }
         self.is_full = false;
         let Ok(port) = self.listeners[index].local_addr() else { return connection::reset(&stream) };
-        let mut connection = match Connection::new(stream, self.target.unwrap_or(port)) {
+        let mut connection = match Connection::new(stream, port) {
             Ok(connection) => connection,
             Err((stream, error)) => {
                 tracing::debug!(%port, %error, "cannot connect to the host's port");

@@ -20,6 +20,7 @@ use nix::errno::Errno;
 use narun_core::network::LINK_PREFIX;
 use narun_sys::cause::why;
 
+use super::firewall::OUTSIDE_PREFIX;
 use super::kernel::nftables::{Batch, Hook, Netfilter, Rule};
 use super::rules::{TABLE_PREFIX, Table};
 
@@ -98,7 +99,8 @@ pub(super) fn restore_if_unused() -> nix::Result<()> {
 fn interfaces_with(value: &str) -> Vec<OsString> {
     let names = fs::read_dir(SETTINGS).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let is_of_host = |name: &OsString| {
-        !matches!(name.as_bytes(), b"all" | b"default" | b"lo") && !name.as_bytes().starts_with(LINK_PREFIX.as_bytes())
+        let is_own = [LINK_PREFIX, OUTSIDE_PREFIX].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()));
+        !matches!(name.as_bytes(), b"all" | b"default" | b"lo") && !is_own
     };
     let has_value = |name: &OsString| fs::read_to_string(setting(name)).is_ok_and(|text| text.trim() == value);
     names.filter(is_of_host).filter(has_value).collect()

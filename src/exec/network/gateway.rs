@@ -1,31 +1,30 @@
 //! The host's side of a keeper's networks: the subnet, its table, and what each run has in them. Shell.
 
 use std::fs::{self, File, Permissions};
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::io::Read;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::time::Instant;
 
-use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
-use nix::sys::resource::{Resource, getrlimit};
-
-use narun_core::confinement::Protocol;
-use narun_core::network::resolver::Resolver;
+use narun_core::network::resolver::{Dns, RESOLVER};
 use narun_core::network::subnet::Subnet;
-use narun_core::network::{Names, OwnNetwork, RESOLVER};
+use narun_core::network::{Names, OwnNetwork};
 
-use super::forwarding::{Forwarding, RECHECK_EVERY};
+use super::firewall::{Needs, Probe};
+use super::forwarding::Forwarding;
 use super::handle::{Files, Order};
 use super::kernel::links;
 use super::pool::Pool;
 use super::ports::Ports;
-use super::rules::{HostPort, Key, Table, Translations};
-use super::{NetworkError, failed, firewall};
-use crate::forward::Forward;
+use super::resolver::{Resolver, Servers, Serving, Sockets};
+use super::rules::{Key, Table, Translations};
+use super::{NetworkError, failed};
 
-const DNS_PORT: u16 = 53;
+/// The size in bytes up to which a hosts file is updated. A program may have added a list of blocked names; it then
+/// finds new services by DNS.
+const HOSTS_LEN_MAX: u64 = 1 << 20;
 
 pub(super) struct Gateway {
     /// Declared before the table, so that the links are deleted while the table still filters them.
@@ -33,12 +32,8 @@ pub(super) struct Gateway {
     table: Table,
     ports: Ports,
     forwarding: Forwarding,
-    /// Forwards queries to a resolver that only the host can reach.
-    dns: Option<Forward>,
-    /// Ready when the pool or `dns` is.
-    epoll: Epoll,
-    /// The warnings about the host's firewall, and when they were found.
-    warnings: Option<(Instant, Vec<String>)>,
+    resolver: Resolver,
+    probe: Probe,
 }
 
 /// A network that belongs to a run.
@@ -46,41 +41,42 @@ pub(super) struct Attached {
     pub(super) address: Ipv4Addr,
     network: OwnNetwork,
     files: Files,
-    /// The run's entries for virtual addresses in the table.
+    /// The run's entries in the table, except those of its ports.
     names: Translations,
+    resolver: Serving,
+    /// Whether other hosts are meant to reach one of its ports.
+    is_published: bool,
 }
 
 impl Gateway {
-    pub(super) fn new() -> Result<Self, NetworkError> {
+    pub(super) fn new(dir: &Path) -> Result<Self, NetworkError> {
         let (mut taken, mtu) = links::routes().map_err(failed("read the host's routes"))?;
         // A resolver behind the default route reveals a network that no other route names.
-        let servers = host_resolver().file;
-        let servers = servers.split_whitespace().filter_map(|word| word.parse().ok());
-        taken.extend(servers.map(|server| Subnet::new(server, 32)));
+        for server in with_host(&Dns::default()).servers {
+            taken.extend(if let IpAddr::V4(server) = server { Some(Subnet::new(server, 32)) } else { None });
+        }
         let mut table = Table::claim(&taken)?;
         let forwarding = Forwarding::enable(&mut table).map_err(failed("enable forwarding"))?;
         let pool = Pool::new(table.subnet(), mtu).map_err(failed("start a thread"))?;
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(failed("poll a file descriptor"))?;
-        epoll.add(&pool, EpollEvent::new(EpollFlags::EPOLLIN, 0)).map_err(failed("poll a file descriptor"))?;
+        let resolver = Resolver::start().map_err(failed("start a thread"))?;
+        let probe = Probe::start(&mut table, mtu, dir)?;
         tracing::info!(subnet = %table.subnet(), mtu, "providing networks");
-        Ok(Self { pool, table, ports: Ports::default(), forwarding, dns: None, epoll, warnings: None })
+        Ok(Self { pool, table, ports: Ports::default(), forwarding, resolver, probe })
     }
 
     /// Handles ready events without blocking.
     pub(super) fn serve(&mut self) {
         self.pool.collect();
-        self.dns.iter_mut().for_each(Forward::serve);
     }
 
-    /// Follows changes of the host's interfaces, if that is due.
-    pub(super) fn recheck(&mut self, now: Instant) {
+    /// Follows changes of the host's interfaces, if that is due, and of what the runs need from its firewall.
+    pub(super) fn recheck<'a>(&mut self, now: Instant, runs: impl Iterator<Item = &'a Attached>) {
         self.forwarding.recheck(&mut self.table, now);
-    }
-
-    /// What may not work in these networks, one line each.
-    pub(super) fn warnings(&mut self, now: Instant) -> Vec<String> {
-        self.warnings.take_if(|(at, _)| now >= *at + RECHECK_EVERY);
-        self.warnings.get_or_insert_with(|| (now, firewall::warnings())).1.clone()
+        self.probe.expect(runs.fold(Needs::default(), |needs, run| Needs {
+            published: needs.published || run.is_published,
+            outbound: needs.outbound || !run.network.is_internal,
+            names: needs.names || !run.network.names.others.is_empty(),
+        }));
     }
 
     /// Gives a run a network, and returns it with its namespace. Returns `None` if no namespace is ready yet. `behind`
@@ -91,9 +87,12 @@ impl Gateway {
         dir: &Path,
         behind: usize,
     ) -> Result<Option<(Attached, OwnedFd)>, NetworkError> {
-        let Some((address, namespace)) = self.pool.take(behind)? else { return Ok(None) };
+        let Some((address, (namespace, sockets))) = self.pool.take(behind)? else { return Ok(None) };
         let (network, files) = (order.network.clone(), Files::of(dir, order.run));
-        let mut attached = Attached { address, network, files, names: Translations::new() };
+        let resolver = self.resolve(&network, &namespace, sockets).inspect_err(|_| self.pool.release(address))?;
+        let mut published = order.ports.iter().filter_map(|port| port.published);
+        let is_published = published.any(|port| port.address.is_none_or(|address| !address.is_loopback()));
+        let mut attached = Attached { address, network, files, names: Translations::new(), resolver, is_published };
         match self.fill(&mut attached, order) {
             Ok(()) => Ok(Some((attached, namespace))),
             Err(error) => {
@@ -103,24 +102,38 @@ impl Gateway {
         }
     }
 
+    fn resolve(&self, network: &OwnNetwork, namespace: &OwnedFd, sockets: Sockets) -> Result<Serving, NetworkError> {
+        let mut addresses = if network.is_internal { Vec::new() } else { with_host(&network.dns).servers };
+        let has_own = !network.dns.servers.is_empty();
+        addresses.retain(|address| !has_own || *address != RESOLVER);
+        let from = has_own.then(|| namespace.try_clone()).transpose().map_err(failed("serve DNS queries"))?;
+        self.resolver.serve(sockets, Servers { addresses, from }).map_err(failed("serve DNS queries"))
+    }
+
     fn fill(&mut self, attached: &mut Attached, order: &Order) -> Result<(), NetworkError> {
         self.ports.claim(&order.instance, attached.address, &order.ports).map_err(NetworkError::Port)?;
         self.ports.apply(&mut self.table).map_err(failed("publish its ports"))?;
-        let Resolver { file, forwarded } = host_resolver();
-        if let Some(server) = forwarded {
-            self.forward_queries(server).map_err(failed("forward DNS queries"))?;
-        }
-        write_in_place(&attached.files.resolver, &file)?;
+        write_in_place(&attached.files.resolver, &with_host(&order.network.dns).behind_resolver().file())?;
+        write_in_place(&attached.files.hosts, &narun_core::network::Hosts::default().file())?;
         self.set_names(attached, order.network.names.clone())
     }
 
     /// Lets a run connect to these names, and to no others, and then makes them resolve.
     pub(super) fn set_names(&mut self, attached: &mut Attached, names: Names) -> Result<(), NetworkError> {
         let (from, proxy) = (attached.address, SocketAddrV4::new(Ipv4Addr::LOCALHOST, names.proxy_port));
-        let wanted = names.others.values().map(|to| (Key::Name { from, to: *to }, proxy)).collect();
+        let keys = names.others.values().map(|to| Key::Name { from, to: *to });
+        let wanted =
+            keys.chain(attached.network.is_internal.then_some(Key::Internal(from))).map(|key| (key, proxy)).collect();
         self.table.update(&mut attached.names, wanted).map_err(failed("redirect the names of services"))?;
         attached.network.names = names;
-        write_in_place(&attached.files.hosts, &attached.network.hosts_file(from, self.table.subnet().gateway()))
+        let (hosts, mut found) = (attached.network.hosts(from, self.table.subnet().gateway()), String::new());
+        let before = attached.resolver.replace(hosts.clone());
+        match File::open(&attached.files.hosts).and_then(|file| file.take(HOSTS_LEN_MAX).read_to_string(&mut found)) {
+            Ok(len) if len as u64 != HOSTS_LEN_MAX && hosts != before => {
+                write_in_place(&attached.files.hosts, &hosts.update(&before, &found))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Moves a run's published ports to the next run of its instance, if there is one.
@@ -143,37 +156,16 @@ impl Gateway {
             Err(error) => tracing::warn!(%address, %error, "cannot remove a network's entries"),
         }
     }
-
-    /// Makes [`RESOLVER`] lead to `server`. Translating the address would not do: systemd-resolved and dnsmasq ignore
-    /// queries that arrive on another interface than loopback.
-    fn forward_queries(&mut self, server: IpAddr) -> io::Result<()> {
-        if self.dns.is_none() {
-            let any = (Ipv4Addr::LOCALHOST, 0);
-            let (tcp, udp) = (TcpListener::bind(any)?, UdpSocket::bind(any)?);
-            let entry = |protocol, socket: SocketAddr| {
-                let key = Key::Port(HostPort { address: Some(RESOLVER), protocol, port: DNS_PORT });
-                (key, SocketAddrV4::new(Ipv4Addr::LOCALHOST, socket.port()))
-            };
-            let entries = [entry(Protocol::Tcp, tcp.local_addr()?), entry(Protocol::Udp, udp.local_addr()?)];
-            let mut forward = Forward::new(getrlimit(Resource::RLIMIT_NOFILE)?.0)?;
-            forward.add(vec![tcp.into(), udp.into()])?;
-            self.epoll.add(&forward, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
-            self.table.update(&mut Translations::new(), entries.into())?;
-            self.dns = Some(forward);
-        }
-        self.dns.iter_mut().for_each(|forward| forward.redirect(SocketAddr::new(server, DNS_PORT)));
-        Ok(())
-    }
 }
 
 impl AsFd for Gateway {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.epoll.0.as_fd()
+        self.pool.as_fd()
     }
 }
 
-fn host_resolver() -> Resolver {
-    Resolver::of_host(&String::from_utf8_lossy(&fs::read("/etc/resolv.conf").unwrap_or_default()))
+fn with_host(dns: &Dns) -> Dns {
+    dns.over_host(&String::from_utf8_lossy(&fs::read("/etc/resolv.conf").unwrap_or_default()))
 }
 
 /// Writes a file without replacing or emptying it, because it is bound into a root in which programs are reading it.

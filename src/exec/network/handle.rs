@@ -65,9 +65,6 @@ pub(super) enum Response {
     Ready {
         #[n(0)]
         address: Ipv4Addr,
-        /// What may not work in the network, one line each.
-        #[n(1)]
-        warnings: Vec<String>,
     },
     #[n(1)]
     Failed(#[n(0)] String),
@@ -105,15 +102,12 @@ impl NetworkHandle {
         Ok(Self { socket, files: Files::of(dir, plan.run), forwarded: network.forwarded.clone() })
     }
 
-    /// Waits for the network and moves this process, the run's child, into it. Returns the run's address, and adds any
-    /// warnings to `missing`.
-    pub(crate) fn enter(&self, missing: &mut Vec<String>, report: &OwnedFd) -> Result<Ipv4Addr, ShellError> {
+    /// Waits for the network and moves this process, the run's child, into it. Returns the run's address.
+    pub(crate) fn enter(&self, report: &OwnedFd) -> Result<Ipv4Addr, ShellError> {
         // After a timeout or an error, there is nothing to receive.
         let _ = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], RESPONSE_WAIT_MS);
-        let (address, warnings, namespace) = match self.socket.receive_with() {
-            Ok(Some((Response::Ready { address, warnings }, mut given))) if !given.is_empty() => {
-                (address, warnings, given.remove(0))
-            }
+        let (address, namespace) = match self.socket.receive_with() {
+            Ok(Some((Response::Ready { address }, mut given))) if !given.is_empty() => (address, given.remove(0)),
             Ok(Some((Response::Failed(error), _))) => return Err(ShellError::Temporary(error)),
             _ => {
                 return Err(temporary!(
@@ -123,7 +117,7 @@ impl NetworkHandle {
         };
         setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| failed("enter it")(errno).to_string())?;
         forward_to_host(report, &self.forwarded).map_err(ShellError::temporary)?;
-        missing.extend(warnings);
+
         Ok(address)
     }
 

@@ -24,6 +24,9 @@ mod pool;
 mod ports;
 mod rules;
 
+mod answers;
+mod resolver;
+
 mod firewall;
 mod forwarding;
 
@@ -45,6 +48,7 @@ use narun_core::temporary;
 use narun_sys::cause::{Cause, why};
 
 use crate::keeper::socket::Socket;
+pub use firewall::blocked_traffic;
 pub(crate) use handle::NetworkHandle;
 use watchdog::Watchdog;
 

@@ -13,13 +13,14 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
 use nix::errno::Errno;
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use narun_core::network::LINK_PREFIX;
 use narun_core::network::subnet::{KEEPER_PREFIX_LEN, Subnet};
 
 use super::kernel::links::{self, Links, Veth};
+use super::resolver::Sockets;
 use super::{NetworkError, failed};
 
 /// The number of spare namespaces: enough for the services of a small app to start at once. Each one takes a few
@@ -29,7 +30,10 @@ const SPARES: usize = 4;
 /// The name of the link in a namespace, which many images expect.
 const INNER_NAME: &str = "eth0";
 
-type Created = (Ipv4Addr, Result<OwnedFd, NetworkError>);
+/// A namespace, and the sockets of its resolver.
+pub(super) type Spare = (OwnedFd, Sockets);
+
+type Created = (Ipv4Addr, Result<Spare, NetworkError>);
 
 pub(super) struct Pool {
     subnet: Subnet,
@@ -44,7 +48,7 @@ pub(super) struct Pool {
     results: Receiver<Created>,
     /// Readable when there are results.
     wake: Arc<EventFd>,
-    spares: VecDeque<(Ipv4Addr, OwnedFd)>,
+    spares: VecDeque<(Ipv4Addr, Spare)>,
     /// Why the newest order failed, if it did.
     error: Option<NetworkError>,
 }
@@ -58,12 +62,14 @@ impl Pool {
         let waker = Arc::clone(&wake);
         thread::Builder::new().spawn(move || {
             for address in ordered {
-                if done.send((address, create(subnet, address, mtu))).is_err() || waker.write(1).is_err() {
+                if done.send((address, Link::of_run(subnet, address).create(mtu, Sockets::open))).is_err()
+                    || waker.write(1).is_err()
+                {
                     return;
                 }
             }
         })?;
-        let (used, spares) = (BTreeSet::new(), VecDeque::new());
+        let (used, spares) = (BTreeSet::from([probe_address(subnet)]), VecDeque::new());
         Ok(Self { subnet, used, last_offset: 0, orders, ordered: 0, results, wake, spares, error: None })
     }
 
@@ -82,7 +88,7 @@ impl Pool {
 
     /// Takes a namespace with its address, and orders enough for `behind` further runs and the spares. Returns `None`
     /// if the caller must wait until this pool is readable.
-    pub(super) fn take(&mut self, behind: usize) -> Result<Option<(Ipv4Addr, OwnedFd)>, NetworkError> {
+    pub(super) fn take(&mut self, behind: usize) -> Result<Option<(Ipv4Addr, Spare)>, NetworkError> {
         let taken = self.spares.pop_front();
         if let Some(error) = self.error.take().filter(|_| taken.is_none()) {
             return Err(error);
@@ -137,30 +143,69 @@ fn group(subnet: Subnet) -> u32 {
     subnet.gateway().to_bits()
 }
 
-/// Creates a namespace with this address and a default route to the host.
-fn create(subnet: Subnet, address: Ipv4Addr, mtu: u32) -> Result<OwnedFd, NetworkError> {
-    let thread = thread::Builder::new().spawn(enter_new_namespace).map_err(failed("start a thread"))?;
-    let (namespace, mut inner) = thread.join().expect("the thread does not panic")?;
-    let mut outer = Links::open().map_err(failed("open a netlink socket"))?;
-    let name = link_name(address);
-    let veth =
-        Veth { name: &name, group: group(subnet), mtu, address, peer_name: INNER_NAME, peer_in: namespace.as_fd() };
-    outer.add_veth(&veth).map_err(failed("create a veth link"))?;
-    // The table filters only IPv4.
-    without_ipv6(&name).map_err(failed("configure a veth link"))?;
-    // Needed for published ports on 127.0.0.1, and for the proxy's socket there. The table drops all other such
-    // packets.
-    set(&format!("ipv4/conf/{name}/route_localnet"), "1").map_err(failed("configure a veth link"))?;
-    set(&format!("ipv4/conf/{name}/forwarding"), "1").map_err(failed("configure a veth link"))?;
-    let mut connect = || {
-        let index = outer.index(&name)?;
-        outer.send(&[links::up(index), links::address(index, subnet.gateway(), address)])?;
-        let (loopback, index) = (inner.index("lo")?, inner.index(INNER_NAME)?);
-        let route = links::default_route(index, subnet.gateway());
-        inner.send(&[links::up(loopback), links::up(index), links::address(index, address, address), route])
-    };
-    connect().map_err(failed::<Errno>("set addresses and routes"))?;
-    Ok(namespace.into())
+/// The address of the namespace from which the host's firewall is probed.
+pub(super) fn probe_address(subnet: Subnet) -> Ipv4Addr {
+    subnet.address(subnet.size() - 2)
+}
+
+/// The link between the host and a namespace.
+pub(super) struct Link {
+    pub(super) name: String,
+    pub(super) group: u32,
+    /// The host's address.
+    pub(super) gateway: Ipv4Addr,
+    pub(super) address: Ipv4Addr,
+}
+
+impl Link {
+    pub(super) fn of_run(subnet: Subnet, address: Ipv4Addr) -> Self {
+        Self { name: link_name(address), group: group(subnet), gateway: subnet.gateway(), address }
+    }
+
+    /// Creates a namespace with this link and a default route to the host. Also returns the sockets that `open`
+    /// creates in it.
+    pub(super) fn create<T: Send>(
+        &self,
+        mtu: u32,
+        open: impl FnOnce() -> io::Result<T> + Send,
+    ) -> Result<(OwnedFd, T), NetworkError> {
+        let (namespace, inner) = in_thread(enter_new_namespace)?;
+        self.connect(&namespace, inner, mtu)?;
+        let sockets = in_thread(|| {
+            setns(&namespace, CloneFlags::CLONE_NEWNET).map_err(failed("enter a network namespace"))?;
+            open().map_err(failed("open the sockets in a network namespace"))
+        })?;
+        Ok((namespace.into(), sockets))
+    }
+
+    fn connect(&self, namespace: &File, mut inner: Links, mtu: u32) -> Result<(), NetworkError> {
+        let &Self { ref name, group, gateway, address } = self;
+        let mut outer = Links::open().map_err(failed("open a netlink socket"))?;
+        let veth = Veth { name, group, mtu, address, peer_name: INNER_NAME, peer_in: namespace.as_fd() };
+        outer.add_veth(&veth).map_err(failed("create a veth link"))?;
+        // The table filters only IPv4.
+        without_ipv6(name).map_err(failed("configure a veth link"))?;
+        // Needed for published ports on 127.0.0.1, and for the proxy's socket there. The table drops all other such
+        // packets.
+        set(&format!("ipv4/conf/{name}/route_localnet"), "1").map_err(failed("configure a veth link"))?;
+        set(&format!("ipv4/conf/{name}/forwarding"), "1").map_err(failed("configure a veth link"))?;
+        let mut connect = || {
+            let index = outer.index(name)?;
+            outer.send(&[links::up(index), links::address(index, gateway, address)])?;
+            let (loopback, index) = (inner.index("lo")?, inner.index(INNER_NAME)?);
+            let route = links::default_route(index, gateway);
+            inner.send(&[links::up(loopback), links::up(index), links::address(index, address, address), route])
+        };
+        connect().map_err(failed::<Errno>("set addresses and routes"))
+    }
+}
+
+/// Runs a function that changes the namespace of its thread.
+fn in_thread<T: Send>(work: impl FnOnce() -> Result<T, NetworkError> + Send) -> Result<T, NetworkError> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, work).map_err(failed("start a thread"))?;
+        thread.join().expect("the thread does not panic")
+    })
 }
 
 /// Moves this thread into a new namespace. Returns the namespace and a netlink socket in it.

@@ -1,6 +1,6 @@
 //! A keeper's nftables table. Shell.
 //!
-//! The rules never change; runs only add entries to three maps. The table belongs to the worker's netlink socket, so no
+//! The rules never change; runs only add entries to four maps. The table belongs to the worker's netlink socket, so no
 //! other program can change it, `nft flush ruleset` spares it, and the kernel deletes it when the worker exits. Its
 //! name contains the subnet, which no other keeper on the host can therefore claim.
 
@@ -10,8 +10,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use nix::errno::Errno;
 
 use narun_core::confinement::Protocol;
+use narun_core::network::VIRTUAL;
 use narun_core::network::subnet::{self, Subnet};
-use narun_core::network::{RESOLVER, VIRTUAL};
 
 use super::kernel::nftables::{Batch, Field, Hook, Netfilter, Rule};
 use super::pool::link_prefix;
@@ -26,6 +26,7 @@ const LOOPBACK: Subnet = Subnet::new(Ipv4Addr::LOCALHOST, 8);
 const PORTS: (&str, &[Field]) = ("ports", &[Field::Protocol, Field::Port]);
 const BOUND_PORTS: (&str, &[Field]) = ("bound_ports", &[Field::Destination, Field::Protocol, Field::Port]);
 const NAMES: (&str, &[Field]) = ("names", &[Field::Source, Field::Destination]);
+const INTERNAL: (&str, &[Field]) = ("internal", &[Field::Source]);
 
 /// A port of the host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -45,6 +46,8 @@ pub(super) enum Key {
         from: Ipv4Addr,
         to: Ipv4Addr,
     },
+    /// A run whose packets are not forwarded. Its entry translates nothing.
+    Internal(Ipv4Addr),
 }
 
 pub(super) type Translations = BTreeMap<Key, SocketAddrV4>;
@@ -54,6 +57,7 @@ impl Key {
     fn in_map(self) -> (&'static str, Vec<Vec<u8>>) {
         match self {
             Self::Name { from, to } => (NAMES.0, vec![from.octets().into(), to.octets().into()]),
+            Self::Internal(address) => (INTERNAL.0, vec![address.octets().into()]),
             Self::Port(HostPort { address, protocol, port }) => {
                 let fields = address.map(|address| address.octets().to_vec()).into_iter();
                 let fields = fields.chain([vec![protocol_number(protocol)], port.to_be_bytes().into()]);
@@ -134,7 +138,7 @@ fn ruleset(subnet: Subnet) -> Batch {
     let published = || [any().for_host().translate(BOUND_PORTS), any().for_host().translate(PORTS)];
     let mut batch = Batch::new(name(subnet));
     batch.add_owned_table();
-    for map in [PORTS, BOUND_PORTS, NAMES] {
+    for map in [PORTS, BOUND_PORTS, NAMES, INTERNAL] {
         batch.add_map(map);
     }
     batch.set_chain(
@@ -146,7 +150,6 @@ fn ruleset(subnet: Subnet) -> Batch {
         // The kernel discards these only after this hook. Otherwise a neighbor could reach ports on 127.0.0.1.
         any().within(Field::Destination, LOOPBACK).accept(),
         from_run().equals(Field::Protocol, &[protocol_number(Protocol::Tcp)]).translate(NAMES),
-        from_run().equals(Field::Destination, &RESOLVER.octets()).translate(BOUND_PORTS),
     ];
     batch.set_chain("inbound", Hook::TranslateInbound, inbound.into_iter().chain(published()));
     batch.set_chain("local", Hook::TranslateLocal, published());
@@ -159,6 +162,7 @@ fn ruleset(subnet: Subnet) -> Batch {
         "isolation",
         Hook::Forward,
         [
+            from_run().listed(INTERNAL).reject(),
             to_run().established().accept(),
             to_run().translated().accept(),
             from_run().within(Field::Destination, subnet).reject(),
@@ -168,5 +172,19 @@ fn ruleset(subnet: Subnet) -> Batch {
             from_run().invalid().discard(),
         ],
     );
+    batch
+}
+
+/// The table of a run's namespace. It redirects a local address to other ports.
+pub(super) fn redirection(from: SocketAddrV4, ports: [(Protocol, u16); 2]) -> Batch {
+    let mut batch = Batch::new("narun".to_owned());
+    batch.add_table();
+    batch.add_map(BOUND_PORTS);
+    batch.set_chain("local", Hook::TranslateLocal, [Rule::default().translate(BOUND_PORTS)]);
+
+    for (protocol, port) in ports {
+        let (map, fields) = Key::Port(HostPort { address: Some(*from.ip()), protocol, port: from.port() }).in_map();
+        batch.add_entry(map, &fields, SocketAddrV4::new(*from.ip(), port));
+    }
     batch
 }

@@ -1,9 +1,10 @@
 //! The network worker's event loop: gives networks to handles, and takes them back. Shell.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Instant;
@@ -47,6 +48,8 @@ pub(super) fn run(control: Socket, dir: &Path) -> ! {
 
 fn serve(control: Socket, dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
+    // Programs write to the files in it, and could make them set-user-ID programs.
+    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
     // The worker of a keeper that died may still be cleaning up.
     let lock = File::open(dir)?;
     lock.lock()?;
@@ -94,7 +97,7 @@ impl Worker<'_> {
             // This follows the releases, whose ports the new runs may need.
             self.respond();
             if let Some(gateway) = &mut self.gateway {
-                gateway.recheck(Instant::now());
+                gateway.recheck(Instant::now(), self.handles.values().filter_map(|(_, attached)| attached.as_ref()));
             }
         }
     }
@@ -165,28 +168,26 @@ impl Worker<'_> {
             let Some((socket, attached)) = self.handles.get_mut(&number) else { continue };
             // If the run is gone, its handle is about to be released.
             let _ = match outcome {
-                Ok((network, namespace, warnings)) => {
+                Ok((network, namespace)) => {
                     let address = attached.insert(network).address;
-                    socket.send_with(&Response::Ready { address, warnings }, &[namespace])
+                    socket.send_with(&Response::Ready { address }, &[namespace])
                 }
                 Err(error) => socket.send(&Response::Failed(error.to_string())),
             };
         }
     }
 
-    /// Returns a run's network with its namespace and warnings, or `None` if no namespace is ready yet.
-    fn attach(&mut self, order: &Order) -> Result<Option<(Attached, OwnedFd, Vec<String>)>, NetworkError> {
+    /// Returns a run's network with its namespace, or `None` if no namespace is ready yet.
+    fn attach(&mut self, order: &Order) -> Result<Option<(Attached, OwnedFd)>, NetworkError> {
         let gateway = match self.gateway.take() {
             Some(gateway) => gateway,
             None => {
-                let gateway = Gateway::new()?;
+                let gateway = Gateway::new(self.dir)?;
                 let event = EpollEvent::new(EpollFlags::EPOLLIN, GATEWAY);
                 self.epoll.add(&gateway, event).map_err(failed("poll a file descriptor"))?;
                 gateway
             }
         };
-        let gateway = self.gateway.insert(gateway);
-        let attached = gateway.attach(order, self.dir, self.waiting.len())?;
-        Ok(attached.map(|(attached, namespace)| (attached, namespace, gateway.warnings(Instant::now()))))
+        self.gateway.insert(gateway).attach(order, self.dir, self.waiting.len())
     }
 }

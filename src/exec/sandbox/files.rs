@@ -165,7 +165,9 @@ pub(crate) fn place(
             path: path.to_owned(),
             place: mark.transpose().map_err(failed(path))?,
             file,
-            is_writable: given.secret.is_none() && given.mode.is_some_and(|mode| mode & 0o222 != 0),
+            is_writable: given.secret.is_none()
+                && !given.is_read_only
+                && given.mode.is_some_and(|mode| mode & 0o222 != 0),
         });
     }
     memory.as_ref().map_or(Ok(()), Memory::close).map_err(failed(&plan.work_dir))?;
@@ -257,7 +259,7 @@ fn overwrite(given: &GivenFile, copy: &Entry, owner: Owner) -> io::Result<()> {
     copy::overwrite(&given.content, &hash, given.is_executable, copy, &marks)
 }
 
-fn marks_of(given: &GivenFile, owner: Owner) -> io::Result<([u8; 32], Marks)> {
+pub(super) fn marks_of(given: &GivenFile, owner: Owner) -> io::Result<([u8; 32], Marks)> {
     let hash = given.content.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse::<BlobHash>().ok());
     let BlobHash(hash) = hash.ok_or_else(|| io::Error::other("the launch plan has no content hash for it"))?;
     // An executable file can be executed by everyone who may read it.

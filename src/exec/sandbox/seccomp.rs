@@ -1,9 +1,9 @@
 //! The seccomp(2) filter that denies dangerous system calls to instances. Shell; `table` lists the calls and
 //! `assembler` compiles them (both pure).
 //!
-//! Every instance has the filter, regardless of its mode. It denies kernel features that are used in sandbox escapes
-//! and that ordinary programs do not need. If an instance keeps the capability that a call needs, the filter allows the
-//! call and the kernel's usual checks apply.
+//! Every instance has the filter, except an image with `seccomp: false`. It denies kernel features that are used in
+//! sandbox escapes and that ordinary programs do not need. If an instance keeps the capability that a call needs, the
+//! filter allows the call and the kernel's usual checks apply.
 
 mod assembler;
 mod table;

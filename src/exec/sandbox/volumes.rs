@@ -13,8 +13,8 @@ use nix::unistd::{getegid, geteuid};
 use narun_core::ids::VolumeName;
 use narun_core::plan::{GivenVolume, Identity, LaunchPlan};
 use narun_folders::beneath::{Folder, Owner};
-use narun_folders::quota;
 use narun_folders::walk::walk;
+use narun_folders::{quota, upload};
 use narun_sys::cause::why;
 
 use super::files::Outside;
@@ -127,9 +127,23 @@ pub(crate) fn place(
                 Some(error) if !plan.confinement.best_effort => return Err(error),
                 error => left_out.extend(error.as_ref().map(ToString::to_string)),
             }
-            link(&work_dir, path, &folder, owner).map_err(failed)?;
+            let folder = folder.join(volume.subpath.as_deref().unwrap_or_default()).components().collect::<PathBuf>();
+            link(&work_dir, path, &folder, owner).and_then(|()| fs::create_dir_all(&folder)).map_err(failed)?;
             continue;
         }
+        let mounted = || {
+            let whole = if is_check { opened.as_entry()? } else { upload::content(&opened)? };
+            let Some(subpath) = &volume.subpath else { return Ok(whole) };
+            let whole = whole.into_folder()?;
+            match whole.entry(subpath) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let (above, last) = whole.descend(Path::new(subpath), owner)?;
+                    above.enter(last, owner)?.as_entry()
+                }
+                Ok(found) if !found.metadata().is_dir() => found.regular(),
+                found => found,
+            }
+        };
         let place = || {
             let (above, last) = work_dir.descend(path, owner)?;
             above.enter(last, owner)?.as_entry()
@@ -137,7 +151,7 @@ pub(crate) fn place(
         to_mount.push(Outside {
             path: path.to_owned(),
             place: (!path.is_absolute()).then(place).transpose().map_err(failed)?,
-            file: opened.as_entry().map_err(failed)?,
+            file: mounted().map_err(failed)?,
             is_writable: !volume.is_read_only,
         });
     }
@@ -244,6 +258,9 @@ mod tests {
             must_exist: false,
             is_shared: false,
             is_read_only: false,
+            subpath: None,
+            upload: None,
+            binds_when_written: false,
         }
     }
 

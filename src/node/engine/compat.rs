@@ -119,6 +119,8 @@ pub enum Feature {
     IngressSetting,
     /// Earlier issuers would keep using the previous account.
     KeyRotation,
+    /// Earlier versions ignore the user of a command beside an instance.
+    ExecUser,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -176,6 +178,7 @@ impl Feature {
             | Self::OwnSeries
             | Self::RecoveryKeys
             | Self::SafeDeploys
+            | Self::ExecUser
             | Self::KeyRotation
             | Self::IngressSetting
             | Self::SharedVolumes => (0, 14),

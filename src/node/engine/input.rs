@@ -434,6 +434,18 @@ pub enum Request {
 }
 
 impl Request {
+    /// Leaves the images of a request no say in the groups of their programs. A token without the role `admin` chooses
+    /// its image, and is limited to users.
+    pub(crate) fn distrust_images(&mut self) {
+        match self {
+            Self::Deploy(deploy) => deploy.spec.container.has_image_groups = false,
+            Self::Up(up) => up.parts.iter_mut().for_each(|part| part.spec.container.has_image_groups = false),
+            Self::PrepareJob(job) => job.spec.container.has_image_groups = false,
+            Self::PrepareBuilds(builds) => builds.spec.container.has_image_groups = false,
+            _ => {}
+        }
+    }
+
     /// Whether the request leaves the database unchanged.
     pub fn is_reading(&self) -> bool {
         match self {
@@ -570,6 +582,8 @@ pub struct Exec {
     pub terminal: Option<Size>,
     /// The permissions of the caller's token, if it has one.
     pub grant: Option<Grant>,
+    /// `USER` or `USER:GROUP`, instead of the instance's.
+    pub user: Option<String>,
 }
 
 /// A new revision.

@@ -256,6 +256,9 @@ impl Engine {
                 self.dirty.services.extend(self.cluster.volumes.scanned(self.cluster.now.mono, report.as_ref()));
                 self.components.transfers.volumes_vanished(&self.cluster, vanished);
                 self.publish(Subject::volumes(), report.as_ref(), out);
+                if self.cluster.has_unwritten_volumes() {
+                    self.cluster.volumes.look_again(self.cluster.now.mono);
+                }
             }
             Input::Secret(event) if self.components.resealing.is_about(&event) => {
                 self.components.resealing.plan_resealed(event, out);

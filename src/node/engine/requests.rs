@@ -63,13 +63,16 @@ impl Engine {
     /// Executes a request. `survey` is `None` if the request needs none or the ledger is unavailable.
     pub(crate) fn execute(&mut self, id: u64, mut request: Request, survey: Option<&Survey>, out: &mut Out) {
         self.cluster.apply_defaults_to(&mut request);
-        let (request, deployer) = match request {
+        let (mut request, deployer) = match request {
             Request::ByToken { id: token, request } => match self.cluster.authorize_token(&token, &request, survey) {
                 Ok(deployer) => (*request, deployer),
                 Err(refusal) => return out.answer(id, Err(refusal)),
             },
             request => (request, None),
         };
+        if deployer.is_some() {
+            request.distrust_images();
+        }
         let no_survey = Survey::default();
         let survey = survey.unwrap_or(&no_survey);
         let is_reading = request.is_reading();

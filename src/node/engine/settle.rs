@@ -570,7 +570,7 @@ impl ClusterState {
     /// and the service should not lose them.
     pub(crate) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
         // A singleton must never run twice.
-        let is_movable = |service: &&Service| service.is_movable() && !service.current.spec.singleton;
+        let is_movable = |service: &&Service| self.is_movable(service) && !service.current.spec.singleton;
         let Some(service) = self.services.get(name).filter(is_movable) else { return BTreeSet::new() };
         let all_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
         let leaving = self.leaving(service);

@@ -60,6 +60,9 @@ pub enum Question {
         /// The permissions of the caller's token, which the node checks against the instance that really runs.
         #[n(5)]
         grant: Option<narun_crdt::access::Grant>,
+        /// `USER` or `USER:GROUP`, instead of the instance's.
+        #[n(6)]
+        user: Option<String>,
     },
     /// Restart an instance.
     #[n(2)]

@@ -80,8 +80,8 @@ impl SessionServer {
                         gone = keys => return gone,
                     }
                 }
-                Question::Exec { instance, job, command, env, terminal, grant } => {
-                    let exec = Exec { instance, job, command, env, terminal, grant };
+                Question::Exec { instance, job, command, env, terminal, grant, user } => {
+                    let exec = Exec { instance, job, command, env, terminal, grant, user };
                     self.exec(exec, reading, &mut writing).await?
                 }
                 Question::Restart { instance } => match self.node.restart_instance(instance).await {

@@ -71,6 +71,7 @@ pub(crate) fn route(host: &str, path: &str) -> Route {
 
 fn backend(index: u8, address: SocketAddr) -> Backend {
     Backend {
+        is_starting: false,
         instance: InstanceId { service: web(), index: index.into() },
         run: RunId([index; 16]),
         place: Place::Local(LocalPorts { named: [("http".into(), address)].into(), ..LocalPorts::default() }),

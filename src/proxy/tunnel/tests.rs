@@ -71,7 +71,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
 }
 
 fn table(place: Place, name: &str, peer: Peer) -> Table {
-    let backend = Backend { instance: instance(), run: RUN, place, is_draining: false };
+    let backend = Backend { is_starting: false, instance: instance(), run: RUN, place, is_draining: false };
     let target = ServiceAddress { service: instance().service, port: Port::Named("sql".into()) };
     Table {
         services: [(instance().service, Upstream { backends: vec![backend], hold_seconds: 60, ..Upstream::default() })]

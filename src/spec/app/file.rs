@@ -6,8 +6,8 @@ use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
 
 use super::{
-    App, Dependencies, ImageBuild, NO_TAG, PARTS_MAX, Part, between, check_order, needed_by, secret_name, service_name,
-    volumes,
+    App, Dependencies, ImageBuild, LocalFile, NO_TAG, PARTS_MAX, Part, between, check_order, needed_by, secret_name,
+    service_name, volumes,
 };
 use crate::check::{self, joined};
 use crate::fields::{Absent, Field, Shape, field};
@@ -255,7 +255,7 @@ impl Reader<'_, '_> {
             paths if paths == ["./"] => vec![OWN_FOLDER.to_owned()],
             paths => paths,
         };
-        let files = self.texts(given, path, "files");
+        let files = self.local_files(given, path);
         let at = joined(path, "buildImage");
         let image_build = tree::field(given, "buildImage").and_then(|it| ImageBuild::read(it, &at, &mut self.mistakes));
         let always_pulls = tree::flag(given, "alwaysPull");
@@ -316,6 +316,27 @@ impl Reader<'_, '_> {
             files,
             given,
         })
+    }
+
+    /// Reads `files`, whose entries are texts, or maps with `path` and `keepModes`.
+    fn local_files(&mut self, fields: &Fields, path: &str) -> Vec<LocalFile> {
+        let nodes = match tree::field(fields, "files") {
+            None => &[][..],
+            Some(Node::List(list)) => list,
+            Some(node) => std::slice::from_ref(node),
+        };
+        let read = |node: &Node| {
+            let (given, keeps_modes) = match node {
+                Node::Map(map) if map.len() == 2 => (tree::text(map, "path")?, tree::flag(map, "keepModes")?),
+                node => (node.text()?, false),
+            };
+            (!given.is_empty()).then(|| LocalFile { given: given.to_owned(), keeps_modes })
+        };
+        for node in nodes.iter().filter(|node| read(node).is_none()) {
+            let message = format!("found {}, expected text, or a map with `path` and `keepModes`", node.described());
+            self.wrong(joined(path, "files"), message);
+        }
+        nodes.iter().filter_map(read).collect()
     }
 
     /// The value of a field that is one string or a list of strings.

@@ -66,8 +66,7 @@ pub struct Part {
     pub image_build: Option<ImageBuild>,
     /// Whether each deploy looks up the tag of the image again.
     pub always_pulls: bool,
-    /// Local files to mount, as `PATH` or `PATH:TARGET`.
-    pub files: Vec<String>,
+    pub files: Vec<LocalFile>,
     /// The variables of the app's `env` that it gets. `None` means all.
     pub shared_env: Option<Vec<String>>,
     /// Likewise, those of the app's `secretsFile`.
@@ -75,6 +74,15 @@ pub struct Part {
     /// The variables that it sets itself.
     pub own_env: Vec<String>,
     pub given: Given,
+}
+
+/// A file or directory of the client that a part mounts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LocalFile {
+    /// `PATH` or `PATH:TARGET`.
+    pub given: String,
+    /// Whether private and world-writable files keep their modes.
+    pub keeps_modes: bool,
 }
 
 /// The name of the service that is the part `part` of an app.

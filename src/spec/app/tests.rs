@@ -30,7 +30,7 @@ fn parts_are_named_after_the_app_and_get_its_defaults() {
     let expected = expected.map(|(part, user, source)| (format!("shop-{part}"), user.to_owned(), source.to_owned()));
     assert_eq!(app.parts.iter().map(row).collect::<Vec<_>>(), expected);
     assert_eq!(app.parts[1].depends_on, [name("web")]);
-    assert_eq!(app.parts[2].files, ["web.conf"]);
+    assert_eq!(app.parts[2].files, [LocalFile { given: "web.conf".into(), keeps_modes: false }]);
     assert!(app.parts[2].given.replicas && !app.parts[1].given.replicas);
 }
 

@@ -160,7 +160,7 @@ fn mounts() -> impl Strategy<Value = (Vec<Mount>, OnChange)> {
                 0 => Source::File(FileName::new(&file).unwrap()),
                 _ => Source::Secret(SecretName::new(&file).unwrap()),
             };
-            Mount { path, source, mode, owner }
+            Mount { path, source, mode, owner, is_read_only: false }
         };
         let on_change = match (follows, mounts.len()) {
             (true, 3..) => OnChange::Reload,
@@ -204,6 +204,8 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
             let name_of = |text| VolumeName::new(text).unwrap();
             let volume = Volume {
                 renamed_from: None,
+                continues: None,
+                is_implicit: false,
                 name: name_of("data"),
                 path: "/.kept/data".into(),
                 size_mb: args.len() as u64,

@@ -249,7 +249,9 @@ impl SpecFile {
         if let Some(reference) = spec.container.image.clone() {
             let base = Blob { hash: BlobHash::of(b"base layer"), size: 3_000_000 };
             let layers = [base, self.binary].map(|blob| Layer { blob, diff_id: Digest(blob.hash.0) });
-            let config = Config { entrypoint: vec!["/app".to_owned()], ..Config::default() };
+            let volumes =
+                self.binary.hash.0[0].is_multiple_of(2).then(|| "/var/state".to_owned()).into_iter().collect();
+            let config = Config { entrypoint: vec!["/app".to_owned()], volumes, ..Config::default() };
             let container = Container::new(reference, Digest(self.binary.hash.0), layers.into(), config);
             return vec![Image::of_container(platform, container.expect("the image is small"))];
         }

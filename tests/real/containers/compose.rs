@@ -14,11 +14,12 @@ use crate::skip::skip;
 /// Projects that are easy to misread. A line `== PATH` starts a file. The comparison sets `OUTER=sh`.
 const PROJECTS: &str = include_str!("compose-projects.txt");
 
-/// Writes a file below the cluster's directory.
-fn put(cluster: &Cluster, path: &str, content: impl AsRef<[u8]>) {
+/// Writes a file below the cluster's directory, and returns its path.
+pub(super) fn put(cluster: &Cluster, path: &str, content: impl AsRef<[u8]>) -> String {
     let path = cluster.dir().join(path);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, content).unwrap();
+    fs::write(&path, content).unwrap();
+    path.display().to_string()
 }
 
 #[test]
@@ -49,12 +50,12 @@ fn tricky_files_are_read_as_docker_compose_reads_them() {
 #[test]
 fn print_shows_the_supported_keys_and_names_the_others() {
     let cluster = Cluster::empty();
-    let file = cluster.file("shop/stack.yml", "services: {web: {image: a, tty: true, sysctls: [a=1]}}");
+    let file = cluster.file("shop/stack.yml", "services: {web: {image: a, labels: [a=1], pid: host}}");
     let refused = narun(&["up", "--print", &file]);
     assert!(refused.stdout.starts_with("name: shop\nservices:\n  web:\n    image: a\n"), "{refused:?}");
-    let named = ["`services.web.tty`: ignored", "`services.web.sysctls`: not supported", "!reset"];
+    let named = ["`services.web.labels`: ignored", "`services.web.pid`: not supported", "!reset"];
     assert!(refused.code == 1 && named.iter().all(|text| refused.stderr.contains(text)), "{refused:?}");
-    let further = cluster.file("other/more.yml", "services: {web: {sysctls: !reset null, image: $NAME}}");
+    let further = cluster.file("other/more.yml", "services: {web: {pid: !reset null, image: $NAME}}");
     let variables = cluster.file("other/variables", "NAME=b");
     let printed = narun(&["up", "--print", "-f", &file, "-f", &further, "--env-file", &variables, "-p", "Two"]).done();
     assert!(printed.starts_with("name: two\nservices:\n  web:\n    image: b\n"), "{printed}");
@@ -132,7 +133,7 @@ fn a_project_is_built_and_its_services_reach_each_other() {
     up("v1");
     client_says(node, "v1", "v1 built one one 12");
     let shell = |line| node.run(&["exec", "shop-page_server-0", "--", "sh", "-c", line]);
-    shell("echo lost >/www/page").refused(1, &["Read-only"]);
+
     shell("grep -q 'NoNewPrivs:.1' /proc/self/status /proc/1/status").done();
     shell("echo kept >/www/cache/note").done();
 

@@ -4,5 +4,6 @@ mod compose;
 pub(crate) mod fixture;
 pub(crate) mod mock_registry;
 mod networks;
+mod projects;
 mod pulls;
 mod running;

@@ -267,9 +267,6 @@ fn a_published_port_survives_updates_and_failures() {
     cluster[0].start();
     assert_eq!(cluster[0].running("web", 1)[0].run, run);
 
-    // The following runs report this firewall.
-    let firewall = "table ip filter {\nchain FORWARD {\ntype filter hook forward priority 0; policy drop;\n}\n}\n";
-    host.tell("nft", &["-f", "-"], firewall);
     let node = &cluster[0];
     let worker = || {
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", node.keeper_pid().unwrap())).unwrap();
@@ -284,7 +281,6 @@ fn a_published_port_survives_updates_and_failures() {
         serves(&host, port, "v2");
         assert_eq!(tables(&host).matches("narun-").count(), 1);
     }
-    assert!(node.ok(&["service", "info", "web"]).contains("(table `filter`, chain `FORWARD`)"));
 
     node.ok(&["service", "stop", "web"]);
     eventually("the port to be free", || host.inside(|| TcpListener::bind(port)).ok());

@@ -210,7 +210,7 @@ fn root_in_an_image_cannot_reach_the_host() {
     let Some(site) = Site::as_root(&image.layer(with_capable_chown(files))) else { return };
     site.deploy("init: true", &[]).done();
     let status = "grep -E '^(CapEff|CapBnd|NoNewPrivs|Seccomp):' /proc/self/status";
-    assert_eq!(site.inside(status), "CapEff: 00000000a00405fb CapBnd: 00000000a00405fb NoNewPrivs: 0 Seccomp: 2");
+    assert_eq!(site.inside(status), "CapEff: 00000000a00425fb CapBnd: 00000000a00425fb NoNewPrivs: 0 Seccomp: 2");
     site.inside("for at in /proc/sys /sys; do grep -q \" $at [a-z]* ro,\" /proc/mounts; done");
     site.inside("test ! -f /proc/keys; ! mknod /null c 1 3");
     site.inside(&format!("test ! -e {} -a ! -e /proc/1/root/bin", site.node().data_dir().display()));
@@ -224,12 +224,12 @@ fn root_in_an_image_cannot_reach_the_host() {
 
     site.inside("grep -q ' /proc ' /etc/mtab");
     site.deploy("noNewPrivileges: true", &[]).done();
-    assert_eq!(site.inside(status), "CapEff: 00000000a00405fb CapBnd: 00000000a00405fb NoNewPrivs: 1 Seccomp: 2");
+    assert_eq!(site.inside(status), "CapEff: 00000000a00425fb CapBnd: 00000000a00425fb NoNewPrivs: 1 Seccomp: 2");
     assert_eq!(site.inside(&format!("su app -c '{capable}; id -u' | uniq | wc -l")), "1");
 
     // Nothing in the image raises the privileges of a user that the specification names.
     site.deploy("init: true\nuser: '1000'\nreadOnlyRoot: true\ntmpfs: [{path: /tmp}]", &[]).done();
-    assert_eq!(site.inside(status), "CapEff: 0000000000000000 CapBnd: 00000000a00405fb NoNewPrivs: 1 Seccomp: 2");
+    assert_eq!(site.inside(status), "CapEff: 0000000000000000 CapBnd: 00000000a00425fb NoNewPrivs: 1 Seccomp: 2");
     assert_eq!(site.inside(&format!("{capable}; id -G; echo $HOME")), "1000 1000 /home/app");
     site.inside("grep -q '^overlay / overlay ro,' /proc/mounts");
 }

@@ -1,4 +1,4 @@
-//! Transactions on IPv4 tables of nftables, and queries of other tables. Shell.
+//! Transactions on IPv4 tables of nftables. Shell.
 //!
 //! The attributes of each message are numbered as in the enum of `nf_tables.h` that a comment names. `nft list ruleset`
 //! shows the result.
@@ -9,7 +9,7 @@ use std::net::SocketAddrV4;
 
 use nix::sys::socket::SockProtocol;
 
-use super::netlink::{Attributes, Message, Netlink, find_array, find_text};
+use super::netlink::{Attributes, Message, Netlink, find_text};
 pub(crate) use rule::{Field, Rule};
 
 const TABLE_F_OWNER: i32 = 2;
@@ -130,15 +130,6 @@ fn batch_mark(kind: i32) -> Message {
     Attributes::after(&[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]).request(kind as u16, 0)
 }
 
-/// A chain of any table that filters IPv4 packets.
-pub(crate) struct Chain {
-    family: i32,
-    pub(crate) table: String,
-    pub(crate) name: String,
-    pub(crate) hook: i32,
-    pub(crate) drops_by_default: bool,
-}
-
 pub(crate) struct Netfilter(Netlink);
 
 impl Netfilter {
@@ -156,31 +147,6 @@ impl Netfilter {
         let mut names = Vec::new();
         self.dump(libc::NFT_MSG_GETTABLE, header(libc::NFPROTO_IPV4), |table| names.extend(find_text(table, 1)))?;
         Ok(names)
-    }
-
-    pub(crate) fn filter_chains(&mut self) -> nix::Result<Vec<Chain>> {
-        // nft_chain_attributes
-        let read = |family, chain: &[u8]| {
-            let number = |path: &[u16]| find_array(chain, path).map(i32::from_be_bytes);
-            let (table, name, hook) = (find_text(chain, 1)?, find_text(chain, 3)?, number(&[4, 1])?);
-            let drops_by_default = number(&[5])? == libc::NF_DROP;
-            (find_text(chain, 7)? == "filter").then_some(Chain { family, table, name, hook, drops_by_default })
-        };
-        let mut chains = Vec::new();
-        for family in [libc::NFPROTO_IPV4, libc::NFPROTO_INET] {
-            self.dump(libc::NFT_MSG_GETCHAIN, header(family), |chain| chains.extend(read(family, chain)))?;
-        }
-        Ok(chains)
-    }
-
-    /// Whether any rule in the table of `chain` has an expression that contains this text.
-    pub(crate) fn mentions(&mut self, chain: &Chain, text: &str) -> nix::Result<bool> {
-        let mut is_found = false;
-        self.dump(libc::NFT_MSG_GETRULE, header(chain.family).text(1, &chain.table), |rule| {
-            let expressions = super::netlink::find(rule, &[4]).unwrap_or_default();
-            is_found |= expressions.windows(text.len()).any(|part| part == text.as_bytes());
-        })?;
-        Ok(is_found)
     }
 
     fn dump(&mut self, kind: i32, filter: Attributes, mut each: impl FnMut(&[u8])) -> nix::Result<()> {

@@ -5,6 +5,8 @@
 //! gone, and without following the links in `/proc`, which could lead back to the host through the keeper's file
 //! descriptors.
 
+mod fill;
+pub(crate) mod kernel;
 mod overlay;
 pub(crate) mod runner;
 mod system;
@@ -20,6 +22,7 @@ use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd;
 
+use narun_core::network::resolver::Dns;
 use narun_core::plan::LaunchPlan;
 use narun_core::root::{GivenRoot, MountSource, OWN_DIR, STEPS_DIR, WORK_DIR};
 use narun_folders::beneath::resolve::{IfMissing, Links, Resolved, resolve};
@@ -33,7 +36,8 @@ use super::mounts::Provided;
 use crate::launch::Start;
 use crate::systemd;
 
-pub(crate) use overlay::{Overlay, Scratch, discard_in_background, sweep};
+pub(crate) use fill::{fill, former_layer};
+pub(crate) use overlay::{Overlay, Scratch, discard_in_background, keep_layer, sweep};
 
 /// Why a program cannot run in its image.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +51,11 @@ pub(crate) enum RootError {
          such as ext4 or XFS, not on overlayfs or NFS"
     )]
     Overlay(String),
-    #[error("cannot fill the volume at `{path}` from the image: {cause}")]
+    #[error("cannot set the kernel parameter `{name}`: {cause}")]
+    Parameter { name: String, cause: String },
+    #[error("cannot set the limit `{name}`: {cause}\nhint: a limit above the node's own needs CAP_SYS_RESOURCE")]
+    Limit { name: String, cause: String },
+    #[error("cannot fill the volume at `{path}`: {cause}")]
     Fill { path: String, cause: String },
     #[error("cannot open `{}` on the host: {cause}", path.display())]
     Source { path: PathBuf, cause: String },
@@ -80,8 +88,8 @@ enum Source {
         /// Whether it becomes read-only once the mount points inside it exist.
         is_sealed: bool,
     },
-    /// A `tmpfs` with this size limit.
-    Memory(Option<u64>),
+    /// A `tmpfs` with this size limit, mode and further flags.
+    Memory(Option<u64>, u32, MsFlags),
 }
 
 impl Planned {
@@ -105,7 +113,7 @@ impl Planned {
         }
         match &self.source {
             Source::Tree { tree, .. } => Ok(tree.attach(&target.entry)?),
-            Source::Memory(len_max) => Ok(system::mount_memory(&target.path, 0o1777, *len_max)?),
+            Source::Memory(len_max, mode, flags) => Ok(system::mount_memory(&target.path, *mode, *len_max, *flags)?),
         }
     }
 }
@@ -125,7 +133,7 @@ fn create(path: &Path, is_folder: bool) -> io::Result<Resolved> {
 pub(crate) fn enter(start: &Start<'_>, overlay: &Overlay<'_>, given: ToMount) -> Result<Provided, RootError> {
     let root = overlay.root;
     let (own, mounts) = (own_mounts(start, overlay)?, mounts(start, root, given)?);
-    let files = network_files(&root.hostname);
+    let files = network_files(root);
     let named = unshare(CloneFlags::CLONE_NEWUTS).and_then(|()| unistd::sethostname(&root.hostname));
     named.map_err(|errno| RootError::Hostname(why(&errno.into())))?;
 
@@ -150,6 +158,14 @@ pub(crate) fn enter(start: &Start<'_>, overlay: &Overlay<'_>, given: ToMount) ->
     own.iter().try_for_each(|planned| attach(planned).and_then(|()| seal(planned)))?;
     let has_notify_socket = systemd::listen_privately(&Start { data_dir: Path::new(OWN_DIR), ..*start });
     system::remount_read_only(Path::new(OWN_DIR)).map_err(not_provided(OWN_DIR))?;
+    for path in &root.temporary {
+        let is_folder = |found: &Resolved| found.entry.metadata().is_dir();
+        let found = resolve(Path::new(path), Links::All, IfMissing::CreateFolder).ok().filter(is_folder);
+        // A mount of its own stays writable when the root becomes read-only.
+        if let Some(found) = found.filter(|_| root.is_read_only) {
+            attach(&Planned::of(path, &found.entry, false)?)?;
+        }
+    }
     mounts.iter().try_for_each(attach)?;
     if let Some(directory) = start.plan.directory.as_ref().filter(|directory| directory.starts_with('/')) {
         create(Path::new(directory), true).map_err(not_provided(directory))?;
@@ -185,7 +201,8 @@ fn own_mounts(start: &Start<'_>, overlay: &Overlay<'_>) -> Result<Vec<Planned>, 
 fn mounts(start: &Start<'_>, root: &GivenRoot, given: ToMount) -> Result<Vec<Planned>, RootError> {
     let mut mounts = Vec::new();
     for (path, source) in start.network.iter().flat_map(|handle| handle.files()) {
-        mounts.push(Planned::read_only(path, &source)?);
+        let found = resolve(&source, Links::All, IfMissing::Fail).map_err(no_source(&source))?;
+        mounts.push(Planned::of(path, &found.entry, root.is_read_only)?);
     }
     for one in given.outside.iter().filter(|one| one.place.is_none()) {
         mounts.push(Planned::of(&one.path, &one.file, !one.is_writable)?);
@@ -193,18 +210,27 @@ fn mounts(start: &Start<'_>, root: &GivenRoot, given: ToMount) -> Result<Vec<Pla
     let controlled: Vec<_> = given.outside.iter().map(|one| one.file.id()).collect();
     given.memory.map_or(Ok(()), Memory::leave).map_err(no_source(&start.plan.work_dir))?;
     for mount in &root.mounts {
-        let source = match &mount.source {
-            MountSource::Memory(len_max) => Source::Memory(*len_max),
-            MountSource::Host { path, is_read_only } => {
-                let links = Links::OfHost { controlled: &controlled };
-                let found = resolve(Path::new(path), links, IfMissing::CreateFolder).map_err(no_source(path))?;
-                let tree = MountTree::with_submounts(&found.entry).map_err(no_source(path))?;
-                // Not even a mount point may be created in it.
-                if *is_read_only {
-                    tree.make_all_read_only().map_err(no_source(path))?;
-                }
-                Source::Tree { tree, is_folder: found.entry.metadata().is_dir(), is_sealed: false }
+        let of_host = |path: &Path, if_missing, is_read_only: bool| {
+            let found =
+                resolve(path, Links::OfHost { controlled: &controlled }, if_missing).map_err(no_source(path))?;
+            let tree = MountTree::with_submounts(&found.entry).map_err(no_source(path))?;
+            // Not even a mount point may be created in it.
+            if is_read_only {
+                tree.make_all_read_only().map_err(no_source(path))?;
             }
+            Ok(Source::Tree { tree, is_folder: found.entry.metadata().is_dir(), is_sealed: false })
+        };
+        let source = match &mount.source {
+            &MountSource::Memory { len_max, mode, is_inert } => {
+                Source::Memory(len_max, mode.unwrap_or(0o1777), if is_inert { INERT } else { MsFlags::empty() })
+            }
+            MountSource::Host { path, is_read_only } => of_host(path.as_ref(), IfMissing::CreateFolder, *is_read_only)?,
+            MountSource::Device(path) => of_host(path.as_ref(), IfMissing::Fail, false)?,
+            // A check creates no volume.
+            MountSource::External { .. } if start.plan.check.is_some() => {
+                Source::Memory(None, 0o1777, MsFlags::empty())
+            }
+            MountSource::External { folder, is_read_only } => of_host(folder, IfMissing::Fail, *is_read_only)?,
         };
         mounts.push(Planned { path: PathBuf::from(&mount.path), source });
     }
@@ -213,10 +239,13 @@ fn mounts(start: &Start<'_>, root: &GivenRoot, given: ToMount) -> Result<Vec<Pla
 }
 
 /// The files in `/etc` that describe the host's network. An own network has other files, which are mounted over them.
-fn network_files(hostname: &str) -> [(&'static str, Vec<u8>); 3] {
+fn network_files(GivenRoot { hostname, dns, .. }: &GivenRoot) -> [(&'static str, Vec<u8>); 3] {
     let mut hosts = fs::read("/etc/hosts").unwrap_or_else(|_| b"127.0.0.1\tlocalhost\n::1\tlocalhost".to_vec());
     hosts.extend(format!("\n127.0.0.1\t{hostname}\n").bytes());
-    let resolver = fs::read("/etc/resolv.conf").unwrap_or_default();
+    let mut resolver = fs::read("/etc/resolv.conf").unwrap_or_default();
+    if *dns != Dns::default() {
+        resolver = dns.over_host(&String::from_utf8_lossy(&resolver)).file().into_bytes();
+    }
     [("hostname", format!("{hostname}\n").into_bytes()), ("hosts", hosts), ("resolv.conf", resolver)]
 }
 

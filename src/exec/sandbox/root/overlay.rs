@@ -1,4 +1,4 @@
-//! Stacks an image's layers under a writable layer that lasts for one run, and fills new volumes from them. Shell.
+//! Stacks an image's layers under a writable layer that lasts for one run. Shell.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -13,10 +13,10 @@ use nix::unistd;
 use parking_lot::Mutex;
 
 use narun_core::ids::RunId;
-use narun_core::plan::{GivenVolume, Identity};
+
 use narun_core::root::GivenRoot;
 use narun_folders::beneath::Folder;
-use narun_folders::layers::{copy_tree, layer_names};
+use narun_folders::layers::layer_names;
 use narun_folders::quota;
 use narun_folders::remove::remove;
 use narun_sys::cause::why;
@@ -30,9 +30,6 @@ const ROOTS: &str = "keeper.roots";
 
 /// The name prefix of a writable layer that the node is removing.
 const GONE: &str = ".gone-";
-
-/// The name prefix of a volume that is being filled. No volume's name starts with it.
-const FILLING: &str = ".filling-";
 
 /// The directory for a run's writable layer. The keeper's child creates it, and dropping this value removes it.
 #[derive(Debug)]
@@ -73,6 +70,21 @@ pub(crate) fn discard_in_background(keeper_dir: &Path, run: &RunId) {
     });
 }
 
+/// Moves the writable layer of a finished run to where the next start of its instance finds it.
+pub(crate) fn keep_layer(keeper_dir: &Path, run: &RunId, to: &Path) {
+    let layer = keeper_dir.join(ROOTS).join(run.to_string()).join("upper");
+    let moved = || {
+        let above = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        DirBuilder::new().recursive(true).mode(0o711).create(above)?;
+        // The layer may hold set-user-ID programs.
+        fs::set_permissions(above, Permissions::from_mode(0o700))?;
+        remove(to).and_then(|()| fs::rename(&layer, to))
+    };
+    if let Some(Err(error)) = layer.exists().then(moved) {
+        tracing::warn!(%run, %error, "cannot keep the writable layer of an image");
+    }
+}
+
 fn discard(path: &Path) {
     if let Some(error) = remove(path).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
         tracing::warn!(path = %path.display(), %error, "cannot remove the writable layer of an image");
@@ -86,6 +98,8 @@ pub(crate) struct Overlay<'a> {
     pub(super) path: PathBuf,
     /// The private directory of the run.
     pub(super) scratch: &'a Path,
+    /// Whether this process is in a user namespace.
+    is_mapped: bool,
 }
 
 impl<'a> Overlay<'a> {
@@ -112,56 +126,24 @@ impl<'a> Overlay<'a> {
         let mut options = format!("lowerdir={layers},upperdir={own}/upper,workdir={own}/work,volatile");
         options.push_str(if start.user.is_some() { ",userxattr" } else { ",index=off" });
         let path = scratch.join("root");
-        let mounted = || -> io::Result<()> {
-            let here = File::open(".")?;
-            unistd::chdir(&root.layers)?;
-            mount(Some("overlay"), &path, Some("overlay"), MsFlags::MS_NODEV, Some(options.as_str()))?;
-            Ok(unistd::fchdir(here)?)
-        };
-        mounted().map_err(|error| RootError::Overlay(why(&error)))?;
-        Ok(Some(Self { root, path, scratch }))
+        mount_in(&root.layers, &path, &options).map_err(|error| RootError::Overlay(why(&error)))?;
+        Ok(Some(Self { root, path, scratch, is_mapped: start.user.is_some() }))
     }
 
-    /// Creates the volumes that do not exist yet, as copies of the image's directories at their paths.
-    pub(crate) fn fill(&self, volumes: &[GivenVolume], user: Option<&Identity>) -> Result<(), RootError> {
-        for volume in volumes.iter().filter(|volume| volume.path.starts_with('/')) {
-            let failed = |error| RootError::Fill { path: volume.path.clone(), cause: why(&error) };
-            self.fill_one(volume, user).map_err(failed)?;
-        }
-        Ok(())
+    /// Also mounts the image below the writable layer of an earlier run, read-only. Returns the mount point.
+    pub(super) fn mount_with(&self, layer: &Path) -> io::Result<PathBuf> {
+        let (path, opened) = (self.scratch.join("former"), File::open(layer)?);
+        let layers = layer_names(&self.root.layers)?.join(":");
+        let mut options = format!("lowerdir=/proc/self/fd/{}:{layers}", opened.as_raw_fd());
+        options.push_str(if self.is_mapped { ",userxattr" } else { ",index=off" });
+        fs::create_dir(&path).and_then(|()| mount_in(&self.root.layers, &path, &options)).map(|()| path)
     }
+}
 
-    /// The volume appears only once its content is durable, so an interrupted copy starts again.
-    fn fill_one(&self, volume: &GivenVolume, user: Option<&Identity>) -> io::Result<()> {
-        let above = volume.folder.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        DirBuilder::new().recursive(true).mode(0o711).create(above)?;
-        // The volume has the image's modes, and may hold set-user-ID programs.
-        fs::set_permissions(above, Permissions::from_mode(0o700))?;
-        if volume.must_exist {
-            return Ok(());
-        }
-        // The instances that share a volume may start at the same time.
-        let lock = File::open(above)?;
-        lock.lock()?;
-        if volume.folder.symlink_metadata().is_ok() {
-            return Ok(());
-        }
-        let unfinished = above.join(format!("{FILLING}{}", volume.id.name));
-        remove(&unfinished).and_then(|()| fs::create_dir(&unfinished))?;
-        let copy = Folder::open(&unfinished)?;
-        let entries = match Folder::open(&self.path)?.folder_in_root(Path::new(&volume.path)) {
-            Ok(original) => copy_tree(&original, &copy).inspect_err(|_| drop(remove(&unfinished)))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                copy.as_entry()?.set_owner(user.map(|user| (user.uid, user.gid))).map(|()| 0)?
-            }
-            Err(error) => return Err(error),
-        };
-        let opened = File::open(&unfinished)?;
-        if entries == 0 {
-            opened.sync_all()?;
-        } else {
-            unistd::syncfs(opened)?;
-        }
-        fs::rename(&unfinished, &volume.folder)
-    }
+/// Mounts an overlay whose options have paths that start at `folder`.
+fn mount_in(folder: &Path, path: &Path, options: &str) -> io::Result<()> {
+    let here = File::open(".")?;
+    unistd::chdir(folder)?;
+    mount(Some("overlay"), path, Some("overlay"), MsFlags::MS_NODEV, Some(options))?;
+    Ok(unistd::fchdir(here)?)
 }

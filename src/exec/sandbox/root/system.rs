@@ -60,7 +60,7 @@ pub(super) fn mount_all(root: &GivenRoot) -> Result<(), RootError> {
         let created = Folder::open(Path::new(".")).and_then(|here| here.enter(name.as_ref(), None));
         created.map_err(not_provided(format!("/{name}")))?;
     }
-    mount_memory(Path::new(own), 0o755, None).map_err(not_provided(OWN_DIR))?;
+    mount_memory(Path::new(own), 0o755, None, MsFlags::empty()).map_err(not_provided(OWN_DIR))?;
     mount_new("proc", "proc", INERT, "").map_err(not_provided("/proc"))?;
     mount_sys().map_err(not_provided("/sys"))?;
     mount_dev(root.shm_len).map_err(not_provided("/dev"))?;
@@ -115,9 +115,9 @@ fn mount_dev(shm_len: u64) -> io::Result<()> {
 }
 
 /// Mounts an empty `tmpfs` on a path without links.
-pub(super) fn mount_memory(path: &Path, mode: u32, len_max: Option<u64>) -> nix::Result<()> {
+pub(super) fn mount_memory(path: &Path, mode: u32, len_max: Option<u64>, flags: MsFlags) -> nix::Result<()> {
     let options = format!("mode={mode:o}{}", len_max.map(|len| format!(",size={len}")).unwrap_or_default());
-    mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
+    mount(Some("tmpfs"), path, Some("tmpfs"), flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
 }
 
 /// Makes one mount read-only, but not the mounts under it.

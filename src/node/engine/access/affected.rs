@@ -59,7 +59,7 @@ impl ClusterState {
             previous = id.number;
             let revision = minicbor::decode::<Revision>(body).ok()?;
             if revision.origin == origin {
-                let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
+                let spec = crate::volumes::of_images::spec_of(&revision)?;
                 if spec.volumes.iter().any(|it| it.name == *volume) {
                     return Some(spec);
                 }

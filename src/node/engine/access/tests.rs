@@ -214,7 +214,8 @@ impl World {
             InstanceId { service: name(service), index: 0 },
             by.map(|by| self.solo.node.engine.cluster.tokens[&ticket_id(&[by as u8; 32])].grant()),
         );
-        let exec = Exec { instance, job: None, command: vec![mark(by)], env: Vec::new(), terminal: None, grant };
+        let exec =
+            Exec { instance, job: None, command: vec![mark(by)], env: Vec::new(), terminal: None, grant, user: None };
         let answer = self.ask(None, Request::Exec(Box::new(exec)))?;
         if let Response::ToRun(plan) = &answer {
             self.solo.launched.push((**plan).clone());

@@ -62,6 +62,7 @@ impl ClusterState {
             Some(once) if once.current.spec.supervision.restart == Restart::Never => {
                 !self.is_part_ready(other) || self.is_running(once)
             }
+            Some(slow) if self.in_line(other).is_some() && self.waits_for(slow, &part.name) => false,
             _ => waits_for_all && !self.is_part_ready(other),
         };
         let owner = service.current.revision.app.as_ref().filter(|_| service.current.spec.shares_volumes());
@@ -83,6 +84,12 @@ impl ClusterState {
         let dependencies: Dependencies<'_> = all.iter().map(|part| (&part.name, &part.depends_on[..])).collect();
         let is_needed = needed_by(&dependencies, &runner.name).contains(&part.name);
         (!is_needed && !bug!(PartsSkipPreDeploy)).then(|| Reason::AppPreDeploy { service: runner.service.to_string() })
+    }
+
+    /// Whether a service is so slow to become healthy that it probably waits for this dependent.
+    fn waits_for(&self, service: &Service, dependent: &ServiceName) -> bool {
+        service.current.spec.container.may_need.iter().any(|name| name == dependent.as_str())
+            && self.started(service).any(|one| one.is_slow && one.launch_hash == service.current.launch_hash)
     }
 
     /// Whether an instance of a service's current revision is ready, but has not finished.

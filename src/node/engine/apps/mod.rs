@@ -20,6 +20,9 @@ mod safety_tests;
 mod scope;
 mod secrets;
 mod shared;
+mod storage;
+#[cfg(test)]
+mod storage_tests;
 #[cfg(test)]
 mod tests;
 mod undo;

@@ -82,6 +82,20 @@ impl ClusterState {
             (Some(name), _) => self.nodes.by_name(name),
             (None, first) => first.and_then(|(node, _)| self.nodes.members().get(node)),
         };
+        let with_paths = || up.sharers().filter(|part| part.spec.node_paths().next().is_some());
+        let of_paths = with_paths().find_map(|part| Some((&part.name, self.node_for_paths(up, &part.spec)?)));
+        let is_bound =
+            |part: &NewPart| self.services.get(&part.spec.name).is_some_and(|it| it.current.spec.shares_volumes());
+        if let Some(((part, node), home)) = of_paths.as_ref().zip(home)
+            && *node != home.name
+            && !with_paths().all(|part| is_bound(part) && self.node_with_paths(&part.spec.name).is_some())
+        {
+            let text =
+                format!("the host paths of `{part}` are on `{node}`, but the shared volumes are on `{}`", home.name);
+            return Err(Refusal::conflict(text).hint(format!("run `narun volume move {owner}-0 --node {node}`")));
+        }
+        let of_paths = with_paths().next().map(|_| of_paths.map_or(self.config.name.clone(), |(_, node)| node));
+        let home = home.or_else(|| self.nodes.by_name(&of_paths?));
         let unsuitability = |member: &Admission, part: &NewPart| {
             self.unsuitability(Work { spec: &part.spec, images: &part.images }, member)
         };

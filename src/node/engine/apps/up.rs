@@ -108,6 +108,7 @@ impl ClusterState {
         if self.apps.get(&up.app).is_none() {
             self.check_new_app(&up.app)?;
         }
+        let up = &self.with_image_volumes(up);
         let plan = |new: &NewPart| {
             let within = |it: Refusal| Refusal { message: format!("service `{}`: {}", new.name, it.message), ..it };
             self.plan_part(up, new).map_err(within)
@@ -133,6 +134,7 @@ impl ClusterState {
             notes.extend(keep_pause(&mut spec, known));
             notes.extend(inherit::inherit(&mut spec, new.given, &known.inheritable()));
         }
+        notes.extend(self.place_at_paths(up, &mut spec));
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(path_note(known, &spec, &new.images));
         notes.extend(self.why_stops_first(&spec));
@@ -140,9 +142,7 @@ impl ClusterState {
         notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
         notes.extend(self.freeze_note(&spec, &new.images));
-        notes.extend(
-            crate::blobs::containers::volume_note(&spec, &new.images).map(|it| format!("`{}`: {it}", spec.name)),
-        );
+        notes.extend(crate::volumes::of_images::temporary_note(&spec, &new.images));
         let own = spec.secrets().into_iter().filter(|name| app::is_secret_of(&up.app, name));
         let pins = self.next_pins(up, &spec);
         let secrets = own.filter_map(|name| Some((name.clone(), self.secrets.version(name, &pins)?))).collect();

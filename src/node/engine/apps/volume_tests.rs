@@ -16,12 +16,14 @@ use crate::tests::{BINARY, Node, exchange, two_nodes};
 use crate::view::VolumeState;
 
 /// A node and its volumes. The content of a volume is the name under which it was created.
-struct Host {
-    node: Node,
-    disk: BTreeMap<VolumeId, String>,
+pub(super) struct Host {
+    pub(super) node: Node,
+    pub(super) disk: BTreeMap<VolumeId, String>,
+    /// The contents that a program has written to.
+    pub(super) written: BTreeSet<String>,
 }
 
-struct Hosts([Host; 2]);
+pub(super) struct Hosts(pub(super) [Host; 2]);
 
 impl Host {
     /// Carries out the pending effects, and returns what has started with which content.
@@ -52,23 +54,25 @@ impl Host {
         }
     }
 
-    fn scan(&mut self) {
+    pub(super) fn scan(&mut self) {
         let present = self.disk.keys().cloned().collect();
-        self.node.input(Input::Files(FilesEvent::Volumes { present, marks: [].into(), deleted: BTreeSet::new() }));
+        let written = self.disk.iter().filter(|(_, content)| self.written.contains(*content));
+        let marks = written.map(|(id, _)| (id.clone(), narun_core::time::Wall(1))).collect();
+        self.node.input(Input::Files(FilesEvent::Volumes { present, marks, deleted: BTreeSet::new() }));
     }
 }
 
 impl Hosts {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (a, b) = two_nodes();
         Self([a, b].map(|mut node| {
             node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
-            Host { node, disk: BTreeMap::new() }
+            Host { node, disk: BTreeMap::new(), written: BTreeSet::new() }
         }))
     }
 
     /// Runs the cluster until it is steady, and returns what has started, sorted.
-    fn run(&mut self) -> Vec<String> {
+    pub(super) fn run(&mut self) -> Vec<String> {
         let ([a, b], mut started) = (&mut self.0, Vec::new());
         for _ in 0..16 {
             exchange(&mut a.node, &mut b.node);
@@ -87,13 +91,13 @@ impl Hosts {
     }
 
     /// The volumes on all disks, sorted.
-    fn volumes(&self) -> Vec<String> {
+    pub(super) fn volumes(&self) -> Vec<String> {
         let all: BTreeSet<&VolumeId> = self.0.iter().flat_map(|host| host.disk.keys()).collect();
         all.into_iter().map(ToString::to_string).collect()
     }
 
     /// The index of the only host with volumes.
-    fn home(&self) -> usize {
+    pub(super) fn home(&self) -> usize {
         assert!(self.0.iter().any(|host| host.disk.is_empty()));
         usize::from(self.0[0].disk.is_empty())
     }

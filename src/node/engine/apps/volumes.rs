@@ -11,6 +11,7 @@ use super::plan::{Plan, Planned};
 use crate::ClusterState;
 use crate::services::Service;
 use crate::volumes::comparison::Comparison;
+use crate::volumes::of_images::spec_of;
 
 /// Whether the data of a part stays when the part leaves its app.
 pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
@@ -28,7 +29,8 @@ impl ClusterState {
     pub(super) fn has_image_volumes(&self, app: &AppName) -> bool {
         // A later version may have written a part's specification.
         let is_unreadable = |name: &ServiceName| self.services.unreadable().contains(name);
-        let has_both = |spec: &ServiceSpec| spec.container.image.is_some() && spec.uses_volumes();
+        let has_both =
+            |spec: &ServiceSpec| spec.container.image.is_some() && (spec.uses_volumes() || spec.writes_to_node());
         let outlives = |name| self.services.get(name).is_some_and(|service| has_both(&service.current.spec));
         self.apps.owned(app).any(|(name, _)| is_unreadable(name) || outlives(name))
     }
@@ -61,7 +63,7 @@ impl ClusterState {
     fn kept_volume_note(&self, app: &AppName, VolumeKey { service, name, .. }: &VolumeKey) -> Option<String> {
         let has_kept = |other: &&ServiceName| {
             let last = self.last_of_deleted(other).filter(|last| last.keep_data);
-            let spec = last.and_then(|last| ServiceSpec::from_stored(&last.spec).ok());
+            let spec = last.and_then(|last| spec_of(&last));
             spec.is_some_and(|spec| outlives_part(&spec) && spec.volumes.iter().any(|it| it.name == *name))
         };
         let mut others = self.apps.owned(app).map(|(other, _)| other).filter(|other| *other != service);

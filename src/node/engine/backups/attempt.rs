@@ -164,6 +164,8 @@ impl Attempt {
                 self.outcomes = cluster.outcome_items();
                 let view = cluster.view();
                 let used = view.volumes.iter().filter(|it| matches!(it.state, VolumeState::Used | VolumeState::Idle));
+                let used =
+                    used.filter(|it| it.state == VolumeState::Used || !cluster.is_expendable(&it.node_key, &it.id));
                 let waiting = used.map(|volume| (volume.id.instance.clone(), volume.node.clone())).collect();
                 self.stage = Stage::Volumes { waiting, ordered: Vec::new(), check_at: cluster.now.mono };
             }

@@ -82,7 +82,8 @@ impl ClusterState {
             VolumeState::Orphaned => self.has_kept_data(&it.id.instance.service),
             _ => false,
         };
-        let kept = self.volume_views().into_iter().filter(is_kept);
+        let kept =
+            self.volume_views().into_iter().filter(move |it| is_kept(it) && !self.is_expendable(&it.node_key, &it.id));
         kept.map(|it| omitted("volume", format!("{} on {}", it.id, it.node), "no instance uses it"))
     }
 

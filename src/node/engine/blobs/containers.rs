@@ -119,23 +119,6 @@ fn named(images: &[Image], reference: &Reference) -> Vec<Image> {
     images.iter().filter_map(|image| image.container_named(reference)).collect()
 }
 
-/// A note for a deploy whose image declares volumes that the specification does not keep.
-pub(crate) fn volume_note(spec: &ServiceSpec, images: &[Image]) -> Option<String> {
-    let kept =
-        spec.volumes.iter().map(|volume| &volume.path).chain(spec.container.host_mounts.iter().map(|it| &it.path));
-    let kept = kept.chain(spec.shared_volumes.iter().map(|volume| &volume.path));
-    let kept: Vec<&String> = kept.chain(spec.container.tmpfs.iter().map(|tmpfs| &tmpfs.path)).collect();
-    let is_lost = |path: &&String| !kept.iter().any(|kept| std::path::Path::new(path).starts_with(kept));
-    let declared = &images.first()?.container.as_ref()?.config.volumes;
-    let lost: Vec<String> = declared.iter().filter(is_lost).map(|path| format!("`{}`", path.escape_debug())).collect();
-    (!lost.is_empty()).then(|| {
-        format!(
-            "the image stores data in {}, which is discarded at each restart unless `volumes` has it",
-            lost.join(", ")
-        )
-    })
-}
-
 fn invalid(text: String, hint: &str) -> Refusal {
     Refusal::invalid(text).hint(hint)
 }

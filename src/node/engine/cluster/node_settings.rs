@@ -13,7 +13,7 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content;
 use narun_crdt::node_settings::{Drained, IngressPorts, NodeSettings, is_address};
 use narun_crdt::roster::{HeldVolume, InstanceReport, State};
-use narun_spec::{Placement, check_label};
+use narun_spec::check_label;
 
 use crate::ClusterState;
 use crate::effect::Response;
@@ -210,19 +210,14 @@ impl ClusterState {
     /// Whether a node reports an instance that another node could run in its place.
     fn has_movable(&self, node: &NodeKey) -> bool {
         let goes = |name: &ServiceName| {
-            let Some(service) = self.services.get(name).filter(|service| service.is_movable()) else { return false };
+            let Some(service) = self.services.get(name).filter(|service| self.is_movable(service)) else {
+                return false;
+            };
             // A finished instance stays where it is and does not hold up the drain.
             let is_over =
                 |one: &InstanceReport| one.state() == State::Finished && one.launch_hash == service.current.launch_hash;
             self.reports.report(name, node).is_some_and(|report| !report.instances.iter().all(is_over))
         };
         self.reports.services_of(node).any(goes)
-    }
-}
-
-impl crate::services::Service {
-    /// Whether narun chooses the nodes of the service's instances and may move them.
-    pub(crate) fn is_movable(&self) -> bool {
-        matches!(self.current.spec.placement, Placement::Cluster { .. }) && !self.current.spec.uses_volumes()
     }
 }

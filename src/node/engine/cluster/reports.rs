@@ -32,6 +32,8 @@ pub(crate) struct Reports {
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     deleted_volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     missing_volumes: BTreeMap<NodeKey, Vec<VolumeId>>,
+    /// The volumes that have had data.
+    marked_volumes: BTreeMap<NodeKey, BTreeSet<VolumeId>>,
     audit_entries: BTreeMap<NodeKey, Vec<AuditEntry>>,
     /// The nodes with volumes of each service.
     volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
@@ -95,7 +97,12 @@ impl Reports {
             set(&mut self.own_certificates, node, decode(record));
             About::Certificates
         } else if record.subject == Subject::volumes() {
-            let Volumes { volumes, deleted, missing, marks: _ } = decode::<Volumes>(record).unwrap_or_default();
+            let Volumes { volumes, deleted, missing, marks } = decode::<Volumes>(record).unwrap_or_default();
+            set(
+                &mut self.marked_volumes,
+                node,
+                (!marks.is_empty()).then(|| marks.into_iter().map(|(id, _)| id).collect()),
+            );
             set(&mut self.missing_volumes, node, Some(missing).filter(|missing| !missing.is_empty()));
             set(&mut self.deleted_volumes, node, Some(deleted).filter(|deleted| !deleted.is_empty()));
             let services = self.take_volumes(node, volumes);
@@ -147,6 +154,7 @@ impl Reports {
         self.take_volumes(*node, Vec::new());
         self.deleted_volumes.remove(node);
         self.missing_volumes.remove(node);
+        self.marked_volumes.remove(node);
         self.audit_entries.remove(node);
         self.boots.remove(node);
         self.services_of.remove(node);
@@ -234,6 +242,11 @@ impl Reports {
     /// The volumes of a node whose data is not on its disk.
     pub(crate) fn missing_volumes_on(&self, node: &NodeKey) -> &[VolumeId] {
         self.missing_volumes.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a volume on a node has had any data.
+    pub(crate) fn is_marked(&self, node: &NodeKey, volume: &VolumeId) -> bool {
+        self.marked_volumes.get(node).is_some_and(|marked| marked.contains(volume))
     }
 
     pub(crate) fn is_missing(&self, node: &NodeKey, volume: &VolumeId) -> bool {

@@ -63,6 +63,7 @@ impl ClusterState {
         consequences.extend(copies);
         let volumes =
             self.reports.volumes_on(&node).iter().filter(|held| !self.node_settings.discarded(&node).contains(held));
+        let volumes = volumes.filter(|held| !self.is_expendable(&node, &held.id));
         let views = self.volume_views();
         consequences.extend(volumes.map(|held| {
             let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
@@ -114,7 +115,7 @@ impl ClusterState {
     fn instances_on(&self, node: &NodeKey, how: NodeOperation) -> Vec<Consequence> {
         let mut consequences = Vec::new();
         for service in self.reports.services_of(node).filter_map(|name| self.services.get(name)) {
-            let (fate, what) = match (service.is_movable(), self.has_other_node(service, node), how) {
+            let (fate, what) = match (self.is_movable(service), self.has_other_node(service, node), how) {
                 _ if service.current.spec.shares_volumes() => {
                     (Fate::Stops, "stops, and runs again where its shared volumes are moved or restored")
                 }

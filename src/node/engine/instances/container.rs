@@ -89,8 +89,9 @@ pub(super) fn hostname(spec: &ServiceSpec, instance: &impl ToString) -> String {
     name.chars().take(HOSTNAME_LEN_MAX).collect()
 }
 
-/// Makes a plan run in an image. Its release, if any, must already be set.
-pub(super) fn give_root(plan: &mut LaunchPlan, spec: &ServiceSpec, image: &Container, layout: &Layout) {
+/// Makes a plan run in an image. Its release, if any, must already be set. `is_new` is false for a service that
+/// was created before 0.14, whose specification has no trace of a Compose file that drops `NET_RAW`.
+pub(super) fn give_root(plan: &mut LaunchPlan, spec: &ServiceSpec, image: &Container, layout: &Layout, is_new: bool) {
     let (config, settings) = (&image.config, &spec.container);
     let mut words = spec.words_in_image(&config.entrypoint, &config.cmd).into_iter();
     let program = words.next().unwrap_or_default();
@@ -115,9 +116,19 @@ pub(super) fn give_root(plan: &mut LaunchPlan, spec: &ServiceSpec, image: &Conta
         path: path.clone(),
         source: MountSource::Host { path: source.clone(), is_read_only: *is_read_only },
     });
-    let in_memory = settings.tmpfs.iter().map(|Tmpfs { path, size_mb }| RootMount {
+    let external = settings.external_volumes.iter().map(|HostMount { source, path, is_read_only }| RootMount {
         path: path.clone(),
-        source: MountSource::Memory((*size_mb > 0).then(|| mebibytes(*size_mb))),
+        source: MountSource::External { folder: layout.external_volume(source), is_read_only: *is_read_only },
+    });
+    let devices = settings.devices.iter();
+    let devices = devices.map(|it| RootMount { path: it.path.clone(), source: MountSource::Device(it.source.clone()) });
+    let in_memory = settings.tmpfs.iter().map(|Tmpfs { path, size_mb, mode, is_inert }| RootMount {
+        path: path.clone(),
+        source: MountSource::Memory {
+            len_max: (*size_mb > 0).then(|| mebibytes(*size_mb)),
+            mode: *mode,
+            is_inert: *is_inert,
+        },
     });
     plan.root = Some(Box::new(GivenRoot {
         layers: layout.executable(&image.index.hash),
@@ -127,8 +138,17 @@ pub(super) fn give_root(plan: &mut LaunchPlan, spec: &ServiceSpec, image: &Conta
         has_init: settings.has_init || spec.mode != RunMode::Service,
         is_read_only: settings.has_read_only_root,
         shm_len: mebibytes(settings.shm_mb),
-        mounts: of_host.chain(in_memory).collect(),
+        mounts: of_host.chain(external).chain(devices).chain(in_memory).collect(),
         forbids_new_privileges: settings.forbids_new_privileges,
+        has_image_groups: settings.has_image_groups,
+        extra_groups: settings.extra_groups.clone(),
+        has_raw_sockets: is_new && spec.wants_own_network(),
+        temporary: spec.unmounted(&config.volumes),
+        limits: settings.kernel.limits.clone(),
+        parameters: settings.kernel.parameters.clone(),
+        dns: settings.dns.clone(),
+        has_open_input: settings.has_open_input,
+        is_unfiltered: settings.is_unfiltered,
     }));
 }
 
@@ -152,7 +172,7 @@ mod tests {
         let spec = spec(fields);
         let (confinement, directory) = (spec.confinement.clone(), spec.directory.clone());
         let mut plan = LaunchPlan { confinement, directory, ..narun_core::testing::plan(Path::new("")) };
-        give_root(&mut plan, &spec, &image, &Layout::new("/data"));
+        give_root(&mut plan, &spec, &image, &Layout::new("/data"), true);
         plan
     }
 

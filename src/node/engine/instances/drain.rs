@@ -91,6 +91,15 @@ impl Instances {
         )
     }
 
+    /// The runs that have yet to become ready.
+    pub(crate) fn starting<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = LocalRun> + 'a {
+        self.all_of(name).filter(|(_, one)| one.pid().is_some() && !one.is_ready()).filter_map(|(index, one)| {
+            let instance = InstanceId { service: name.clone(), index: *index };
+            let (launch_hash, ports) = (one.target().launch_hash, one.ports().to_vec());
+            Some(LocalRun { instance, run: one.run()?, launch_hash, ports, address: one.address(), is_draining: false })
+        })
+    }
+
     /// The runs whose stop signal waits for a drain, each with the end of that drain.
     pub(crate) fn draining(&self) -> impl Iterator<Item = (InstanceId, RunId, Mono)> {
         self.here.iter().chain(&self.outgoing).flat_map(|(service, instances)| {

@@ -1,10 +1,14 @@
 //! Commands that users run alongside an instance with `narun exec`. Pure: builds the launch plan and keeps no state.
 
+use std::sync::Arc;
+
 use rand::RngExt;
 
 use narun_core::ids::{RunId, WorkflowName, job_digits};
 use narun_core::plan::{LaunchPlan, Probe, STEP_COMMAND};
 use narun_core::refusal::Refusal;
+use narun_crdt::access::{Grant, Right};
+use narun_spec::ServiceSpec;
 
 use super::launch::{Start, beside, program_for};
 use crate::ClusterState;
@@ -13,10 +17,11 @@ use crate::effect::Response;
 use crate::input::Exec;
 use crate::out::Out;
 use crate::requests::Answer;
+use crate::services::Rev;
 
 /// Builds the launch plan for a command that runs alongside an instance on this node.
 pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> Answer {
-    let Exec { instance: id, job, command, env, terminal, grant } = exec;
+    let Exec { instance: id, job, command, env, terminal, grant, user } = exec;
     let gone = || {
         Refusal::conflict(format!("`{id}` is not running on node `{}`", cluster.config.name))
             .hint("`narun service info` and `narun job info` show where instances run")
@@ -30,16 +35,21 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
             None => return Err(gone()),
         },
     };
+    let other = rev.zip(user).map(|(rev, user)| as_user(rev, &user, grant.as_ref())).transpose()?;
     // The node that received the request may not have known this revision yet.
     if let Some((grant, rev)) = grant.zip(rev) {
         let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(rev.spec.privileges()));
         authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
+        if let Some(other) = &other {
+            let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(other.spec.privileges()));
+            authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
+        }
         // A command beside any step can change what a later step deploys.
         if rev.spec.args.first().is_some_and(|word| word == STEP_COMMAND) {
             authorize(&grant, cluster.deployers_behind(&WorkflowName::from_service_name(&rev.spec.name), None))?;
         }
     }
-    let start = rev.and_then(|rev| {
+    let start = other.as_ref().or(rev).and_then(|rev| {
         let (program, secrets) = (program_for(rev, &cluster.config)?, cluster.secrets.given(rev));
         Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
     });
@@ -56,4 +66,19 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
     plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
     plan.env.extend(env);
     Ok(Response::ToRun(Box::new(plan)))
+}
+
+/// A revision as it would be with another `user` and `group`.
+fn as_user(rev: &Rev, written: &str, grant: Option<&Grant>) -> Result<Rev, Refusal> {
+    let (user, group) = written.split_once(':').map_or((written, None), |(user, group)| (user, Some(group)));
+    let mut spec = ServiceSpec::clone(&rev.spec);
+    (spec.confinement.user, spec.confinement.group) = (Some(user.to_owned()), group.map(str::to_owned));
+    spec.container.has_image_groups = spec.container.image.is_some() && grant.is_none_or(|it| it.right == Right::Admin);
+    if user.is_empty() || ServiceSpec::from_stored(&spec.to_stored()).is_err() {
+        return Err(Refusal::invalid(format!(
+            "found the user `{}`, expected `USER` or `USER:GROUP`",
+            written.escape_debug()
+        )));
+    }
+    Ok(Rev { spec: Arc::new(spec), ..rev.clone() })
 }

@@ -16,6 +16,7 @@ use narun_core::ports::GivenPort;
 use narun_core::reason;
 use narun_core::release::GivenRelease;
 use narun_core::root::GivenRoot;
+use narun_core::terminal::Size;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::shared_file::Pinned;
@@ -34,6 +35,9 @@ use crate::traffic::names;
 
 /// The default `PATH` of programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The default mode of a shared file in an image. Programs copy such files with their modes, and change the copies.
+const MODE_IN_IMAGE: u32 = 0o644;
 
 /// The local resources that programs depend on.
 #[derive(Clone, Copy)]
@@ -106,6 +110,16 @@ pub(crate) struct Start<'a> {
 
 impl Start<'_> {
     pub(crate) fn plan(&self, config: &EngineConfig) -> LaunchPlan {
+        let mut plan = self.plan_with_copies(config);
+        for volume in plan.volumes.iter_mut().filter(|volume| self.rev.spec.is_filled(&volume.path)) {
+            let at = plan.files.iter().position(|file| file.path == volume.path);
+            volume.upload = at.map(|at| Box::new(plan.files.remove(at)));
+        }
+        plan
+    }
+
+    /// A plan that still has the shared files that fill volumes among its `files`.
+    fn plan_with_copies(&self, config: &EngineConfig) -> LaunchPlan {
         let layout = Layout::new(&config.data_dir);
         let spec = &self.rev.spec;
         let ServiceSpec {
@@ -176,7 +190,9 @@ impl Start<'_> {
             log_dir: layout.log_dir(self.id),
             work_dir,
             // A started run is not undone when its node is lost, because it holds a fence.
-            replaceable: self.run.is_none() && matches!(placement, Placement::Cluster { .. }) && !spec.uses_volumes(),
+            replaceable: self.run.is_none()
+                && matches!(placement, Placement::Cluster { .. })
+                && !spec.is_bound_by_volumes(),
             revision: self.rev.revision.number,
             confinement,
             identity: None,
@@ -198,7 +214,7 @@ impl Start<'_> {
             instead: Vec::new(),
             terminal: match mode {
                 RunMode::Job(job) => job.terminal,
-                RunMode::Service | RunMode::Cron(_) => None,
+                RunMode::Service | RunMode::Cron(_) => spec.container.has_terminal.then(Size::default),
             },
             starts: Vec::new(),
             slot: 0,
@@ -221,7 +237,7 @@ impl Start<'_> {
                 .extend(line.and_then(|line| line.split_whitespace().find(|word| *word != "exec")).map(str::to_owned));
         }
         if let Some(image) = self.container() {
-            container::give_root(&mut plan, spec, image, &layout);
+            container::give_root(&mut plan, spec, image, &layout, self.rev.revision.chooses_order);
         }
         let mut after_checkout = None;
         if let Some(checkout) = spec.checkout().filter(|_| self.run.is_some()) {
@@ -262,7 +278,7 @@ impl Start<'_> {
 
     /// The plan for the `preDeploy` command, which runs in its own directory.
     pub(crate) fn pre_deploy(&self, config: &EngineConfig) -> LaunchPlan {
-        let plan = self.plan(config);
+        let plan = self.plan_with_copies(config);
         let work_dir = Layout::new(&config.data_dir).instances().join(format!("{CHECK_PREFIX}{}", self.name));
         let root = work_dir.to_string_lossy();
         LaunchPlan {
@@ -274,7 +290,8 @@ impl Start<'_> {
             sockets: Vec::new(),
             notify: None,
             instead: self.rev.spec.pre_deploy.clone(),
-            root: plan.root.map(|root| Box::new(GivenRoot { has_init: true, ..*root })),
+            terminal: None,
+            root: plan.root.map(|root| Box::new(GivenRoot { has_init: true, has_open_input: false, ..*root })),
             ..plan
         }
     }
@@ -296,7 +313,9 @@ impl Start<'_> {
     /// The plan for checking whether the program could be started. It uses separate directories, because an instance
     /// may be using the real ones. `placeholder` substitutes for a binary that has not been uploaded yet.
     pub(crate) fn check(&self, config: &EngineConfig, placeholder: Option<String>) -> LaunchPlan {
-        let mut plan = self.plan(config);
+        let mut plan = self.plan_with_copies(config);
+        plan.volumes.retain(|volume| !self.rev.spec.is_filled(&volume.path));
+        plan.terminal = plan.terminal.filter(|_| !self.rev.spec.container.has_terminal);
         if placeholder.is_some() && plan.root.is_some() {
             plan = without_image(plan);
         }
@@ -325,6 +344,7 @@ impl Start<'_> {
                 ..Confinement::default()
             },
             volumes: Vec::new(),
+            terminal: None,
             lease_until: None,
             replaceable: false,
             before: Vec::new(),
@@ -357,6 +377,7 @@ impl Start<'_> {
             // The keeper adds `HOME` from the image's users.
             env.retain(|name, _| name == "PATH");
             env.insert("HOSTNAME".to_owned(), container::hostname(spec, self.id));
+            env.extend(spec.container.has_terminal.then(|| ("TERM".to_owned(), "xterm".to_owned())));
             env.extend(image.config.env.iter().cloned());
         }
         for variable in &spec.env {
@@ -422,6 +443,7 @@ fn give_stored_program(plan: &mut LaunchPlan) {
         owner_ids: None,
         at: Wall::default(),
         secret: None,
+        is_read_only: false,
     });
     plan.interpreter = None;
 }
@@ -469,10 +491,14 @@ fn given(rev: &Rev, layout: &Layout) -> Vec<GivenFile> {
             owner_ids: None,
             at: Wall::default(),
             secret: None,
+            is_read_only: mount.is_read_only,
         };
+        let is_as_in_docker = rev.spec.container.image.is_some() && mount.path.starts_with('/') && mount.mode.is_none();
         match &mount.source {
             Source::Secret(name) => Some(GivenFile { secret: Some(name.clone()), ..given }),
             Source::File(_) => files.next().map(|file| GivenFile {
+                mode: mount.mode.or(is_as_in_docker.then_some(MODE_IN_IMAGE)),
+                is_read_only: mount.is_read_only || is_as_in_docker,
                 // Created from its blob and verified like an executable.
                 content: layout.executable(&file.content.hash),
                 is_folder: file.content.is_folder,
@@ -508,13 +534,19 @@ fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume
         must_exist: false,
         is_shared: false,
         is_read_only: false,
+        subpath: None,
+        upload: None,
+        binds_when_written: false,
         id,
     };
     let own = |volume: &Volume| {
         let id = VolumeId { instance: instance.clone(), origin: rev.revision.origin, name: volume.name.clone() };
-        given(id, &volume.path, volume.size_mb)
+        GivenVolume {
+            binds_when_written: rev.spec.binds_when_written(volume),
+            ..given(id, &volume.path, volume.size_mb)
+        }
     };
-    let shared = |SharedVolume { name, path, is_read_only }: &SharedVolume| {
+    let shared = |SharedVolume { name, path, is_read_only, subpath }: &SharedVolume| {
         let owner = rev.owner.as_ref();
         let service = owner.map_or(&instance.service, |owner| &owner.spec.name).clone();
         let key = VolumeKey { service, origin: owner.map_or(0, |owner| owner.origin), name: name.clone() };
@@ -524,6 +556,7 @@ fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume
             must_exist: declared.is_none(),
             is_shared: true,
             is_read_only: *is_read_only,
+            subpath: subpath.clone(),
             ..given(key.at(0), path, declared.map_or(0, |volume| volume.size_mb))
         }
     };

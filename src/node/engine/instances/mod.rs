@@ -63,6 +63,12 @@ const KNOWN_FOR: Duration = Duration::from_secs(2);
 /// How long the `reload` command may take.
 const RELOADS_WITHIN: Duration = Duration::from_secs(60);
 
+/// How long the parts in `mayNeed` wait for a healthy instance at most. Most databases initialize within this time.
+const SLOW_AFTER: Duration = Duration::from_secs(30);
+
+/// How much longer such an instance may take to become healthy, so that those parts can start and do their work.
+const DEPENDENTS_START_WITHIN: Duration = Duration::from_secs(60);
+
 /// This node's instances.
 #[derive(Debug, Default)]
 pub(crate) struct Instances {
@@ -151,6 +157,10 @@ impl<'a> Version<'a> {
         let checked = self.rev.checked_spec();
         let is_startup_check = checked.health.is_none() && !self.awaited.is_empty();
         let health = checked.health.as_ref().map(|health| health.timing);
+        let slow_after =
+            health.filter(|_| !checked.container.may_need.is_empty()).map(|it| it.up_within().min(SLOW_AFTER));
+        let more = if slow_after.is_some() { DEPENDENTS_START_WITHIN } else { Duration::ZERO };
+        let health = health.map(|timing| Timing { start_seconds: timing.start_seconds + more.as_secs(), ..timing });
         Desired {
             target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
             executable: self.executable,
@@ -162,14 +172,15 @@ impl<'a> Version<'a> {
             // Images are made for Docker, where a check stops nothing. They initialize their data before they pass it.
             is_patient: checked.container.image.is_some()
                 && matches!(checked.health, Some(Health { probe: Probe::Exec { .. }, .. })),
-
+            spares_unhealthy: self.rev.spec.health.is_none() && self.rev.spec.supervision.restarts_max == Some(0),
+            slow_after,
             watchdog_seconds: match &self.rev.spec.health {
                 Some(Health { probe: Probe::Notify { watchdog_seconds }, .. }) => *watchdog_seconds,
                 _ => 0,
             },
             ready_after: checked.ready_after(),
             proven_after: checked.proven_after(),
-            up_within: self.rev.spec.rolls_back().then(|| checked.up_within()),
+            up_within: self.rev.spec.rolls_back().then(|| checked.up_within() + more),
         }
     }
 
@@ -994,6 +1005,8 @@ fn as_it_is(one: &Supervisor) -> Desired {
         health: None,
         is_startup_check: false,
         is_patient: false,
+        spares_unhealthy: false,
+        slow_after: None,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,

@@ -123,7 +123,11 @@ pub struct Desired {
     pub is_startup_check: bool,
     /// Whether a start that has not passed its check in time keeps running.
     pub is_patient: bool,
-
+    /// Whether `restarts_max` spares a program that is stopped for being unhealthy, because no user has chosen its
+    /// check.
+    pub spares_unhealthy: bool,
+    /// The uptime after which a start that is not ready is reported as slow.
+    pub slow_after: Option<Duration>,
     /// The watchdog timeout in seconds once the program is ready; 0 disables it.
     pub watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -224,6 +228,7 @@ pub struct Supervisor {
     is_startup_check: bool,
     /// Why a start that keeps running was not healthy in time.
     overdue: Option<String>,
+    is_slow: bool,
     /// The watchdog timeout in seconds; 0 disables it.
     watchdog_seconds: u64,
     /// The uptime after which the program counts as ready.
@@ -277,6 +282,7 @@ impl Supervisor {
             health: None,
             is_startup_check: false,
             overdue: None,
+            is_slow: false,
             watchdog_seconds: 0,
             ready_after: READY_AFTER,
             proven_after: READY_AFTER,
@@ -644,6 +650,9 @@ impl Supervisor {
             self.phase = Phase::Stopping { pid: Some(pid), kill_at: self.kill_at(now), killed: false };
             return None;
         }
+        if let (Some(after), Phase::Running { since, .. }) = (desired.and_then(|it| it.slow_after), self.phase) {
+            self.is_slow = !self.is_ready() && (self.is_slow || self.checkup.has_failed_since(since + after));
+        }
         let mut unwell = self.unwell(now).filter(|_| !self.is_startup_check);
         let is_patient = desired.is_some_and(|desired| desired.is_patient) && !self.is_ready();
         // The first reason is kept, because every change of a report is gossiped.
@@ -783,7 +792,9 @@ impl Supervisor {
     }
 
     /// Applies the restart policy to an instance that has exited.
-    fn judge(&mut self, now: Now, &Desired { restart, restarts_max, .. }: &Desired, rng: &mut impl Rng) {
+    fn judge(&mut self, now: Now, desired: &Desired, rng: &mut impl Rng) {
+        let &Desired { restart, restarts_max, spares_unhealthy, .. } = desired;
+        let restarts_max = restarts_max.filter(|_| !spares_unhealthy || self.unwell_after.is_none());
         let is_well = self.has_ended_well();
         let budget = restarts_max.filter(|_| self.error.is_some() && !(self.ended_by_itself && is_well));
         let again = !self.ended_by_itself
@@ -1055,6 +1066,7 @@ impl Supervisor {
             is_unstable: self.is_unstable(),
             retiring: None,
             collision: None,
+            is_slow: self.is_slow,
             ports: self.ports().to_vec(),
             unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
         }

@@ -80,7 +80,7 @@ impl ClusterState {
         let Some(service) = self.services.get(&one.service).filter(|service| service.wants_instances()) else {
             return (!is_down).then(|| BEING_STOPPED.to_owned());
         };
-        if !service.is_movable() {
+        if !self.is_movable(service) {
             let why = match one.state {
                 InstanceState::Stopping => BEING_STOPPED,
                 _ => "it is bound to this node and stops once all movable instances have moved",

@@ -35,6 +35,9 @@ pub(super) fn prepare(plan: &mut LaunchPlan, spec: &ServiceSpec, layout: &Layout
         must_exist: false,
         is_shared: false,
         is_read_only: false,
+        subpath: None,
+        upload: None,
+        binds_when_written: false,
     });
     for (name, below) in CACHE_VARIABLES {
         if !plan.env.iter().any(|(own, _)| own == name) {

@@ -97,6 +97,9 @@ impl Given {
                 must_exist: false,
                 is_shared: false,
                 is_read_only: false,
+                subpath: None,
+                upload: None,
+                binds_when_written: false,
             });
         }
         let Some(GivenPlan { path, name, sealed }) = self.plan else { return };
@@ -113,6 +116,7 @@ impl Given {
             owner_ids: None,
             at: Wall(0),
             secret: Some(name),
+            is_read_only: false,
         });
     }
 }
@@ -227,7 +231,13 @@ impl ClusterState {
                 }
             };
             let name = FileName::new(&name).map_err(ShellError::permanent)?;
-            spec.mounts.push(Mount { path, source: Source::File(name.clone()), mode: None, owner: None });
+            spec.mounts.push(Mount {
+                path,
+                source: Source::File(name.clone()),
+                mode: None,
+                owner: None,
+                is_read_only: false,
+            });
             let content = Content { hash, size, is_folder: false, is_executable: false, at: Wall(0) };
             rev.files.push(Pinned { name, content });
         }

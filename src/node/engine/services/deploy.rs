@@ -107,6 +107,8 @@ impl ClusterState {
                 Refusal::invalid("only the parts of an app can have `sharedVolumes`").hint("see `narun up --help`")
             );
         }
+        self.add_image_volumes(spec, images);
+        self.continue_volumes(&mut [&mut *spec], None);
         let volumes = self.compare_volumes(&[(spec, self.origin_of(&spec.name))], &[], None);
         volumes.check(self, rules.allows_empty_volumes)?;
         notes.extend(volumes.notes(&spec.name));
@@ -116,7 +118,7 @@ impl ClusterState {
         notes.extend(crate::runs::overlap_note(spec));
         notes.extend(self.host_network_note(spec, images, false));
         notes.extend(self.freeze_note(spec, images));
-        notes.extend(crate::blobs::containers::volume_note(spec, images));
+        notes.extend(crate::volumes::of_images::temporary_note(spec, images));
         let files = self.check_deploy(spec, images, files, *acks, *dry_run)?;
         let is_replaced =
             |it: &&Service| spec.replaces(&it.current.spec) || !same_images(&it.current.revision.images, images);

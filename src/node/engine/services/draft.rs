@@ -1,5 +1,6 @@
 //! Builds the next revision of a service. Pure.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use narun_core::ids::SecretName;
@@ -99,6 +100,10 @@ pub(crate) fn unchanged(service: &Service) -> Response {
 impl ClusterState {
     /// Builds a revision that has no number yet.
     pub(crate) fn revision(&self, spec: &ServiceSpec, draft: Draft, parent: Option<RevisionId>) -> Revision {
+        let mut spec = Cow::Borrowed(spec);
+        if spec.volumes.iter().any(|volume| volume.is_implicit) {
+            self.declare_image_volumes(spec.to_mut());
+        }
         Revision {
             number: 0,
             parent,

@@ -65,7 +65,7 @@ pub struct Rev {
 impl Rev {
     /// Parses a revision's specification. Returns `None` if this version cannot.
     pub(crate) fn read(id: RevisionId, revision: Revision, files: &Files, secrets: &Secrets) -> Option<Self> {
-        let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
+        let spec = crate::volumes::of_images::spec_of(&revision)?;
         let files = files.given(&revision, &spec);
         // With a live `onChange`, running instances get new files and need not be replaced.
         let hashed = if spec.on_change.is_live() { &[][..] } else { &files };

@@ -260,7 +260,7 @@ impl ClusterState {
     pub(crate) fn leaving(&self, service: &Service) -> BTreeMap<u32, NodeKey> {
         let revision = &service.current.revision;
         let places = revision.places.as_ref().filter(|places| !places.from.is_empty());
-        let Some(places) = places.filter(|_| service.is_movable() && self.follows_plans()) else {
+        let Some(places) = places.filter(|_| self.is_movable(service) && self.follows_plans()) else {
             return BTreeMap::new();
         };
         let reported = |node: &NodeKey, index: u32| {

@@ -116,7 +116,7 @@ impl ClusterState {
         let is_movable = |(node, one): &(&NodeKey, &InstanceReport)| {
             let is_current = same.is_some_and(|same| same.current.launch_hash == one.launch_hash);
             let is_settled = nodes.get(&one.index) == Some(*node) && !leaving.contains_key(&one.index);
-            next.is_movable() && is_current && is_settled && one.ready && one.state() == State::Running
+            self.is_movable(next) && is_current && is_settled && one.ready && one.state() == State::Running
         };
         let movable = self.claims(name).filter(is_movable).map(|(node, one)| (one.index, *node)).collect();
         let open = open.iter().map(|one| one.key).filter(|node| self.fit(next, node) == Fit::Fits).collect();

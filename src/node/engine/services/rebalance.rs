@@ -8,6 +8,7 @@ use narun_spec::{Placement, RunMode};
 use super::Service;
 use super::moves::Goal;
 use super::plans::Plan;
+use crate::ClusterState;
 use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
@@ -45,7 +46,7 @@ impl Editor<'_> {
         let mut plans: Vec<(usize, Plan)> = Vec::new();
         for name in names {
             let service = self.cluster().existing(name)?;
-            let bound = why_bound(service);
+            let bound = why_bound(self.cluster(), service);
             if bound.is_none() {
                 plans.push((results.len(), self.cluster().plan(service, &mut room)));
             }
@@ -78,12 +79,14 @@ impl Editor<'_> {
     }
 }
 
-fn why_bound(service: &Service) -> Option<&'static str> {
+fn why_bound(cluster: &ClusterState, service: &Service) -> Option<&'static str> {
     let spec = &service.current.spec;
     match spec.placement {
         _ if spec.mode != RunMode::Service => Some("it is a schedule"),
         _ if service.current.revision.stopped => Some("it is stopped"),
-        _ if spec.uses_volumes() => Some("its instances stay with their volumes"),
+        _ if spec.is_bound_by_volumes() || cluster.volumes_of(service).next().is_some() => {
+            Some("its instances stay with their volumes")
+        }
         _ if spec.singleton => Some("a singleton cannot move without a gap"),
         Placement::Named(_) | Placement::EachNode { .. } => Some("its specification names its nodes"),
         Placement::Cluster { .. } => None,

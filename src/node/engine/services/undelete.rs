@@ -162,7 +162,7 @@ fn last_alive(content: &Content, number: Option<u32>) -> Option<(RevisionId, Ser
     let revisions = revisions.filter_map(|(id, body)| Some((*id, minicbor::decode::<Revision>(body).ok()?)));
     // `service delete --keep-data` and the removal of an app's part add a revision of their own.
     let mut alive = revisions.filter(|(_, revision)| !revision.keep_data && revision.cause != DELETE);
-    alive.find_map(|(id, revision)| Some((id, ServiceSpec::from_stored(&revision.spec).ok()?, revision)))
+    alive.find_map(|(id, revision)| Some((id, crate::volumes::of_images::spec_of(&revision)?, revision)))
 }
 
 #[cfg(test)]

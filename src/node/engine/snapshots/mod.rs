@@ -287,7 +287,8 @@ impl ClusterState {
     /// Whether a node has the copy of a volume that its service uses, or would use.
     fn is_home(&self, node: &NodeKey, volume: &VolumeId) -> bool {
         let Some(service) = self.services.get(&volume.instance.service) else { return false };
-        let nodes: Vec<_> = self.volumes_of(service).filter(|(_, held)| held.id == *volume).map(|it| it.0).collect();
+        let nodes: Vec<_> =
+            self.volumes_in_use(service).filter(|(_, held)| held.id == *volume).map(|it| it.0).collect();
         let is_chosen = || {
             let claims = self.reports.incumbents(&service.name, service.current.launch_hash, |it| self.nodes.boot(it));
             self.homes(service, &claims).get(&volume.instance.index) == Some(node)

@@ -161,7 +161,7 @@ impl ClusterState {
             return Err(Refusal::invalid("`consistency: stop` applies only to services"));
         }
         let mut meant: BTreeMap<(NodeKey, InstanceId), Vec<VolumeId>> = BTreeMap::new();
-        for (at, held) in service.into_iter().flat_map(|service| self.volumes_of(service)) {
+        for (at, held) in service.into_iter().flat_map(|service| self.volumes_in_use(service)) {
             let id = &held.id;
             if node.map_or_else(|| self.is_home(at, id), |node| node == *at)
                 && index.is_none_or(|index| index == id.instance.index)

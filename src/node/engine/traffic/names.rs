@@ -14,7 +14,7 @@ use std::sync::Arc;
 use narun_core::ids::{AppName, InstanceId, ServiceName};
 use narun_core::network::{Directory, Names, OwnNetwork, virtual_addresses};
 use narun_core::ports::{GivenPort, Published};
-use narun_spec::container::HostAddress;
+use narun_spec::container::{HostAddress, NetworkMode};
 use narun_spec::{Port, ServiceSpec};
 
 use crate::ClusterState;
@@ -84,7 +84,9 @@ fn directory(services: &Services, callers: &BTreeSet<ServiceName>, proxy_port: u
     let targets = revs().flat_map(|rev| &rev.spec.traffic.connect).map(|entry| &entry.service);
     let addresses = virtual_addresses(siblings.chain(targets).collect::<BTreeSet<_>>());
     let apps = parts.iter().map(|(app, parts)| ((*app).clone(), names_in_app(app, parts))).collect();
-    Directory { proxy_port, addresses, apps }
+    let grouped = parts.values().flatten().filter(|part| !part.current.spec.container.networks.is_empty());
+    let networks = grouped.map(|it| (it.name.clone(), it.current.spec.container.networks.iter().cloned().collect()));
+    Directory { proxy_port, addresses, apps, networks: networks.collect() }
 }
 
 /// The parts of an app by name. A key of the app's file overrides a full name, and that overrides an alias.
@@ -116,6 +118,8 @@ pub(crate) fn own_network(rev: &Rev, instance: &InstanceId) -> Option<OwnNetwork
         extra_hosts: container.extra_hosts.iter().map(extra).collect(),
         forwarded: BTreeSet::new(),
         names: Names::default(),
+        dns: container.dns.clone(),
+        is_internal: container.network == Some(NetworkMode::Internal),
     })
 }
 

@@ -462,7 +462,13 @@ impl ClusterState {
         for (instance, run, _) in self.instances.draining() {
             let backends = &mut table.services.entry(instance.service.clone()).or_default().backends;
             if !backends.iter().any(|backend| backend.run == run) {
-                backends.push(Backend { instance, run, place: Place::Local(LocalPorts::default()), is_draining: true });
+                backends.push(Backend {
+                    instance,
+                    run,
+                    place: Place::Local(LocalPorts::default()),
+                    is_draining: true,
+                    is_starting: false,
+                });
             }
         }
         table

@@ -18,7 +18,7 @@ use narun_spec::{Placement, ServiceSpec};
 use crate::ClusterState;
 use crate::services::{Rev, Service};
 
-/// A ready or draining run on this node.
+/// A run on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LocalRun {
     pub(crate) instance: InstanceId,
@@ -146,24 +146,31 @@ impl ClusterState {
         let local = |one: LocalRun| {
             let rev = service.history.iter().find(|rev| rev.launch_hash == one.launch_hash);
             let place = Place::Local(local_ports(&one, &rev.unwrap_or(&service.current).spec, &service.current.spec));
-            Backend { instance: one.instance, run: one.run, place, is_draining: one.is_draining }
+            Backend { instance: one.instance, run: one.run, place, is_draining: one.is_draining, is_starting: false }
         };
         let mut backends: Vec<Backend> = self.instances.backends(name).map(local).collect();
+        // Health checks in an app may depend on each other's names.
+        let is_named = self.is_named(name) && service.current.spec.wants_own_network();
+        let starting = self.instances.starting(name).filter(|_| is_named).map(local);
+        backends.extend(starting.map(|backend| Backend { is_starting: true, ..backend }));
         if is_called {
-            backends.extend(self.remote_backends(service));
+            backends.extend(self.remote_backends(service, is_named));
         }
         // No instance of a stopped service is worth waiting for.
         let hold_seconds = if service.wants_instances() { service.current.spec.traffic.hold_seconds } else { 0 };
         let checked = service.wants_instances().then(|| self.used_ports(service).into_iter().collect());
-        let is_overdue = is_called && backends.iter().all(|it| it.is_draining) && self.outcomes(service).has_verdict();
+        let is_overdue = is_called && !backends.iter().any(Backend::is_ready) && self.outcomes(service).has_verdict();
         Some(Upstream { backends, hold_seconds, checked, is_overdue })
     }
 
-    fn remote_backends(&self, service: &Service) -> Vec<Backend> {
+    fn remote_backends(&self, service: &Service, with_starting: bool) -> Vec<Backend> {
         let reported = self.reports.reports(&service.name);
         let reported = reported.flat_map(|(node, report)| report.instances.iter().map(move |one| (node, one)));
-        let ready: Vec<(&NodeKey, &InstanceReport)> =
-            reported.filter(|(_, one)| one.ready && one.state() == State::Running).collect();
+        let (ready, others): (Vec<_>, Vec<_>) =
+            reported.partition(|(_, one)| one.ready && one.state() == State::Running);
+        let is_starting =
+            |one: &InstanceReport| one.pid.is_some() && matches!(one.state(), State::Starting | State::Running);
+        let starting = others.into_iter().filter(|(node, one)| with_starting && self.is_up(node) && is_starting(one));
         // Under any other placement, each node has its own indices.
         let can_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
         let up: BTreeSet<u32> = ready.iter().filter(|(node, _)| self.is_up(node)).map(|(_, one)| one.index).collect();
@@ -171,9 +178,10 @@ impl ClusterState {
             let is_replaced = can_move && !self.is_up(node) && up.contains(&one.index);
             let name = self.name_of(node).filter(|_| *node != self.me && !is_replaced)?;
             let instance = InstanceId { service: service.name.clone(), index: one.index };
-            Some(Backend { instance, run: one.run?, place: Place::Remote(name.clone()), is_draining: false })
+            let place = Place::Remote(name.clone());
+            Some(Backend { instance, run: one.run?, place, is_draining: false, is_starting: !one.ready })
         };
-        ready.into_iter().filter_map(backend).collect()
+        ready.into_iter().chain(starting).filter_map(backend).collect()
     }
 }
 

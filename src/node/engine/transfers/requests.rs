@@ -160,8 +160,9 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     let service = cluster.transferable(instance)?;
     // `--node` is the destination, so it selects no instance.
     let current = cluster.current_place(service, &Places { to: None, ..places.clone() })?;
-    let volumes =
-        cluster.volumes_of(service).filter(|(node, held)| (Some(**node), &held.id.instance) == (current.0, instance));
+    let volumes = cluster
+        .volumes_in_use(service)
+        .filter(|(node, held)| (Some(**node), &held.id.instance) == (current.0, instance));
     let of = |name: &VolumeName| Source { volume: name.clone(), snapshot: id, taken_from: name.clone() };
     let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
     let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {

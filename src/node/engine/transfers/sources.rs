@@ -95,7 +95,10 @@ impl ClusterState {
         let snapshots: Vec<&Arc<Snapshot>> = self.snapshots.with_id(id).collect();
         let name_of = |it: &Snapshot| self.current_id(&it.volume).name;
         let named = |volume: &&VolumeName| Some(source(volume, snapshots.iter().find(|it| name_of(it) == **volume)?));
-        let sources: Vec<Source> = match (&snapshots[..], volumes) {
+        // The volumes of an image are not the ones that a user means without a name.
+        let mut meant: Vec<&VolumeName> = volumes.to_vec();
+        meant.retain(|name| volumes.len() == 1 || !narun_spec::image_volumes::is_of_image(name));
+        let sources: Vec<Source> = match (&snapshots[..], &meant[..]) {
             ([], _) => {
                 return Err(Refusal::not_found(format!("no complete snapshot `{id}`"))
                     .hint("`narun volume snapshots` lists the snapshots"));

@@ -161,7 +161,7 @@ impl Transfers {
                     snapshot: last,
                 };
                 let service = cluster.services.get(&instance.service).into_iter();
-                let here = service.flat_map(|service| cluster.volumes_of(service));
+                let here = service.flat_map(|service| cluster.volumes_in_use(service));
                 let here = here.filter(|(node, held)| **node == cluster.me && held.id.instance == *instance);
                 let sources = here.map(|(_, held)| of(held.clone())).collect();
                 let loading = Transfer { sources, boot: cluster.boot, ..next(Stage::Loading) };
@@ -356,8 +356,9 @@ impl ClusterState {
         };
         let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
         let kept_as = is_newer.then_some(self.now.wall);
-        let volumes =
-            self.volumes_of(service).filter(|(node, held)| **node == from && held.id.instance.index == instance.index);
+        let volumes = self
+            .volumes_in_use(service)
+            .filter(|(node, held)| **node == from && held.id.instance.index == instance.index);
         volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
     }
 

@@ -6,7 +6,9 @@ use narun_core::ids::{AppName, NodeName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::revision::{Rename, VolumeKey};
 use narun_spec::ServiceSpec;
+use narun_spec::app::compose::BOUND;
 use narun_spec::app::owner_name;
+use narun_spec::image_volumes::is_of_image;
 
 use super::renames::{Renames, keys};
 use crate::ClusterState;
@@ -25,6 +27,10 @@ pub(crate) struct Comparison<'a> {
     after: Declared,
     /// The volumes in `after` that have `renamedFrom`.
     asking: BTreeSet<VolumeKey>,
+    /// The volumes in `before` that have nothing but what an image or an upload has filled them with.
+    unwritten: BTreeSet<VolumeKey>,
+    /// The paths at which the new specifications have shared files.
+    copies: BTreeSet<(ServiceName, String)>,
     /// The `nodes` of the new specifications.
     places: BTreeMap<ServiceName, BTreeSet<NodeName>>,
     /// The renames that the deploy adds.
@@ -61,7 +67,16 @@ impl ClusterState {
         let volumes = specs.iter().flat_map(|(spec, origin)| keys(spec, *origin));
         let asking = volumes.filter(|(_, volume)| volume.renamed_from.is_some()).map(|(key, _)| key).collect();
         let places = specs.iter().map(|(it, _)| (it.name.clone(), it.named_nodes().cloned().collect())).collect();
-        Comparison { app, before: declared(&current), after: declared(specs), asking, places, new, renames }
+        let is_unwritten = |spec: &ServiceSpec, (key, volume): &(VolumeKey, &narun_spec::Volume)| {
+            (spec.binds_when_written(volume) || is_of_image(&key.name)) && !self.has_data(key)
+        };
+        let unwritten =
+            current.iter().flat_map(|(spec, origin)| keys(spec, *origin).filter(|it| is_unwritten(spec, it)));
+        let unwritten = unwritten.map(|(key, _)| key).collect();
+        let mounts =
+            specs.iter().flat_map(|(spec, _)| spec.mounts.iter().map(|it| (spec.name.clone(), it.path.clone())));
+        let (before, after, copies) = (declared(&current), declared(specs), mounts.collect());
+        Comparison { app, before, after, asking, unwritten, copies, places, new, renames }
     }
 }
 
@@ -82,11 +97,18 @@ impl Comparison<'_> {
         self.only_in(&self.after, &self.before).filter(is_new)
     }
 
+    /// The volumes with data that no new specification has.
+    fn dropped(&self) -> impl Iterator<Item = &VolumeKey> {
+        self.only_in(&self.before, &self.after).filter(|key| !self.unwritten.contains(key))
+    }
+
     /// The volume that a new one seems to replace.
     fn replaced_by(&self, new: &VolumeKey) -> Option<&VolumeKey> {
         let has_path = |old: &VolumeKey| self.before[old].iter().any(|path| self.after[new].contains(path));
         let likeness = |old: &&VolumeKey| (has_path(old), old.name == new.name, old.service == new.service);
-        self.only_in(&self.before, &self.after)
+        // No user has asked for the volume of an image, or meant it to follow one of their own.
+        self.dropped()
+            .filter(|old| !is_of_image(&new.name) || is_of_image(&old.name))
             .max_by_key(likeness)
             .filter(|old| likeness(old) != (false, false, false))
     }
@@ -138,6 +160,23 @@ impl Comparison<'_> {
             }
         }
         self.check_places(cluster)?;
+        let is_covered = |old: &&VolumeKey| {
+            let has_copy = |(service, path): &(ServiceName, String)| {
+                self.before[*old].contains(path)
+                    && (*service == old.service || self.app.and_then(owner_name).as_ref() == Some(&old.service))
+            };
+            old.name.as_str().starts_with(BOUND) && self.copies.iter().any(has_copy)
+        };
+        let is_replaced =
+            |old: &&VolumeKey| self.after.values().any(|paths| paths.iter().any(|it| self.before[*old].contains(it)));
+        if let Some(old) =
+            self.dropped().filter(is_covered).find(|old| !allows_empty && !is_replaced(old) && cluster.has_data(old))
+        {
+            return Err(Refusal::conflict(format!(
+                "this deploy mounts a copy of local files instead of the volume `{old}`"
+            ))
+            .hint("to keep the volume, mount it writable, with narun 0.14 or later; `--empty-volumes` uses the copy"));
+        }
         let mut added = self.only_in(&self.after, &self.before).filter(|_| !allows_empty);
         let Some((new, old)) = added.find_map(|new| Some((new, self.replaced_by(new)?))) else { return Ok(()) };
         if cluster.copies_of(new).next().is_some() {
@@ -207,7 +246,7 @@ impl Comparison<'_> {
     pub(crate) fn notes(&self, name: &ServiceName) -> Vec<String> {
         let is_own = |key: &&VolumeKey| key.service == *name;
         let dropped = self
-            .only_in(&self.before, &self.after)
+            .dropped()
             .filter(is_own)
             .map(|key| format!("`{name}` no longer has the volume `{}`; `narun volume list` shows its data", key.name));
         let added = self.only_in(&self.after, &self.before).filter(is_own).filter_map(|key| {

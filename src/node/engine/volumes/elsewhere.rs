@@ -29,7 +29,7 @@ impl ClusterState {
     /// The stored revisions that have had volumes with the IDs of a service's current ones.
     fn revisions_with_volumes<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Rev> {
         let history = self.services.get(&service.name).into_iter().flat_map(|stored| &stored.history);
-        history.filter(|rev| rev.spec.has_volumes() && rev.revision.origin == service.current.revision.origin)
+        history.filter(|rev| rev.spec.has_binding_volumes() && rev.revision.origin == service.current.revision.origin)
     }
 
     /// The nodes that earlier revisions have chosen for instances with volumes, and that may not have reported those.
@@ -43,12 +43,12 @@ impl ClusterState {
                 heard_until.since(rev.revision.at) < REPORTED_WITHIN
             })
         });
-        places.filter(|_| service.current.spec.has_volumes()).collect()
+        places.filter(|_| service.current.spec.has_binding_volumes()).collect()
     }
 
     /// The members out of reach that may have created the volumes of an index. `planned` has the revision's places.
     pub(crate) fn presumed_homes(&self, service: &Service, planned: &BTreeMap<u32, NodeKey>) -> BTreeMap<u32, NodeKey> {
-        if !service.current.spec.has_volumes() || !is_unique(&service.current.spec) {
+        if !service.current.spec.has_binding_volumes() || !is_unique(&service.current.spec) {
             return BTreeMap::new();
         }
         let is_in_reach = |node: &NodeKey| self.nodes.availability(self.now.mono, node) == Availability::Good;

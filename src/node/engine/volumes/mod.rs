@@ -5,13 +5,14 @@
 //! node is down. The node sets the data aside and deletes it a day later; `deletion` has the requests.
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
 //! `missing` notices data that has vanished in any other way, and `elsewhere` data that another node may have.
-//! `renames` keeps the data when its name changes,
-//! `comparison` checks a deploy for that, and `shared` has the rules for volumes that several parts mount.
+//! `renames` keeps the data when its name changes, and `comparison` checks a deploy for that. `shared` has the rules
+//! for volumes that several parts mount, and `of_images` those for an image's `VOLUME`.
 
 pub(crate) mod comparison;
 pub(crate) mod deletion;
 mod elsewhere;
 mod missing;
+pub(crate) mod of_images;
 pub(crate) mod renames;
 pub(crate) mod shared;
 
@@ -40,7 +41,7 @@ use crate::view::{NodeStatus, VolumeState, VolumeView};
 /// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
 pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 
-/// How often a node looks for data that is missing. Its disk may be mounted at any moment.
+/// How often a node looks for data that is missing, or has not been written yet. It may appear at any moment.
 const MISSING_SCANNED_EVERY: Duration = Duration::from_secs(5);
 
 /// This node's volumes.
@@ -54,7 +55,7 @@ pub(crate) struct Volumes {
     is_asked: bool,
     /// Volumes that are being changed. Their instances are not started in the meantime.
     removing: BTreeSet<VolumeId>,
-    /// The time of the next scan, while data is missing.
+    /// The time of the next scan, while data is missing or unwritten.
     pub(crate) again_at: Option<Mono>,
 }
 
@@ -88,6 +89,11 @@ impl Volumes {
         self.again_at = report.filter(|it| !it.missing.is_empty()).map(|_| now + MISSING_SCANNED_EVERY);
         (self.is_asked, self.is_known) = (false, true);
         waiting
+    }
+
+    /// Schedules a later scan, because a volume binds its instance as soon as it has data.
+    pub(crate) fn look_again(&mut self, now: Mono) {
+        self.again_at.get_or_insert(now + MISSING_SCANNED_EVERY);
     }
 
     /// Whether this node's report has every volume on its disk.
@@ -172,12 +178,29 @@ impl ClusterState {
 }
 
 impl ClusterState {
-    /// A service's current volumes with their nodes, except those that are pending deletion or were replaced. Some
-    /// may still have a former name.
+    /// A service's current volumes with their nodes, except those that are pending deletion, were replaced, or bind
+    /// nothing yet. Some may still have a former name.
     pub(crate) fn volumes_of<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+        self.current_copies(service).filter(|(node, held)| !self.is_unwritten(&service.current.spec, node, held))
+    }
+
+    /// Like [`Self::volumes_of`], with the unwritten volumes of instances on their nodes. A program may write to those
+    /// at any moment, so snapshots and moves take them too.
+    pub(crate) fn volumes_in_use<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+        self.current_copies(service).filter(|(node, held)| {
+            !self.is_unwritten(&service.current.spec, node, held)
+                || self.users_on(node, &held.id.instance).next().is_some()
+                || self.volumes_of(service).any(|(at, other)| at == *node && other.id.instance == held.id.instance)
+        })
+    }
+
+    fn current_copies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
         let volumes = self.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
         let own = volumes.filter(move |(node, held)| {

@@ -213,7 +213,7 @@ impl ClusterState {
             self.last_of_deleted(&spec.name).map(|last| last.at).is_some_and(is_later)
         };
         let rename = |(to, volume): (VolumeKey, &Volume)| {
-            let FormerName { service, volume: name } = volume.renamed_from.clone()?;
+            let FormerName { service, volume: name } = volume.renamed_from.clone().or(volume.continues.clone())?;
             let service = service.unwrap_or_else(|| spec.name.clone());
             let own = |name| declared(&spec.name, name).filter(|_| !has_outlived(&service));
             let (exists, own) = (own(to.name.clone()).is_some(), own(name.clone()));
@@ -232,11 +232,11 @@ impl ClusterState {
     }
 
     /// The origin and the last specification of a service, even if it was deleted.
-    pub(super) fn last_volumes(&self, name: &ServiceName) -> Option<(u32, Arc<ServiceSpec>)> {
+    pub(crate) fn last_volumes(&self, name: &ServiceName) -> Option<(u32, Arc<ServiceSpec>)> {
         if let Some(Service { current, .. }) = self.services.get(name) {
             return Some((current.revision.origin, current.spec.clone()));
         }
         let last = self.last_of_deleted(name)?;
-        Some((last.origin, Arc::new(ServiceSpec::from_stored(&last.spec).ok()?)))
+        Some((last.origin, Arc::new(super::of_images::spec_of(&last)?)))
     }
 }

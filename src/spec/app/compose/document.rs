@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::keys::Report;
-use super::storage::{WINDOWS_PATH, is_windows_path};
+use super::paths::{WINDOWS_PATH, is_windows_path};
 use super::variables::Variables;
 use super::{EXTENSION, Host};
 use crate::mistake::{Mistake, Mistakes};

@@ -6,9 +6,12 @@ use serde_json::{Map, Value, json};
 
 use super::document::scalar;
 use super::keys::Report;
-use super::storage::{WINDOWS_PATH, is_windows_path};
+use super::paths::{WINDOWS_PATH, is_windows_path};
 use crate::ports::PORTS_MAX;
 use crate::tree::shortened;
+
+/// The key of a volume's option that Compose does not know, and so ignores.
+pub(super) const UNKNOWN_OPTION: &str = "x-unknown-option";
 
 /// Expands one entry of a list, to one or more maps.
 type Expand = fn(&str) -> Result<Vec<Value>, String>;
@@ -34,6 +37,7 @@ pub(super) fn expand(service: &mut Value, path: &str, report: &Report) {
             }
             "secrets" | "configs" => entries(value, |name| Ok(vec![json!({ "source": name })]), refuse),
             "volumes" => entries(value, volume, refuse),
+            "devices" => entries(value, device, refuse),
             "ports" => entries(value, ports, refuse),
             _ => {}
         }
@@ -98,10 +102,22 @@ fn volume(text: &str) -> Result<Vec<Value>, String> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 long["bind"]["propagation"] = json!(option);
             }
-            _ => return Err(format!("unknown option `{}`", shortened(option))),
+            _ => long[UNKNOWN_OPTION] = json!(option),
         }
     }
     Ok(vec![long])
+}
+
+/// Expands `SOURCE[:TARGET][:PERMISSIONS]`.
+fn device(text: &str) -> Result<Vec<Value>, String> {
+    let (source, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
+        [source] => (source, source, None),
+        [source, permissions] if !permissions.starts_with('/') => (source, source, Some(permissions)),
+        [source, target] => (source, target, None),
+        [source, target, permissions] => (source, target, Some(permissions)),
+        _ => return Err("expected `SOURCE:TARGET` or `SOURCE:TARGET:PERMISSIONS`".to_owned()),
+    };
+    Ok(vec![json!({ "source": source, "target": target, "permissions": permissions })])
 }
 
 /// Expands `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, in which both ports can be ranges.

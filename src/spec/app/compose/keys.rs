@@ -80,6 +80,11 @@ impl<'a> Keys<'a> {
         self.left.shift_remove(key).filter(|value| !value.is_null())
     }
 
+    /// Whether a key that has not been read has this text.
+    pub(super) fn has(&self, key: &str, text: &str) -> bool {
+        self.left.get(key).is_some_and(|value| value == text)
+    }
+
     /// A scalar, as text.
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
         let text = scalar(&self.take(key)?);

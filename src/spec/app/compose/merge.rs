@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::document::{Document, File, KeyPath, scalar};
 use super::keys::{Keys, Report};
 use super::variables::Variables;
-use super::{EXTENSION, Host, forms, storage};
+use super::{EXTENSION, Host, forms, paths};
 use crate::mistake::{Mistake, Mistakes};
 use crate::tree::shortened;
 
@@ -65,7 +65,7 @@ impl Loader<'_> {
         let mut extends = Keys::new(&path, Some(extends), self.report);
         let (other, file) = (extends.text("service").ok_or_else(|| wrong("has no `service`"))?, extends.text("file"));
         extends.finish();
-        let file = file.map(|file| storage::within(folder, &file));
+        let file = file.map(|file| paths::within(folder, &file));
         let loaded = file.as_ref().map(|file| self.load(&File::read(file, self.host)?)).transpose()?;
         let source = loaded.as_ref().unwrap_or(document);
         if source.top["services"].get(&other).is_none() {
@@ -89,7 +89,7 @@ fn rebase(service: &mut Value, folder: &str) {
     let Some(service) = service.as_object_mut().filter(|_| !folder.is_empty()) else { return };
     let moved = |path: Option<&mut Value>| {
         if let Some(Value::String(path)) = path {
-            *path = storage::within(folder, path);
+            *path = paths::within(folder, path);
         }
     };
     for (key, value) in service {
@@ -154,7 +154,7 @@ fn distinct(list: &str, entries: impl Iterator<Item = Value>) -> Vec<Value> {
     let identity = |entry: &Value| {
         let text = |key: &str, default: &str| scalar(&entry[key]).unwrap_or_else(|| default.to_owned());
         match list {
-            "volumes" => vec![text("target", "")],
+            "volumes" | "devices" => vec![text("target", "")],
             "secrets" => vec![text("target", &format!("/run/secrets/{}", text("source", "")))],
             "configs" => vec![text("target", &format!("/{}", text("source", "")))],
             "env_file" => vec![text("path", "")],

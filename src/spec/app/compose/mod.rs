@@ -5,13 +5,17 @@
 //!
 //! `service` then converts each service, with `process`, `network`, `storage` and `secrets`. They take each key that
 //! they understand from `keys`, which reports the keys that are left, so none is dropped silently. `values` parses
-//! command lines, durations and sizes.
+//! command lines, durations and sizes, and `paths` resolves paths. `binds` and `volumes` decide what mounts become,
+//! within what is `deployed` already.
 
+mod binds;
+mod deployed;
 mod document;
 mod forms;
 mod keys;
 mod merge;
 mod network;
+mod paths;
 mod process;
 mod secrets;
 mod service;
@@ -20,6 +24,7 @@ mod storage;
 mod tests;
 mod values;
 mod variables;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -33,6 +38,9 @@ use crate::tree::shortened;
 use crate::yaml;
 use keys::{Keys, Report};
 use variables::Variables;
+
+pub use deployed::Deployed;
+pub use volumes::{ANONYMOUS, BOUND};
 
 /// The usual names of a Compose file, in Compose's order of preference.
 pub const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -75,12 +83,15 @@ pub struct Options {
     pub name: Option<String>,
     /// The name of the project's folder, which is the default name of the app.
     pub folder: String,
+    pub deployed: Deployed,
 }
 
 /// The result of a conversion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Converted {
     pub name: AppName,
+    /// The keys of the parts.
+    pub parts: Vec<String>,
     /// The app file. It lacks whatever `refused` names, and is not validated yet.
     pub yaml: String,
     /// The values of the secrets that the app file mounts.
@@ -101,6 +112,7 @@ struct Project<'a> {
     host: &'a dyn Host,
     variables: &'a Variables<'a>,
     report: &'a Report,
+    deployed: &'a Deployed,
     /// The top-level sections that services refer to.
     volumes: Map<String, Value>,
     networks: Map<String, Value>,
@@ -127,10 +139,20 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     top.take("name");
     let [volumes, networks, secrets, configs] =
         ["volumes", "networks", "secrets", "configs"].map(|section| top.map(section).into_entries());
-    let project = Project { name, host, variables: &variables, report: &report, volumes, networks, secrets, configs };
+    let project = Project {
+        name,
+        host,
+        variables: &variables,
+        report: &report,
+        deployed: &options.deployed,
+        volumes,
+        networks,
+        secrets,
+        configs,
+    };
     let services = top.map("services").into_entries();
     let enabled = enabled(&services, options, &project);
-    let (services, secrets) = service::convert_all(services, &enabled, &project);
+    let (services, shared, secrets) = service::convert_all(services, &enabled, &project);
     let (secret_files, secrets) = (secrets.files().to_vec(), secrets.into_values());
 
     let mut file = Map::new();
@@ -139,13 +161,19 @@ pub fn convert(options: &Options, host: &dyn Host) -> Result<Converted, Mistakes
     own.reject("name", "set the top-level `name` instead");
     own.reject("services", "put an `x-narun` into each service instead");
     file.extend(own.into_entries());
+    if let Some(Value::Object(declared)) =
+        (!shared.is_empty()).then(|| file.entry("sharedVolumes").or_insert(json!({})))
+    {
+        declared.extend(shared);
+    }
+    let parts = services.keys().cloned().collect();
     file.insert("services".to_owned(), Value::Object(services));
     top.reject("include", "not supported; pass the files with `-f`");
     top.finish();
     let name = project.name;
     let (notes, refused) = report.take();
     let (refused, has_unsupported) = (Mistakes::check(refused).err(), report.has_unsupported.get());
-    Ok(Converted { name, yaml: yaml::write(&file), secrets, secret_files, notes, refused, has_unsupported })
+    Ok(Converted { name, parts, yaml: yaml::write(&file), secrets, secret_files, notes, refused, has_unsupported })
 }
 
 fn file_names(options: &Options, host: &dyn Host, variables: &Variables<'_>) -> Result<Vec<String>, Mistakes> {
@@ -183,7 +211,9 @@ fn enabled(services: &Map<String, Value>, options: &Options, project: &Project<'
     for (name, service) in services {
         let own = json!({ "profiles": service["profiles"] });
         let profiles = Keys::new(&format!("services.{}", shortened(name)), Some(own), project.report).texts("profiles");
-        if profiles.is_empty() || active.iter().any(|one| *one == "*" || profiles.iter().any(|own| own == one)) {
+        // Compose has the empty profile active if no other is.
+        let is_default = profiles.is_empty() || (active.is_empty() && profiles.iter().any(String::is_empty));
+        if is_default || active.iter().any(|one| *one == "*" || profiles.iter().any(|own| own == one)) {
             enabled.insert(name.clone());
         }
         known.extend(profiles);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::document::scalar;
-use super::keys::{Keys, Report};
+use super::keys::Keys;
 use super::service::Service;
 use super::{Project, valid_name};
 use crate::tree::{present, shortened};
@@ -13,7 +13,10 @@ use crate::tree::{present, shortened};
 /// The network of a service that names none.
 const DEFAULT: &str = "default";
 
-pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>) {
+const NO_IPV6: &str = "the networks of instances have no IPv6";
+
+/// `text` has the values of all services.
+pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>, text: &str) {
     let modes = ["bridge", DEFAULT, "host", "none"];
     let mode = service
         .keys
@@ -24,6 +27,10 @@ pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>) {
     service.aliases.insert(service.name.clone());
     service.set("network", mode.filter(|mode| *mode == "host"));
     service.set("nonet", (mode == Some("none")).then_some(true));
+    for (key, field) in [("dns", "dns"), ("dns_search", "dnsSearch"), ("dns_opt", "dnsOptions")] {
+        let words: Vec<String> = service.keys.texts(key).into_iter().filter(|word| !word.is_empty()).collect();
+        service.set(field, (!words.is_empty()).then_some(words));
+    }
     if matches!(mode, Some("host" | "none")) {
         return service.keys.ignore(&["ports"], "this `network_mode` publishes no ports");
     }
@@ -39,26 +46,44 @@ pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>) {
         }
         service.aliases.extend(keys.texts("aliases"));
         keys.ignore(&["priority", "gw_priority"], "an instance has one network interface");
-        keys.reject("ipv4_address", "not supported; reach the service by its name");
+        keys.ignore(&["ipv6_address"], NO_IPV6);
+        if let Some(address) = keys.text("ipv4_address") {
+            let is_whole =
+                |(at, _): &(usize, &str)| !text[at + address.len()..].starts_with(|c: char| c.is_ascii_digit());
+            match text.match_indices(&address).filter(is_whole).count() {
+                0 | 1 => keys.note("ipv4_address", "ignored; the service is reached by its name, or a published port"),
+                _ => {
+                    keys.refuse("ipv4_address", "not supported, and other keys use it; write the service's name there");
+                }
+            }
+        }
         keys.finish();
         service.networks.insert(name);
     }
     if service.networks.is_empty() {
         service.networks.insert(DEFAULT.to_owned());
     }
-    for name in &service.networks {
+    let is_internal = |name: &&String| {
         let path = format!("networks.{}", shortened(name));
-        declared(Keys::new(&path, project.networks.get(name).cloned(), project.report));
+        declared(Keys::new(&path, project.networks.get(*name).cloned(), project.report))
+    };
+    if service.networks.iter().filter(is_internal).count() == service.networks.len() {
+        service.set("network", Some("internal"));
+        if service.part.shift_remove("ports").is_some() {
+            service.keys.note("ports", "ignored, as in Docker, because the service has only internal networks");
+        }
     }
 }
 
-/// Checks an entry of the top-level `networks`.
-fn declared(mut keys: Keys<'_>) {
+/// Checks an entry of the top-level `networks`. Returns whether it is internal.
+fn declared(mut keys: Keys<'_>) -> bool {
     keys.parsed("driver", "`bridge` or `overlay`", |driver| matches!(driver, "bridge" | "overlay").then_some(()));
     keys.ignore(&["external"], "`connect` in `x-narun` reaches the services of other apps");
     keys.ignore(&["name", "labels", "attachable", "ipam", "driver_opts"], "narun manages the instances' networks");
-    keys.reject("internal", "not supported; every instance with a network can reach other hosts");
+    keys.ignore(&["enable_ipv6"], NO_IPV6);
+    let is_internal = keys.flag("internal") == Some(true);
     keys.finish();
+    is_internal
 }
 
 fn port(service: &mut Service<'_>, mut keys: Keys<'_>) {
@@ -85,8 +110,8 @@ fn port(service: &mut Service<'_>, mut keys: Keys<'_>) {
     service.push("ports", Value::Object(entry));
 }
 
-/// Gives each service its aliases, and reports services that only Compose would keep apart.
-pub(super) fn connect(services: &mut [Service<'_>], report: &Report) {
+/// Gives each service its aliases, and its networks if they keep any services apart.
+pub(super) fn connect(services: &mut [Service<'_>], project: &Project<'_>) {
     let hostname = |service: &Service<'_>| service.part.get("hostname").and_then(scalar);
     let names = services.iter().flat_map(|service| {
         let own = service.aliases.iter().cloned().chain(hostname(service));
@@ -98,12 +123,18 @@ pub(super) fn connect(services: &mut [Service<'_>], report: &Report) {
         let is_unique = |name: &String| names.iter().filter(|other| other.eq_ignore_ascii_case(name)).count() == 1;
         let all = service.aliases.iter().cloned().chain(hostname(service).filter(is_unique));
         let mut all: BTreeSet<String> = all.map(|name| name.to_ascii_lowercase()).collect();
-        all.remove(&valid_name(&service.name));
+        all.remove(&service.key);
         service.set("aliases", (!all.is_empty()).then(|| Vec::from_iter(all)));
     }
     let networks = || services.iter().map(|service| &service.networks).filter(|networks| !networks.is_empty());
-    if networks().any(|one| networks().any(|other| one.is_disjoint(other))) {
-        report.note("networks", "separate networks do not isolate: all services of an app can reach each other");
+    if !networks().any(|one| networks().any(|other| one.is_disjoint(other))) {
+        return;
+    }
+    if project.deployed.has_older_nodes {
+        return project.report.note("networks", "they keep no services apart while a node is older than 0.14");
+    }
+    for service in services.iter_mut().filter(|service| !service.networks.is_empty()) {
+        service.set("networks", Some(Vec::from_iter(service.networks.clone())));
     }
 }
 

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use narun_core::root::CAPABILITIES;
+use narun_core::kernel_settings::LIMITS;
+use narun_core::root::{CAPABILITIES, RAW_SOCKETS};
+use narun_core::user::id_in_image;
 
+use super::Project;
 use super::document::scalar;
 use super::keys::Keys;
 use super::service::Service;
@@ -22,9 +25,25 @@ const CHECK_SECONDS: u64 = 30;
 /// The highest `pidsMax`, which stands for no limit.
 const PIDS_UNLIMITED: u64 = 1 << 22;
 
-pub(super) fn convert(service: &mut Service<'_>) {
+/// What a service says about its restarts.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Restart {
+    #[default]
+    Unsaid,
+    Forbidden,
+    Wanted,
+}
+
+pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>) {
+    let is_older = project.deployed.has_older_nodes;
     command(service);
-    rights(service);
+    for (key, field) in [("tty", "tty"), ("stdin_open", "openStdin")] {
+        service.keys.ignore(if is_older { std::slice::from_ref(&key) } else { &[] }, "a node is older than 0.14");
+        let is_set = service.keys.flag(key).filter(|is_set| *is_set);
+        service.set(field, is_set);
+    }
+    rights(service, is_older);
+    kernel(service, is_older);
     health(service);
     let mut deploy = service.keys.map("deploy");
     supervision(service, deploy.map("restart_policy"));
@@ -43,8 +62,9 @@ pub(super) fn convert(service: &mut Service<'_>) {
         _ => service.set("replicas", replicas),
     }
     deploy.ignore(&["labels", "endpoint_mode"], "it concerns only Swarm");
+    deploy.ignore(&["placement"], "it concerns only Swarm; set `nodes` or `constraints` in `x-narun`");
     deploy.ignore(&["update_config", "rollback_config"], "set `order`, `maxUnavailable` and `rollback` in `x-narun`");
-    deploy.reject("placement", "not supported; set `nodes` or `constraints` in `x-narun`");
+
     deploy.finish();
 }
 
@@ -88,24 +108,31 @@ fn command(service: &mut Service<'_>) {
     service.set("workingDirectory", directory);
 }
 
-fn rights(service: &mut Service<'_>) {
+fn rights(service: &mut Service<'_>, is_older: bool) {
     if let Some(user) = service.keys.text("user") {
         let (user, group) = user.split_once(':').unwrap_or((&user, ""));
         service.set("user", Some(user).filter(|user| !user.is_empty()));
         service.set("group", Some(group).filter(|group| !group.is_empty()));
+        service.set("imageGroups", (group.is_empty() && id_in_image(user).is_some() && !is_older).then_some(true));
     }
+    let groups = service.keys.texts("group_add");
+    service.set("extraGroups", (!groups.is_empty()).then_some(groups));
     let [added, dropped] = ["cap_add", "cap_drop"].map(|key| {
         let name = |name: String| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
         service.keys.texts(key).into_iter().map(name).collect::<BTreeSet<String>>()
     });
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<String>>();
+    let has_own_network = !service.keys.has("network_mode", "host") && !service.keys.has("network_mode", "none");
+    let usual = &set(&CAPABILITIES) | &set(if has_own_network && !is_older { &[RAW_SOCKETS] } else { &[] });
+    // Services that were created before 0.14 have this capability only if it is listed.
+    let is_listed = added.contains(RAW_SOCKETS);
     // Docker's order of evaluation: `ALL` selects the base, and an added capability wins over a dropped one.
     let kept = match (added.contains("ALL"), dropped.contains("ALL")) {
         (true, _) => &set(&narun_core::confinement::Capabilities::NAMES) - &dropped,
         (false, true) => added,
-        (false, false) => &(&set(&CAPABILITIES) - &dropped) | &added,
+        (false, false) => &(&usual - &dropped) | &added,
     };
-    service.set("capabilities", (kept != set(&CAPABILITIES)).then(|| Vec::from_iter(kept)));
+    service.set("capabilities", (kept != usual || is_listed).then(|| Vec::from_iter(kept)));
     for (key, field) in [("read_only", "readOnlyRoot"), ("init", "init")] {
         let is_set = service.keys.flag(key).filter(|is_set| *is_set);
         service.set(field, is_set);
@@ -115,9 +142,36 @@ fn rights(service: &mut Service<'_>) {
         match (name, value.to_ascii_lowercase().as_str()) {
             ("no-new-privileges", "true" | "t" | "1") => service.set("noNewPrivileges", Some(true)),
             ("no-new-privileges", "false" | "f" | "0") => {}
+            ("seccomp", "unconfined") => service.set("seccomp", Some(false)),
+            // narun gives a program no label of SELinux and no profile of AppArmor.
+            ("label", "disable") | ("apparmor", "unconfined") => {}
             _ => service.keys.refuse("security_opt", format!("`{}` is not supported", crate::tree::shortened(&option))),
         }
     }
+}
+
+/// Converts `ulimits` and `sysctls`.
+fn kernel(service: &mut Service<'_>, is_older: bool) {
+    let (mut keys, mut limits) = (service.keys.map("ulimits"), serde_json::Map::new());
+    for name in LIMITS {
+        let Some(given) = keys.take(name) else { continue };
+        let value = |key| scalar(given.get(key).unwrap_or(&given))?.parse::<i64>().ok().filter(|it| *it >= -1);
+        let Some((soft, hard)) = value("soft").zip(value("hard")) else {
+            keys.refuse(name, "expected a whole number, or `soft` and `hard`");
+            continue;
+        };
+        let is_count = name == "nofile" && hard >= 0;
+        service.set("openFilesMax", is_count.then_some(hard));
+        if !is_count || (soft != hard && !is_older) {
+            limits.insert(name.to_owned(), json!({ "soft": soft, "hard": hard }));
+        }
+    }
+    keys.finish();
+    service.set("ulimits", (!limits.is_empty()).then_some(limits));
+    let parameters = service.keys.map("sysctls").into_entries().into_iter();
+    let parameters: Value =
+        parameters.map(|(name, value)| (name, scalar(&value).map_or(value, Value::String))).collect();
+    service.set("sysctls", Some(parameters).filter(|parameters| *parameters != json!({})));
 }
 
 fn health(service: &mut Service<'_>) {
@@ -158,12 +212,16 @@ fn supervision(service: &mut Service<'_>, mut policy: Keys<'_>) {
         (_, Some(condition)) => (&policy, "condition", Some(condition)),
         (word, None) => (&service.keys, "restart", word),
     };
+    let mut restarts = None;
     // With `never`, a server would stay down after a failed health check, and its dependents would wait for its exit.
     let is_always = match word.as_deref() {
         Some("always" | "unless-stopped" | "any") => true,
         None | Some("on-failure" | "no" | "none" | "false") => false,
         Some(word) if word.starts_with("on-failure:") => {
-            keys.note(key, "the limit is ignored; narun retries with a growing delay");
+            restarts = word["on-failure:".len()..].parse::<u64>().ok();
+            if restarts.is_none() {
+                keys.refuse(key, "expected a whole number after `on-failure:`");
+            }
             false
         }
         Some(_) => {
@@ -172,8 +230,15 @@ fn supervision(service: &mut Service<'_>, mut policy: Keys<'_>) {
         }
     };
     service.set("restart", Some(if is_always { "always" } else { "on-failure" }));
-    service.forbids_restart = matches!(word.as_deref(), Some("no" | "none" | "false"));
-    policy.ignore(&["delay", "max_attempts", "window"], "narun retries with a growing delay");
+    service.restart = match word.as_deref() {
+        None => Restart::Unsaid,
+        Some("no" | "none" | "false") => Restart::Forbidden,
+        Some(_) => Restart::Wanted,
+    };
+    // Zero means no limit.
+    let restarts = restarts.or(policy.whole("max_attempts")).filter(|count| *count > 0 && !is_always);
+    service.set("maxRestarts", restarts.map(|count| count.min(crate::fields::RETRIES_MAX)));
+    policy.ignore(&["delay", "window"], "narun retries with a growing delay");
     policy.finish();
     let signal = service.keys.text("stop_signal").map(|signal| {
         let numbered = SIGNALS.into_iter().find(|(_, number)| number.to_string() == signal);
@@ -182,6 +247,22 @@ fn supervision(service: &mut Service<'_>, mut policy: Keys<'_>) {
     service.set("stopSignal", signal);
     let grace = service.keys.parsed("stop_grace_period", DURATION, values::seconds);
     service.set("stopGraceSeconds", grace);
+}
+
+/// Makes a service without `restart` run once, unless it is a server: one with ports, routes or a health check.
+pub(super) fn limit_restarts(service: &mut Service<'_>, exposes_ports: bool) {
+    let is_chosen = service.extends(&["restart", "maxRestarts", "cronSchedule", "singleton"]);
+    if service.part["restart"] == "never" && !service.extends(&["maxRestarts"]) {
+        service.part.shift_remove("maxRestarts");
+    }
+    if service.restart == Restart::Wanted || is_chosen || service.part["restart"] != "on-failure" {
+        return;
+    }
+    if !exposes_ports && !["ports", "routes", "health"].iter().any(|field| service.part.contains_key(*field)) {
+        service.set("maxRestarts", Some(0));
+    } else if service.restart == Restart::Forbidden {
+        service.keys.note("restart", "becomes `on-failure` for a server; `maxRestarts: 0` in `x-narun` runs it once");
+    }
 }
 
 fn limits(service: &mut Service<'_>, mut resources: Keys<'_>) {
@@ -206,16 +287,8 @@ fn limits(service: &mut Service<'_>, mut resources: Keys<'_>) {
     service.set("pidsMax", pids);
     let shm = size(&mut service.keys, "shm_size");
     service.set("shmMB", shm);
-    let mut ulimits = service.keys.map("ulimits");
-    if let Some(files) = ulimits.take("nofile") {
-        let hard = scalar(files.get("hard").unwrap_or(&files)).and_then(|text| text.parse::<u64>().ok());
-        if hard.is_none() {
-            ulimits.refuse("nofile", "expected a whole number, or `soft` and `hard`");
-        }
-        service.set("openFilesMax", hard);
-    }
     reserved.ignore(&["cpus"], "narun reserves no CPU time");
     service.keys.ignore(&["cpu_shares"], "instances share the CPUs equally");
     service.keys.ignore(&["memswap_limit", "mem_swappiness"], "the memory limit includes swap");
-    [limits, reserved, resources, ulimits].into_iter().for_each(Keys::finish);
+    [limits, reserved, resources].into_iter().for_each(Keys::finish);
 }

@@ -9,7 +9,7 @@ use narun_core::secret_value::{SecretValue, VALUE_LEN_MAX};
 
 use super::keys::Keys;
 use super::service::Service;
-use super::{Project, storage};
+use super::{Project, paths};
 use crate::app::secret_name;
 use crate::tree::{present, shortened};
 
@@ -75,9 +75,9 @@ impl Secrets {
             return Some(Source::Stored(json!({ if is_secret { "secret" } else { "objectStore" }: stored_name })));
         }
         let value = match (keys.text("file"), keys.text("environment"), keys.text("content")) {
-            (Some(file), None, None) if !is_secret => return Some(Source::Local(storage::within("", &file))),
+            (Some(file), None, None) if !is_secret => return Some(Source::Local(paths::within("", &file))),
             (Some(file), None, None) => {
-                self.files.push(storage::within("", &file));
+                self.files.push(paths::within("", &file));
                 project.host.read(&file).map_err(|cause| super::document::unreadable(&file, &cause))
             }
             (None, Some(variable), None) => {

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
+use narun_core::ids::{AppName, BlobHash, NAME_LEN_MAX};
+
 use super::document::scalar;
 use super::keys::Keys;
-use super::{EXTENSION, Entry, Project, network, process, secrets, storage, valid_name};
+use super::storage::Mount;
+use super::{EXTENSION, Entry, Project, binds, network, paths, process, secrets, storage, valid_name, volumes};
 use crate::dotenv::looks_secret;
 use crate::tree::shortened;
 
@@ -14,16 +17,22 @@ use crate::tree::shortened;
 pub(super) struct Service<'a> {
     /// The key in the Compose file.
     pub(super) name: String,
+    /// The key of its part.
+    pub(super) key: String,
     /// The keys that are not converted yet.
     pub(super) keys: Keys<'a>,
     /// The fields of the part.
     pub(super) part: Map<String, Value>,
     pub(super) replicas: u64,
-    /// Whether the file explicitly says `restart: no`.
-    pub(super) forbids_restart: bool,
+    /// What the file says about restarts.
+    pub(super) restart: process::Restart,
     /// The names that other services can use besides the key.
     pub(super) aliases: BTreeSet<String>,
     pub(super) networks: BTreeSet<String>,
+    /// The volumes and the paths of the client that it mounts.
+    pub(super) mounts: Vec<Mount>,
+    /// The fields that `x-narun` has set.
+    extension: BTreeSet<String>,
 }
 
 impl Service<'_> {
@@ -40,59 +49,112 @@ impl Service<'_> {
             list.push(entry);
         }
     }
+
+    /// Puts entries at the start of a list.
+    pub(super) fn prepend(&mut self, field: &str, entries: Vec<Value>) {
+        if entries.is_empty() {
+            return;
+        }
+        match self.part.entry(field).or_insert(json!([])) {
+            Value::Array(list) => drop(list.splice(..0, entries)),
+            _ => self.keys.refuse(EXTENSION, format!("expected a list in `{field}`")),
+        }
+    }
+
+    /// Whether `x-narun` has set any of these fields.
+    pub(super) fn extends(&self, fields: &[&str]) -> bool {
+        fields.iter().any(|field| self.extension.contains(*field))
+    }
+
+    pub(super) fn starts_first(&self) -> bool {
+        self.part.get("order").is_some_and(|order| order == "start-first")
+    }
+
+    /// Whether the service can run on the node of the app's shared volumes.
+    pub(super) fn can_share(&self) -> bool {
+        !self.part.contains_key("nodes") && !self.extends(&["volumes", "failover", "cronScope"])
+    }
+
+    /// Why the client's files cannot fill a volume of the service.
+    pub(super) fn why_no_filled_volume(&self) -> Option<&'static str> {
+        let is_several = |count: &Value| count.as_u64().is_some_and(|count| count > 1);
+        let places = self.part.get("nodes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+        let is_spread = places.len() > 1 || places.iter().any(|it| it["name"] == "all" || is_several(&it["replicas"]));
+        match () {
+            () if is_spread || self.part.get("replicas").is_some_and(is_several) => Some("a service has replicas"),
+            () if self.starts_first() => Some("a service has `order: start-first`"),
+            () if self.extends(&["onChange", "reload"]) => Some("a service reloads its files"),
+            () if self.extends(&["failover"]) => Some("a service has a `failover`"),
+            () if self.extends(&["cronSchedule"]) => Some("a service has a schedule"),
+            () => None,
+        }
+    }
 }
 
-/// Converts the enabled services. Also returns the values of their secrets.
+/// Converts the enabled services. Also returns the app's shared volumes, and the values of the secrets.
 pub(super) fn convert_all(
     all: Map<String, Value>,
     enabled: &BTreeSet<String>,
     project: &Project<'_>,
-) -> (Map<String, Value>, secrets::Secrets) {
+) -> (Map<String, Value>, Map<String, Value>, secrets::Secrets) {
     let known: BTreeSet<String> = all.keys().cloned().collect();
-    let (mut storage, mut secrets) = (storage::Storage::default(), secrets::Secrets::default());
+    let (mut secrets, text) = (secrets::Secrets::default(), json!(all).to_string());
     let mut services = Vec::new();
     for (name, value) in all.into_iter().filter(|(name, _)| enabled.contains(name)) {
         let keys = Keys::new(&format!("services.{}", shortened(&name)), Some(value), project.report);
-        let (aliases, networks) = Default::default();
+        let (restart, aliases, networks, mounts, extension) = Default::default();
+        let key = part_key(&project.name, &name);
         let mut service =
-            Service { name, keys, part: Map::new(), replicas: 1, forbids_restart: false, aliases, networks };
+            Service { name, key, keys, part: Map::new(), replicas: 1, restart, aliases, networks, mounts, extension };
         image(&mut service, project);
-        process::convert(&mut service);
+        process::convert(&mut service, project);
         if service.replicas == 0 {
             service.keys.note("", "left out, because it has 0 replicas");
             continue;
         }
         environment(&mut service, project);
-        network::convert(&mut service, project);
-        storage.convert(&mut service, project);
+        network::convert(&mut service, project, &text);
+        storage::convert(&mut service, project);
         secrets.convert(&mut service, project);
         services.push(service);
     }
-    storage.check(project.report);
-    dependencies(&mut services, &known, enabled);
-    network::connect(&mut services, project.report);
-    let mut parts = Map::new();
+    storage::inherit(&mut services);
+    dependencies(&mut services, &known, enabled, project);
+    network::connect(&mut services, project);
+    for service in &mut services {
+        let exposed = service.keys.texts("expose");
+        extend(service, &exposed);
+        process::limit_restarts(service, !exposed.is_empty());
+    }
+    binds::resolve(&mut services, project);
+    let (shared, mut parts) = (volumes::assign(&mut services, project), Map::new());
     for mut service in services {
-        extend(&mut service);
-        if service.forbids_restart && service.part["restart"] == "on-failure" {
-            service
-                .keys
-                .note("restart", "becomes `on-failure`; `restart: never` in `x-narun` runs a command only once");
-        }
-        let Service { name, mut keys, part, .. } = service;
+        storage::pin(&mut service, project);
+        let Service { key, mut keys, part, .. } = service;
         keys.take("profiles");
         keys.ignore(&["labels", "label_file", "annotations"], "narun reads no labels; `x-narun` can declare routes");
         keys.ignore(&["logging", "attach"], "`narun logs` shows the output");
-        keys.ignore(&["stdin_open", "tty"], "a service has no terminal and no input");
+        keys.ignore(&["domainname"], "`hostname` can be a whole name");
         keys.ignore(&["develop"], "narun does not watch files");
         keys.reject("privileged", "not supported; add single capabilities with `cap_add`");
-        keys.reject("volumes_from", "not supported; services cannot share a volume");
-        if parts.insert(valid_name(&name), Value::Object(part)).is_some() {
-            keys.refuse("", format!("another service also becomes `{}`; rename one of them", valid_name(&name)));
+
+        if parts.insert(key.clone(), Value::Object(part)).is_some() {
+            keys.refuse("", format!("another service also becomes `{key}`; rename one of them"));
         }
         keys.finish();
     }
-    (parts, secrets)
+    (parts, shared, secrets)
+}
+
+/// The key of a service's part. One that would make the part's name too long ends with a hash instead.
+fn part_key(app: &AppName, service: &str) -> String {
+    /// How many hexadecimal digits of the hash are kept.
+    const DIGITS: usize = 4;
+    let (key, len_max) = (valid_name(service), NAME_LEN_MAX.saturating_sub(app.as_str().len() + 1));
+    match len_max.checked_sub(DIGITS + 1).filter(|_| key.len() > len_max) {
+        Some(len) => valid_name(&format!("{}-{:.DIGITS$}", &key[..len], BlobHash::of(key.as_bytes()).to_string())),
+        None => key,
+    }
 }
 
 fn image(service: &mut Service<'_>, project: &Project<'_>) {
@@ -101,7 +163,7 @@ fn image(service: &mut Service<'_>, project: &Project<'_>) {
         service.keys.refuse("", "has neither `image` nor `build`");
     }
     // This registry keeps a built image from being mistaken for one on Docker Hub.
-    let own = format!("localhost/{}-{}", project.name, valid_name(&service.name));
+    let own = format!("localhost/{}-{}", project.name, service.key);
     service.set("image", image.or(Some(own.replace(['_', '.'], "-"))));
     let expected = "a Linux platform, such as `linux/amd64`";
     let platform =
@@ -124,7 +186,7 @@ fn image(service: &mut Service<'_>, project: &Project<'_>) {
     let args = variables(args, project).into_iter().filter_map(|(name, value)| Some((name, value?)));
     let args: Value = args.collect();
     let build = crate::tree::present([
-        ("context", Some(json!(storage::within("", &context)))),
+        ("context", Some(json!(paths::within("", &context)))),
         ("dockerfile", keys.text("dockerfile").map(Value::String)),
         ("target", keys.text("target").map(Value::String)),
         ("args", Some(args).filter(|args| *args != json!({}))),
@@ -173,7 +235,12 @@ fn environment(service: &mut Service<'_>, project: &Project<'_>) {
 }
 
 /// Converts `depends_on`, and the dependencies and names that `links` implies.
-fn dependencies(services: &mut [Service<'_>], known: &BTreeSet<String>, enabled: &BTreeSet<String>) {
+fn dependencies(
+    services: &mut [Service<'_>],
+    known: &BTreeSet<String>,
+    enabled: &BTreeSet<String>,
+    project: &Project<'_>,
+) {
     const CONDITIONS: [&str; 3] = ["service_started", "service_healthy", "service_completed_successfully"];
     for at in 0..services.len() {
         let mut needed = Vec::new();
@@ -183,13 +250,15 @@ fn dependencies(services: &mut [Service<'_>], known: &BTreeSet<String>, enabled:
             let is_required = keys.flag("required") != Some(false);
             keys.ignore(&["restart"], "a service keeps running when its dependency is updated");
             keys.finish();
-            needed.push(("depends_on", name, None, condition == Some(CONDITIONS[2]), is_required));
+            needed.push(("depends_on", name, None, condition.unwrap_or(CONDITIONS[0]), is_required));
         }
         for link in services[at].keys.texts("links") {
             let (name, alias) = link.split_once(':').map_or((&link[..], None), |(name, alias)| (name, Some(alias)));
-            needed.push(("links", name.to_owned(), alias.map(str::to_owned), false, true));
+            needed.push(("links", name.to_owned(), alias.map(str::to_owned), CONDITIONS[0], true));
         }
-        for (key, name, alias, must_finish, is_required) in needed {
+        let own = services[at].key.clone();
+        let awaited: Vec<String> = needed.iter().filter(|it| it.3 != CONDITIONS[0]).map(|it| it.1.clone()).collect();
+        for (key, name, alias, condition, is_required) in needed {
             let Some(other) = services.iter_mut().find(|other| other.name == name) else {
                 let shown = shortened(&name);
                 if !known.contains(&name) {
@@ -201,17 +270,21 @@ fn dependencies(services: &mut [Service<'_>], known: &BTreeSet<String>, enabled:
             };
             other.aliases.extend(alias);
             // The services that depend on a part with this policy wait until it has succeeded.
-            other.set("restart", must_finish.then_some("never"));
-            services[at].push("dependsOn", json!(valid_name(&name)));
+            other.set("restart", (condition == CONDITIONS[2]).then_some("never"));
+            let may_be_checked = other.part.get("imageHealth").is_none() && !project.deployed.has_older_nodes;
+            if may_be_checked && !awaited.contains(&name) {
+                other.push("mayNeed", json!(own));
+            }
+            services[at].push("dependsOn", json!(part_key(&project.name, &name)));
         }
     }
 }
 
 /// Applies `x-narun`. Its lists add to the converted ones, its variables override them, and any other field replaces.
-fn extend(service: &mut Service<'_>) {
-    const ADDED: [&str; 7] = ["mounts", "volumes", "hostMounts", "files", "ports", "aliases", "dependsOn"];
-    let exposed = service.keys.texts("expose");
+fn extend(service: &mut Service<'_>, exposed: &[String]) {
+    const ADDED: [&str; 6] = ["mounts", "hostMounts", "files", "ports", "aliases", "dependsOn"];
     let own = service.keys.map(EXTENSION).into_entries();
+    service.extension = own.keys().cloned().collect();
     if own.contains_key("nodes") {
         service.part.shift_remove("replicas");
     } else if own.contains_key("replicas") {
@@ -230,7 +303,7 @@ fn extend(service: &mut Service<'_>) {
             (_, value) => drop(service.part.insert(field, value)),
         }
     }
-    network::route_to_exposed(service, &exposed);
+    network::route_to_exposed(service, exposed);
     let env = service.part.get("env").and_then(Value::as_object).into_iter().flatten();
     let plain =
         env.filter(|(name, value)| value.as_str().is_some_and(|text| looks_secret(name, text) && !is_path(text)));

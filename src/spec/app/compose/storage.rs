@@ -1,229 +1,247 @@
-//! Converts `volumes` and `tmpfs`. Pure.
+//! Reads `volumes` and `tmpfs`. Pure.
 //!
-//! A relative bind mount names a path on the client, which no node has. It becomes a read-only copy, or a volume if it
-//! is an empty directory. In both cases a write either lasts or fails; it is never lost.
+//! Mounts of the node's paths become fields at once. What the others become depends on all services: `binds` decides
+//! that for the client's paths, and `volumes` decides which volumes are shared.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use narun_core::ids::NAME_LEN_MAX;
-
-use super::keys::{Keys, Report};
+use super::forms::UNKNOWN_OPTION;
+use super::keys::Keys;
+use super::paths::{WINDOWS_PATH, is_windows_path, within};
 use super::process::SIZE;
 use super::service::Service;
-use super::{EXTENSION, Entry, Project, valid_name, values};
+use super::{EXTENSION, Project, valid_name, values};
+use crate::Placement;
+use crate::container::is_on_every_node;
 use crate::mounts::cleaned;
 use crate::tree::{present, shortened};
 
-/// The remedy for data that several instances would have to share.
-const SHARE_INSTEAD: &str = "each instance has its own volumes; to share files, bind an absolute path of one node";
-
-/// The named volumes and the client's directories that services mount.
-#[derive(Default)]
-pub(super) struct Storage {
-    uses: Vec<Use>,
+/// An entry of `volumes` that is a volume or a path of the client.
+#[derive(Clone)]
+pub(super) struct Mount {
+    /// The entry's path in the Compose file.
+    pub(super) key: String,
+    pub(super) target: String,
+    pub(super) is_read_only: bool,
+    /// The volume that is mounted, if any.
+    pub(super) volume: Option<Origin>,
+    pub(super) subpath: Option<String>,
+    /// The client's path that is uploaded, if any. It fills `volume`.
+    pub(super) upload: Option<String>,
+    /// The fields of the volume from `x-narun`.
+    pub(super) settings: Map<String, Value>,
 }
 
-struct Use {
-    /// The entry of `volumes`.
-    path: String,
-    /// The name of a volume, or a path that starts with `.`.
-    source: String,
-    /// Whether it has become a volume. Otherwise it is uploaded.
-    is_volume: bool,
+/// What identifies a volume in a project.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Origin {
+    Named(String),
+    /// A path of the client, which starts with `.`.
+    Client(String),
+    /// The service and the target.
+    Anonymous(String, String),
 }
 
-/// `path` as seen from the project's folder, if it is written in a file in `folder`. A relative result is `.`, or
-/// starts with `./` or `../`.
-pub(super) fn within(folder: &str, path: &str) -> String {
-    let whole =
-        if path.starts_with(['/', '~']) || folder.is_empty() { path.to_owned() } else { format!("{folder}/{path}") };
-    if whole.starts_with(['/', '~']) {
-        return whole;
+pub(super) fn convert(service: &mut Service<'_>, project: &Project<'_>) {
+    for mut keys in service.keys.maps("volumes") {
+        let (kind, source) = (keys.text("type"), keys.text("source"));
+        let is_read_only = keys.flag("read_only") == Some(true);
+        let Some(target) = keys.parsed("target", "an absolute path", |it| cleaned(it).filter(|_| it.starts_with('/')))
+        else {
+            keys.refuse("", "has no valid target");
+            continue;
+        };
+        let (mut bind, mut volume, mut tmpfs) = (keys.map("bind"), keys.map("volume"), keys.map("tmpfs"));
+        let subpath = volume.parsed("subpath", "a relative path", |it| cleaned(it).filter(|_| !it.starts_with('/')));
+        let settings = settings(keys.map(EXTENSION));
+        let mount = Mount { key: keys.path(""), target, is_read_only, volume: None, subpath, upload: None, settings };
+        match (kind.as_deref(), source) {
+            (Some("bind"), Some(source)) => bound(service, mount, &source, project),
+            (Some("volume"), Some(source)) => named(service, mount, &source, project),
+            (Some("volume"), None) => {
+                let volume = Some(Origin::Anonymous(service.name.clone(), mount.target.clone()));
+                service.mounts.push(Mount { volume, ..mount });
+            }
+            (Some("tmpfs"), _) => {
+                let size = tmpfs.parsed("size", SIZE, values::mebibytes);
+                // YAML has already read an unquoted `0770` as octal.
+                let mode = match tmpfs.take("mode") {
+                    Some(Value::Number(mode)) => mode.as_u64().map(|mode| format!("mode={mode:o}")),
+                    mode => mode.as_ref().and_then(Value::as_str).map(|digits| format!("mode={digits}")),
+                };
+                let options: Vec<String> = size.map(|size| format!("size={size}m")).into_iter().chain(mode).collect();
+                in_memory(service, &mount.target, &options.join(","), project);
+            }
+            _ => keys.refuse("type", "expected `volume`, `tmpfs`, or `bind` with a `source`"),
+        }
+        // These concern SELinux and Docker Desktop, or state what narun does anyway.
+        for key in ["selinux", "create_host_path"] {
+            bind.take(key);
+        }
+        keys.take("consistency");
+        bind.parsed("propagation", "`rprivate`", |word| word.ends_with("private").then_some(()));
+        volume.ignore(&["nocopy"], "a new volume is filled from the image");
+        if let Some(option) = keys.text(UNKNOWN_OPTION) {
+            keys.note("", format!("the unknown option `{}` is ignored, as in Compose", shortened(&option)));
+        }
+        [bind, volume, tmpfs, keys].into_iter().for_each(Keys::finish);
     }
-    let mut parts: Vec<&str> = Vec::new();
-    for part in whole.split('/').filter(|part| !matches!(*part, "" | ".")) {
-        match parts.last() {
-            Some(last) if part == ".." && *last != ".." => drop(parts.pop()),
-            _ => parts.push(part),
+    for entry in service.keys.texts("tmpfs") {
+        let (path, options) = entry.split_once(':').unwrap_or((&entry, ""));
+        in_memory(service, path, options, project);
+    }
+    service.keys.maps("devices").into_iter().for_each(|keys| device(service, keys));
+}
+
+/// The fields of a volume in its `x-narun`.
+fn settings(mut keys: Keys<'_>) -> Map<String, Value> {
+    let former = keys.text("renamedFrom").map(|name| name.split('/').map(valid_name).collect::<Vec<_>>().join("/"));
+    let fields = [("sizeMB", keys.take("sizeMB")), ("backup", keys.take("backup"))];
+    keys.finish();
+    let mut fields = present(fields);
+    fields.extend(former.map(|former| ("renamedFrom".to_owned(), json!(former))));
+    fields
+}
+
+fn bound(service: &mut Service<'_>, mount: Mount, source: &str, project: &Project<'_>) {
+    let refuse = |key: &str, message: &str| project.report.refuse(&format!("{}{key}", mount.key), message);
+    let source = match (source.strip_prefix('~'), project.host.variable("HOME")) {
+        _ if is_windows_path(source) => return refuse(".source", WINDOWS_PATH),
+        (None, _) if source.starts_with('/') => source.to_owned(),
+        (None, _) => return service.mounts.push(Mount { volume: Some(Origin::Client(within("", source))), ..mount }),
+        (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
+        (Some(_), _) => return refuse("", "cannot expand `~`; write an absolute path"),
+    };
+    if source.ends_with("/docker.sock") {
+        let message = "this socket exists only on a node with Docker, which does not know narun's services";
+        project.report.note(&mount.key, message);
+    }
+    of_node(service, &mount, "hostMounts", ("source", &source), project);
+}
+
+/// Adds an entry to a list of the node's paths or volumes.
+fn of_node(service: &mut Service<'_>, mount: &Mount, field: &str, (key, source): (&str, &str), project: &Project<'_>) {
+    if !mount.settings.is_empty() || mount.subpath.is_some() {
+        project.report.refuse(&mount.key, "a directory of the node can have neither `x-narun` nor `subpath`");
+    }
+    let read_only = mount.is_read_only.then_some(json!(true));
+    let entry = present([("path", Some(json!(mount.target))), (key, Some(json!(source))), ("readOnly", read_only)]);
+    service.push(field, Value::Object(entry));
+}
+
+fn named(service: &mut Service<'_>, mut mount: Mount, name: &str, project: &Project<'_>) {
+    let Some(declared) = project.volumes.get(name) else {
+        let message = format!("`{}` is not declared in the top-level `volumes`", shortened(name));
+        return project.report.refuse(&mount.key, message);
+    };
+    let mut keys = Keys::new(&format!("volumes.{}", shortened(name)), Some(declared.clone()), project.report);
+    keys.parsed("driver", "`local`", |driver| (driver == "local").then_some(()));
+    mount.settings.extend(settings(keys.map(EXTENSION)));
+    // Early versions of the format have the name in `external`.
+    let former_name = declared["external"]["name"].as_str().map(str::to_owned);
+    let is_external =
+        if former_name.is_some() { keys.take("external").is_some() } else { keys.flag("external") == Some(true) };
+    let mut options = keys.map("driver_opts");
+    let (kind, flags, device) = (options.text("type"), options.text("o").unwrap_or_default(), options.text("device"));
+    let is_bind = flags.split(',').any(|flag| flag == "bind");
+    match (kind, device) {
+        _ if is_external => {
+            let name = former_name.or(keys.text("name")).unwrap_or_else(|| name.to_owned());
+            keys.note("external", "is Docker's volume if the service's node has it, and otherwise starts empty");
+            of_node(service, &mount, "externalVolumes", ("name", &name), project);
+        }
+        (_, Some(device)) if is_bind => bound(service, mount, &device, project),
+        (None, None) => service.mounts.push(Mount { volume: Some(Origin::Named(name.to_owned())), ..mount }),
+        _ => keys.refuse("driver_opts", "only `o: bind` is supported; mount the file system on the node, and bind it"),
+    }
+    keys.ignore(&["name", "labels"], "the volume belongs to the app, and starts empty; `external` uses Docker's");
+    [options, keys].into_iter().for_each(Keys::finish);
+}
+
+fn device(service: &mut Service<'_>, mut keys: Keys<'_>) {
+    let is_whole = |rights: &str| (rights.contains('r') && rights.contains('w')).then_some(());
+    keys.parsed("permissions", "`rw` or `rwm`", is_whole);
+    match keys.text("source").filter(|source| source.starts_with('/')) {
+        Some(source) => {
+            let target = keys.text("target").unwrap_or_else(|| source.clone());
+            service.push("devices", json!({ "path": target, "source": source }));
+        }
+        None => keys.refuse("", "expected the path of a device; the Container Device Interface is not supported"),
+    }
+    keys.finish();
+}
+
+/// Adds a `tmpfs` with these options of mount(8).
+pub(super) fn in_memory(service: &mut Service<'_>, path: &str, options: &str, project: &Project<'_>) {
+    let mut entry = present([("path", Some(json!(path)))]);
+    // With another owner than the intended one, the mode could shut the program out.
+    let has_owner = options.split(',').any(|option| option.starts_with("uid=") || option.starts_with("gid="));
+    let is_known = !project.deployed.has_older_nodes;
+    for option in options.split(',').filter(|option| !matches!(*option, "" | "rw" | "exec" | "nosuid" | "nodev")) {
+        let mode = option.strip_prefix("mode=").and_then(|digits| u32::from_str_radix(digits, 8).ok());
+        match (option.strip_prefix("size=").and_then(values::mebibytes), mode.map(|mode| mode & 0o777)) {
+            (Some(size), _) => entry.extend([("sizeMB".to_owned(), json!(size))]),
+            (_, Some(0o777)) => {}
+            (_, Some(mode)) if is_known && !has_owner => {
+                entry.extend([("mode".to_owned(), json!(format!("{mode:04o}")))]);
+            }
+            _ if is_known && option == "noexec" => entry.extend([("noexec".to_owned(), json!(true))]),
+            _ => service.keys.note("tmpfs", format!("the option `{}` is ignored", shortened(option))),
         }
     }
-    if parts.first() != Some(&"..") {
-        parts.insert(0, ".");
-    }
-    parts.join("/")
+    service.push("tmpfs", Value::Object(entry));
 }
 
-/// The refusal of a path that was written for Windows.
-pub(super) const WINDOWS_PATH: &str = "a Windows path; write it with `/` and without a drive letter";
-
-/// Whether a path has a backslash, or starts with a drive letter.
-pub(super) fn is_windows_path(path: &str) -> bool {
-    path.contains('\\') || matches!(path.as_bytes(), [drive, b':', b'/', ..] if drive.is_ascii_alphabetic())
-}
-
-fn contains(folder: &str, path: &str) -> bool {
-    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
-/// The name of a volume that has none in the Compose file. It must not change, or the data would be left behind.
-fn derived_name(kind: &str, path: &str) -> String {
-    let name = valid_name(path);
-    valid_name(&format!("{kind}-{}", &name[name.len().saturating_sub(NAME_LEN_MAX - kind.len() - 1)..]))
-}
-
-/// Whether images usually keep a database or uploads at this path.
-fn holds_data(target: &str) -> bool {
-    target.starts_with("/var/lib/") || target.split('/').any(|part| matches!(part, "data" | "pgdata" | "uploads"))
-}
-
-impl Storage {
-    pub(super) fn convert(&mut self, service: &mut Service<'_>, project: &Project<'_>) {
-        for mut keys in service.keys.maps("volumes") {
-            let (kind, source) = (keys.text("type"), keys.text("source"));
-            let is_read_only = keys.flag("read_only") == Some(true);
-            let Some(target) =
-                keys.parsed("target", "an absolute path", |it| cleaned(it).filter(|_| it.starts_with('/')))
+/// Gives each service the mounts of those in its `volumes_from`.
+pub(super) fn inherit(services: &mut [Service<'_>]) {
+    for at in 0..services.len() {
+        for entry in services[at].keys.texts("volumes_from") {
+            let (name, mode) = entry.split_once(':').unwrap_or((&entry, "rw"));
+            let Some(other) = services.iter().find(|other| other.name == name).filter(|_| matches!(mode, "ro" | "rw"))
             else {
-                keys.refuse("", "has no valid target");
+                let message = format!("found `{}`, expected a service of this project", shortened(&entry));
+                services[at].keys.refuse("volumes_from", message);
                 continue;
             };
-            let (mut bind, mut volume, mut tmpfs) = (keys.map("bind"), keys.map("volume"), keys.map("tmpfs"));
-            let mount = Mount { keys: &keys, target: &target, is_read_only };
-            match (kind.as_deref(), source) {
-                (Some("bind"), Some(source)) if is_windows_path(&source) => keys.refuse("source", WINDOWS_PATH),
-                (Some("bind"), Some(source)) if source.starts_with(['/', '~']) => {
-                    mount.of_node(service, &source, project);
-                }
-                (Some("bind"), Some(source)) => self.of_client(service, &mount, &within("", &source), project),
-                (Some("volume"), Some(source)) => self.named(service, &mount, &source, project),
-                (Some("volume"), None) => mount.volume(service, &derived_name("anonymous", &target)),
-                (Some("tmpfs"), _) => in_memory(service, &target, tmpfs.parsed("size", SIZE, values::mebibytes)),
-                _ => keys.refuse("type", "expected `volume`, `tmpfs`, or `bind` with a `source`"),
-            }
-            // These concern SELinux and Docker Desktop, or state what narun does anyway.
-            for key in ["selinux", "create_host_path"] {
-                bind.take(key);
-            }
-            keys.take("consistency");
-            bind.parsed("propagation", "`rprivate`", |word| word.ends_with("private").then_some(()));
-            volume.ignore(&["nocopy"], "a new volume is filled from the image");
-            tmpfs.ignore(&["mode"], "every user can write to it");
-            [bind, volume, tmpfs, keys].into_iter().for_each(Keys::finish);
-        }
-        for entry in service.keys.texts("tmpfs") {
-            let (path, options) = entry.split_once(':').unwrap_or((&entry, ""));
-            let mut size = None;
-            for option in options.split(',').filter(|option| !matches!(*option, "" | "rw")) {
-                match option.strip_prefix("size=").and_then(values::mebibytes) {
-                    Some(found) => size = Some(found),
-                    None => service.keys.note("tmpfs", format!("the option `{}` is ignored", shortened(option))),
+            let (key, mounts) = (other.key.clone(), other.mounts.clone());
+            let lists = ["hostMounts", "externalVolumes"].map(|field| (field, other.part.get(field).cloned()));
+            let service = &mut services[at];
+            for mount in mounts {
+                if service.mounts.iter().all(|own| own.target != mount.target) {
+                    service.mounts.push(Mount { is_read_only: mount.is_read_only || mode == "ro", ..mount });
                 }
             }
-            in_memory(service, path, size);
-        }
-    }
-
-    fn named(&mut self, service: &mut Service<'_>, mount: &Mount<'_>, name: &str, project: &Project<'_>) {
-        let Some(declared) = project.volumes.get(name) else {
-            return mount.keys.refuse("", format!("`{}` is not declared in the top-level `volumes`", shortened(name)));
-        };
-        let mut keys = Keys::new(&format!("volumes.{}", shortened(name)), Some(declared.clone()), project.report);
-        keys.parsed("driver", "`local`", |driver| (driver == "local").then_some(()));
-        keys.ignore(&["name", "labels"], "the volume belongs to its service, and starts empty");
-        keys.reject("external", "not supported; narun cannot use Docker's volumes, but can bind their directory");
-        keys.reject("driver_opts", "not supported; mount the file system on the node, and bind its absolute path");
-        let mut own = keys.map(EXTENSION);
-        let former = own.text("renamedFrom");
-        [own, keys].into_iter().for_each(Keys::finish);
-        self.shared_volume(service, mount, name, &valid_name(name));
-        let added = service.part.get_mut("volumes").and_then(|volumes| volumes.as_array_mut()?.last_mut());
-        if let Some((added, former)) = added.zip(former) {
-            added["renamedFrom"] = json!(former.split('/').map(valid_name).collect::<Vec<_>>().join("/"));
-        }
-    }
-
-    /// Adds a volume that Compose would share among all containers that mount `source`.
-    fn shared_volume(&mut self, service: &mut Service<'_>, mount: &Mount<'_>, source: &str, name: &str) {
-        if service.replicas > 1 {
-            mount.keys.refuse("", format!("the replicas cannot share `{}`: {SHARE_INSTEAD}", shortened(source)));
-        }
-        self.uses.push(Use { path: mount.keys.path(""), source: source.to_owned(), is_volume: true });
-        mount.volume(service, name);
-    }
-
-    fn of_client(&mut self, service: &mut Service<'_>, mount: &Mount<'_>, source: &str, project: &Project<'_>) {
-        let (keys, shown) = (mount.keys, shortened(source));
-        match project.host.entry(source) {
-            Entry::Missing if mount.is_read_only => return keys.refuse("", format!("`{shown}` does not exist")),
-            Entry::Missing | Entry::EmptyFolder if !mount.is_read_only => {
-                let name = derived_name("bind", source);
-                keys.note("", format!("`{shown}` has no files, and becomes the volume `{name}` on the service's node"));
-                return self.shared_volume(service, mount, source, &name);
+            for (field, list) in lists {
+                for mut entry in list.as_ref().and_then(Value::as_array).into_iter().flatten().cloned() {
+                    if mode == "ro" {
+                        entry["readOnly"] = json!(true);
+                    }
+                    service.push(field, entry);
+                }
             }
-            Entry::Folder if !mount.is_read_only && holds_data(mount.target) => {
-                let remedy = "use a named volume or an absolute path of the node, or add `:ro` to upload a copy";
-                return keys
-                    .refuse("", format!("`{shown}` seems to hold data, which is not moved to a node; {remedy}"));
-            }
-            _ if mount.is_read_only => {}
-            _ => keys.note("", format!("`{shown}` becomes a read-only copy, which each `narun up` updates")),
-        }
-        self.uses.push(Use { path: keys.path(""), source: source.to_owned(), is_volume: false });
-        service.push("files", json!(format!("{source}:{}", mount.target)));
-    }
-
-    /// Refuses volumes that are mounted twice.
-    pub(super) fn check(&self, report: &Report) {
-        for (at, one) in self.uses.iter().enumerate() {
-            let shares = |other: &&Use| {
-                one.is_volume && contains(&one.source, &other.source)
-                    || other.is_volume && contains(&other.source, &one.source)
-            };
-            if let Some(other) = self.uses[..at].iter().find(shares) {
-                let source = shortened(&one.source);
-                report
-                    .refuse(&one.path, format!("`{source}` is also mounted by `{}`, but {SHARE_INSTEAD}", other.path));
-            }
+            service.push("dependsOn", json!(key));
+            service.keys.note("volumes_from", "shares the entries of `volumes`, but not the `VOLUME` of the image");
         }
     }
 }
 
-/// One entry of `volumes`.
-struct Mount<'a> {
-    keys: &'a Keys<'a>,
-    target: &'a str,
-    is_read_only: bool,
-}
-
-impl Mount<'_> {
-    fn volume(&self, service: &mut Service<'_>, name: &str) {
-        if self.is_read_only {
-            self.keys.refuse("", "a read-only volume is not supported");
-        }
-        service.push("volumes", json!({ "name": name, "path": self.target }));
+/// Keeps a service on the node whose paths it mounts, where it would otherwise find other data.
+pub(super) fn pin(service: &mut Service<'_>, project: &Project<'_>) {
+    let entries = |field: &str| service.part.get(field).and_then(Value::as_array).into_iter().flatten();
+    let is_particular = |entry: &Value| !entry["source"].as_str().is_some_and(is_on_every_node);
+    let writes = entries("hostMounts").any(|entry| entry["readOnly"] != true) || entries("externalVolumes").count() > 0;
+    // A user who has arranged for other nodes has given them the files too.
+    let is_spread = |spec: &crate::ServiceSpec| {
+        matches!(spec.placement, Placement::Cluster { replicas: 2.. }) && spec.node_paths().next().is_some()
+    };
+    let is_arranged = service.extends(&["constraints", "spread", "singleton", "failover"])
+        || project.deployed.parts.get(&service.key).is_some_and(|spec| is_spread(spec) && !spec.shares_volumes());
+    let reads = entries("hostMounts").chain(entries("devices")).any(is_particular) && !is_arranged;
+    // The node of the shared volumes is chosen by the paths of the parts that mount them.
+    let is_placed =
+        service.extends(&["replicas"]) || ["nodes", "sharedVolumes"].iter().any(|it| service.part.contains_key(*it));
+    if (writes || reads) && !is_placed {
+        service.part.shift_remove("replicas");
+        service.set("nodes", Some(json!([{ "name": "local", "replicas": service.replicas }])));
     }
-
-    fn of_node(&self, service: &mut Service<'_>, source: &str, project: &Project<'_>) {
-        let source = match (source.strip_prefix('~'), project.host.variable("HOME")) {
-            (None, _) => source.to_owned(),
-            (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
-            (Some(_), _) => return self.keys.refuse("", "cannot expand `~`; write an absolute path"),
-        };
-        if source.ends_with("/docker.sock") {
-            self.keys.note("", "this socket exists only on a node with Docker, which does not know narun's services");
-        }
-        let read_only = self.is_read_only.then_some(json!(true));
-        let entry =
-            present([("path", Some(json!(self.target))), ("source", Some(json!(source))), ("readOnly", read_only)]);
-        service.push("hostMounts", Value::Object(entry));
-        // On another node, the service would find other data.
-        if !self.is_read_only && !service.part.contains_key("nodes") {
-            service.part.shift_remove("replicas");
-            service.set("nodes", Some(json!([{ "name": "local", "replicas": service.replicas }])));
-        }
-    }
-}
-
-fn in_memory(service: &mut Service<'_>, path: &str, size: Option<u64>) {
-    service.push("tmpfs", Value::Object(present([("path", Some(json!(path))), ("sizeMB", size.map(Value::from))])));
 }

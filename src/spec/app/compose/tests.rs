@@ -54,22 +54,129 @@ fn web(keys: &str) -> (Value, String) {
     (app["services"]["web"].clone(), notes)
 }
 
-#[test]
-fn a_write_to_a_mount_lasts_or_fails() {
-    let (web, notes) = web("volumes: ['./site:/srv/', './a.conf:/etc/a:ro', './empty:/e', './new:/n', /srv/cache]");
-    assert_eq!(web["files"], json!(["./site:/srv", "./a.conf:/etc/a"]));
-    let names: Vec<&Value> = web["volumes"].as_array().unwrap().iter().map(|volume| &volume["name"]).collect();
-    assert_eq!(names, ["bind-empty", "bind-new", "anonymous-srv-cache"]);
-    assert!(notes.contains("`./site` becomes a read-only copy") && notes.lines().count() == 3, "{notes}");
+/// The specifications of a project that is deployed after `before`, by a client with further files.
+fn deployed(text: &str, more: &[(&str, &str)], before: &Deployed) -> Result<Deployed, String> {
+    let options = Options { folder: "shop".to_owned(), deployed: before.clone(), ..Options::default() };
+    let found = convert(&options, &Files([more, &[("compose.yaml", text)]].concat())).unwrap();
+    found.refused.map_or(Ok(()), |refused| Err(refused.to_string()))?;
+    let spec = |mut part: crate::app::Part| {
+        for file in &part.files {
+            part.spec
+                .mount(file.given.split_once(':').unwrap().1, narun_core::ids::FileName::new("file").unwrap())
+                .unwrap();
+        }
+        (part.name.to_string(), crate::ServiceSpec::from_yaml(&part.spec.to_yaml()).unwrap())
+    };
+    Ok(Deployed { parts: App::parse(&found.yaml).unwrap().parts.into_iter().map(spec).collect(), ..before.clone() })
 }
 
 #[test]
-fn a_service_stays_on_the_node_whose_files_it_writes() {
-    assert_eq!(web("volumes: ['/etc/localtime:/etc/localtime:ro']").0["nodes"], Value::Null);
+fn a_write_to_a_mount_lasts_or_fails() {
+    let volumes = "volumes: ['./site:/srv/', './a.conf:/etc/a:ro', './empty:/e', './new:/n', /srv/cache]";
+    let (one, notes) = web(volumes);
+    assert_eq!([&one["files"][0]["path"], &one["files"][1]["path"]], ["./site:/srv", "./a.conf:/etc/a"]);
+    let names: Vec<&Value> = one["volumes"].as_array().unwrap().iter().map(|volume| &volume["name"]).collect();
+    assert_eq!(names, ["bind-site", "bind-empty", "bind-new", "anonymous-srv-cache"]);
+    assert_eq!(notes.lines().count(), 3, "{notes}");
+    let (replicas, notes) = web("volumes: ['./site:/srv'], scale: 2");
+    assert!(replicas["volumes"].is_null() && replicas["sharedVolumes"].is_null() && notes.contains("read-only copy"));
+}
+
+#[test]
+fn no_later_client_changes_what_a_mount_shows() {
+    let text = "services: {a: {image: a, volumes: ['./m:/m', './m/in:/in']}, b: {image: b, volumes: ['./m:/data']}}";
+    let first = deployed(text, &[], &Deployed::default()).unwrap();
+    assert_eq!(first.parts["a"].shared_volumes[1].subpath.as_deref(), Some("in"));
+    assert_eq!(deployed(text, &[("m/", "files"), ("m/in/", "files")], &first), Ok(first));
+
+    for mount in ["./m:/m", "./m:/m:ro"] {
+        let text = format!("services: {{a: {{image: a, volumes: ['{mount}']}}}}");
+        let first = deployed(&text, &[("m/", "files")], &Deployed::default()).unwrap();
+        assert!(deployed(&text, &[], &first).is_err());
+        assert_eq!(deployed(&text, &[("m/", "")], &first), Ok(first));
+    }
+}
+
+#[test]
+fn a_volume_keeps_its_name_when_a_similar_path_is_added() {
+    let names = |mounts: &str, before: &Deployed| {
+        let found = deployed(&format!("services: {{a: {{image: a, volumes: [{mounts}]}}}}"), &[], before).unwrap();
+        (found.parts["a"].volumes.iter().map(|it| it.name.to_string()).collect::<Vec<_>>(), found)
+    };
+    let (_, first) = names("'./a-b:/one'", &Deployed::default());
+    let (both, second) = names("'./a/b:/two', './a-b:/one'", &first);
+    assert!(both[1] == "bind-a-b" && both[0].starts_with("bind-a-b."), "{both:?}");
+    assert_eq!(names("'./a/b:/two'", &second).0, both[..1]);
+}
+
+#[test]
+fn a_cluster_with_older_nodes_gets_no_newer_field_for_a_file_that_they_accept() {
+    let text = "{services: {a: {image: a, volumes: ['./m:/m'], tty: true, user: '7', depends_on: [b], networks: [n],
+        ulimits: {nofile: {soft: 1, hard: 2}}}, b: {image: b}}, networks: {n: {}}}";
+    let newest = |has_older_nodes| {
+        let found = deployed(text, &[("m/", "files")], &Deployed { has_older_nodes, ..Deployed::default() }).unwrap();
+        found.parts.values().flat_map(|spec| spec.gated_fields().map(|(_, since)| since)).max()
+    };
+    assert_eq!([newest(true), newest(false)], [Some((0, 13)), Some((0, 14))]);
+}
+
+#[test]
+fn services_that_share_a_volume_have_only_shared_ones() {
+    let (app, _) =
+        app("{volumes: {files: {x-narun: {backup: {schedule: '@daily'}}}, own: {}, db: {x-narun: {sizeMB: 9}}},
+      services: {
+        app: {image: a, volumes: ['files:/files', 'own:/own', /cache, '/srv/a:/a']},
+        web: {image: a, volumes: ['files:/files:ro', /cache]},
+        db: {image: a, volumes: ['db:/data'], x-narun: {volumes: [{name: db, backup: {keep: 2}}]}}}}");
+    let (services, shared) = (&app["services"], app["sharedVolumes"].as_object().unwrap());
+    assert_eq!((shared.len(), &shared["files"]["backup"]["schedule"]), (4, &json!("@daily")));
+    assert_eq!(services["web"]["sharedVolumes"][0], json!({ "name": "files", "path": "/files", "readOnly": true }));
+    assert!(services["app"]["nodes"].is_null() && services["app"]["volumes"].is_null());
+    assert_eq!(
+        services["db"]["volumes"],
+        json!([{ "name": "db", "path": "/data", "sizeMB": 9, "backup": { "keep": 2 } }])
+    );
+}
+
+#[test]
+fn a_service_stays_on_the_node_whose_files_it_mounts() {
+    assert_eq!(web("volumes: ['/etc/localtime:/etc/localtime:ro'], devices: [/dev/fuse]").0["nodes"], Value::Null);
+    for keys in ["volumes: ['/srv/media:/media:ro']", "devices: ['/dev/dri:/dev/dri']"] {
+        assert_eq!(web(keys).0["nodes"], json!([{ "name": "local", "replicas": 1 }]), "{keys}");
+    }
     let (pinned, _) = web("volumes: ['~/media:/media'], scale: 2");
     assert_eq!(pinned["nodes"], json!([{ "name": "local", "replicas": 2 }]));
     assert_eq!(pinned["hostMounts"][0]["source"], "/home/ann/media");
     assert_eq!(web("volumes: ['/m:/m'], x-narun: {nodes: [{name: n2}]}").0["nodes"], json!([{ "name": "n2" }]));
+}
+
+#[test]
+fn a_long_name_is_shortened_and_volumes_from_shares_the_declared_volumes() {
+    let long = "a".repeat(60);
+    let (app, _) = app(&format!(
+        "{{volumes: {{v: }}, services: {{{long}: {{image: a, volumes: ['v:/v']}}, b: {{image: a, volumes_from: ['{long}:ro']}}}}}}"
+    ));
+    let key = app["services"]["b"]["dependsOn"][0].as_str().unwrap();
+    assert_eq!(app["services"][key]["aliases"], json!([long]));
+    assert_eq!(app["services"]["b"]["sharedVolumes"], json!([{ "name": "v", "path": "/v", "readOnly": true }]));
+}
+
+#[test]
+fn only_a_server_is_restarted_without_a_policy() {
+    let keys =
+        ["", "restart: 'no'", "restart: 'on-failure:3'", "ports: [80]", "expose: [80]", "healthcheck: {test: a}"];
+    assert_eq!(keys.map(|keys| web(keys).0["maxRestarts"].as_u64()), [Some(0), Some(0), Some(3), None, None, None]);
+}
+
+#[test]
+fn dropping_a_capability_needs_no_role() {
+    let settings = |keys: &str| {
+        let found = deployed(&format!("services: {{a: {{image: a, {keys}}}}}"), &[], &Deployed::default()).unwrap();
+        (found.parts["a"].confinement.capabilities.is_some(), found.parts["a"].privileges().settings.len())
+    };
+    let keys =
+        ["cap_drop: [NET_RAW]", "cap_drop: [MKNOD]", "cap_add: [NET_ADMIN]", "ulimits: {nofile: {soft: 1, hard: 2}}"];
+    assert_eq!(keys.map(settings), [(true, 0), (false, 0), (true, 1), (false, 0)]);
 }
 
 #[test]
@@ -91,9 +198,9 @@ fn what_narun_cannot_do_is_refused_by_name() {
         ("volumes: ['./typo.conf:/a:ro']", "does not exist"),
         ("volumes: ['${UNSET}:/a']", "is a variable not set?"),
         ("volumes: ['other:/a']", "not declared"),
-        ("volumes: ['data:/a'], scale: 2", "the replicas cannot share"),
-        ("volumes: ['./empty:/a', './empty:/b:ro']", "also mounted"),
-        ("volumes: ['data:/a']}, db: {image: b, volumes: ['data:/b']", "also mounted by `services.web.volumes[0]`"),
+        ("security_opt: ['seccomp:own.json']", "is not supported"),
+        ("devices: ['/dev/sda:/dev/sda:r']", "expected `rw`"),
+        ("networks: {default: {ipv4_address: 10.0.0.2}}, environment: {A: '10.0.0.2:53'}", "other keys use it"),
         ("depends_on: [db]}, db: {image: b, profiles: [dev]", "no active profile"),
         ("}, Web: {image: b", "also becomes `web`"),
         ("entrypoint: []", "requires `command`"),
@@ -109,7 +216,7 @@ fn what_narun_cannot_do_is_refused_by_name() {
 
 #[test]
 fn only_an_unsupported_key_is_to_be_removed() {
-    let keys = ["dns: a", "privileged: true", "enviroment: [A=1]", "env_file: missing.env", "depends_on: [db]"];
+    let keys = ["pid: host", "privileged: true", "enviroment: [A=1]", "env_file: missing.env", "depends_on: [db]"];
     let found = keys.map(|keys| converted(&with_keys(keys), &[]).unwrap().has_unsupported);
     assert_eq!(found, [true, true, false, false, false]);
 }
@@ -122,6 +229,7 @@ fn services_keep_their_names_and_their_order() {
       setup: {build: ., restart: 'no', hostname: same}");
     let services = &app["services"];
     assert_eq!((&app["name"], &services["web"]["dependsOn"]), (&json!("myshop"), &json!(["setup", "db"])));
+    assert_eq!([&services["db"]["mayNeed"], &services["setup"]["mayNeed"]], [&json!(["web"]), &Value::Null]);
     assert_eq!(services["db"]["aliases"], json!(["db_", "shop_db", "sql"]));
     assert_eq!(["web", "db", "setup"].map(|name| &services[name]["restart"]), ["on-failure", "always", "never"]);
     assert_eq!((&services["setup"]["image"], &notes[..]), (&json!("localhost/myshop-setup"), ""));
@@ -157,7 +265,7 @@ fn cycles_and_growth_have_limits() {
 proptest! {
     #[test]
     fn no_value_of_any_key_panics(
-        key in "(command|ports|volumes|tmpfs|user|mem_limit|stop_grace_period|build|extends|secrets|networks|x-narun)",
+        key in "command|ports|volumes|tmpfs|user|mem_limit|build|extends|secrets|networks|devices|ulimits|dns|x-narun",
         value in "[-${}:/.~ab019é'\\\\ ]{0,14}",
         shape in 0..3_usize,
     ) {

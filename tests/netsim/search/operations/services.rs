@@ -212,8 +212,16 @@ pub(super) async fn exec(mut user: User) -> Option<()> {
     let instance = own_instance(&mut user)?;
     user.send(Request::Authorize(Intent::Enter(instance.service.clone()))).await?;
     let (command, grant) = (vec!["sh".to_owned()], user.token.take().map(|token| token.grant));
-    user.ask(Request::Exec(Box::new(Exec { instance, job: None, command, env: Vec::new(), terminal: None, grant })))
-        .await
+    user.ask(Request::Exec(Box::new(Exec {
+        user: None,
+        instance,
+        job: None,
+        command,
+        env: Vec::new(),
+        terminal: None,
+        grant,
+    })))
+    .await
 }
 
 pub(super) async fn ask_impact(mut user: User) -> Option<()> {

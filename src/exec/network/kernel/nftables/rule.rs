@@ -112,6 +112,12 @@ impl Rule {
         self.connection_has(libc::NFT_CT_STATUS, STATUS_DNAT)
     }
 
+    /// Matches if the map has an entry for the packet.
+    pub(crate) fn listed(self, (map, fields): Map<'_>) -> Self {
+        let loaded = fields.iter().zip(REGISTER..).fold(self, |rule, (field, register)| rule.load(*field, register));
+        loaded.push("lookup", new().text(1, map).number(2, REGISTER).number(3, REGISTER))
+    }
+
     // Actions.
 
     pub(crate) fn accept(self) -> Self {
@@ -132,11 +138,9 @@ impl Rule {
     }
 
     /// Replaces the destination with the map's value for the packet, if there is one.
-    pub(crate) fn translate(self, (map, fields): Map<'_>) -> Self {
-        let loaded = fields.iter().zip(REGISTER..).fold(self, |rule, (field, register)| rule.load(*field, register));
+    pub(crate) fn translate(self, map: Map<'_>) -> Self {
         let nat = new().number(1, libc::NFT_NAT_DNAT).number(2, libc::NFPROTO_IPV4);
-        let found = loaded.push("lookup", new().text(1, map).number(2, REGISTER).number(3, REGISTER));
-        found.push("nat", nat.number(3, REGISTER).number(5, REGISTER + 1))
+        self.listed(map).push("nat", nat.number(3, REGISTER).number(5, REGISTER + 1))
     }
 
     pub(super) fn expressions(self) -> Attributes {

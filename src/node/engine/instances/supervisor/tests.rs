@@ -22,6 +22,8 @@ fn desired(n: u8) -> Desired {
         health: None,
         is_startup_check: false,
         is_patient: false,
+        spares_unhealthy: false,
+        slow_after: None,
         watchdog_seconds: 0,
         ready_after: READY_AFTER,
         proven_after: READY_AFTER,
@@ -416,7 +418,8 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
 fn a_patient_check_stops_only_a_program_that_has_passed_it() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let (mut one, mut now) = (running(1, &mut rng), Mono(0));
-    let patient = Desired { is_patient: true, up_within: None, ..checked(1) };
+    let slow_after = Some(Duration::from_secs(10));
+    let patient = Desired { is_patient: true, up_within: None, slow_after, ..checked(1) };
     // Returns whether the program was asked to stop.
     let mut run = |one: &mut Supervisor, seconds: u64, wrong: Option<&str>| {
         (0..seconds * 10).any(|_| {
@@ -433,8 +436,10 @@ fn a_patient_check_stops_only_a_program_that_has_passed_it() {
         (report.ready, report.is_unstable, report.error.is_some())
     };
     assert_eq!((run(&mut one, 20, Some("importing")), state(&one)), (false, (false, false, false)));
+    assert!(one.report(0).is_slow);
     assert_eq!((run(&mut one, 600, Some("importing")), state(&one)), (false, (false, true, true)));
     assert_eq!((run(&mut one, 5, None), state(&one)), (false, (true, false, false)));
+    assert!(!one.report(0).is_slow);
     assert!(run(&mut one, 30, Some("hung")));
 }
 
