@@ -140,7 +140,7 @@ impl Editor<'_> {
             "volumes.name" | "volumes.path" => json!(["data", "wal", "files"]),
             "volumes.backup.to" => json!(["nodes", BUCKETS[0], BUCKETS, ["nodes", BUCKETS[1]]]),
             "cronSchedule" | "volumes.backup.schedule" => json!(["*/2 * * * * *", "*/5 * * * * *", "*/10 * * * * *"]),
-            "dns" => json!(["192.0.2.53"]),
+            "dns[]" => json!(["192.0.2.53"]),
             "timezone" | "volumes.backup.timezone" => json!(["UTC", "Asia/Kolkata"]),
             "terminal" => json!(["80x24"]),
             "checkout" => json!(["https://git.test/app.git"]),
