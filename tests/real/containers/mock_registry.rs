@@ -25,8 +25,9 @@ pub(crate) struct State {
     pub(super) retry_after: u32,
     /// How many of the next requests for tokens get status 503.
     pub(super) unavailable: u32,
-    /// How many tokens were granted. Only the last one is valid.
+    /// How many tokens were granted, and how many of the first of them have expired.
     pub(super) tokens: u32,
+    expired: u32,
     /// Whether a token is valid for one blob only.
     pub(super) expires_tokens: bool,
     /// The path of the responses that never end.
@@ -128,11 +129,13 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, [registry, storage]: &[St
             body.drain(..first);
             206
         })
-    } else if authorization != Some(format!("Bearer {}", state.tokens)) {
+    } else if !(state.expired + 1..=state.tokens).any(|token| authorization == Some(format!("Bearer {token}"))) {
         headers = format!("www-authenticate: Bearer realm=\"http://{registry}/token\",service=\"mock\"\r\n");
         401
     } else if path.contains("/blobs/") {
-        state.tokens += u32::from(state.expires_tokens);
+        if state.expires_tokens {
+            state.expired = state.tokens;
+        }
         headers = format!("location: http://{storage}/storage/{name}\r\n");
         307
     } else if state.limited > 0 {
