@@ -145,8 +145,9 @@ fn each_role_reaches_exactly_what_the_security_page_says() {
             assert_eq!(if is_allowed { "yes" } else { "no" }, *cell, "{row}: {grant:?}: {action:?}: {answer:?}");
         }
     }
+    let text = SECURITY.replace('\n', " ");
     for setting in narun_spec::privileged_settings() {
-        assert!(SECURITY.contains(setting), "{setting}");
+        assert!(text.contains(setting), "{setting}");
     }
 }
 
