@@ -1,4 +1,4 @@
-"""Routes under packet loss and with slow replicas, beside nginx and Caddy, and the time until an outage is a problem."""
+"""Routes under packet loss and with slow replicas, beside nginx and Caddy, and the time to report an outage."""
 
 import json
 import subprocess
@@ -42,7 +42,8 @@ def nginx() -> list[str]:
           proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection; }} }}"""
         for name in SERVICES
     )
-    Path("nginx.conf").write_text(f"daemon off; pid nginx.pid; events {{}} http {{ access_log off; {NGINX_TEMP} {sites} }}")
+    http = f"access_log off; {NGINX_TEMP} {sites}"
+    Path("nginx.conf").write_text(f"daemon off; pid nginx.pid; events {{}} http {{ {http} }}")
     return ["nginx", "-e", "stderr", "-p", str(Path.cwd()), "-c", "nginx.conf"]
 
 
@@ -55,7 +56,8 @@ def caddy() -> list[str]:
 
     listen, routes = [f"127.0.0.1:{PORTS['Caddy']}"], [route(name) for name in SERVICES]
     server = {"listen": listen, "routes": routes, "automatic_https": {"disable": True}}
-    Path("caddy.json").write_text(json.dumps({"admin": {"disabled": True}, "apps": {"http": {"servers": {"a": server}}}}))
+    config = {"admin": {"disabled": True}, "apps": {"http": {"servers": {"a": server}}}}
+    Path("caddy.json").write_text(json.dumps(config))
     return ["caddy", "run", "--config", "caddy.json"]
 
 
