@@ -630,10 +630,21 @@ pub(crate) fn program(name: &str) -> Option<String> {
     found.into_os_string().into_string().ok()
 }
 
-/// Returns a loopback port that was free a moment ago.
+/// Returns a loopback port that stays free until this test uses it, and while it restarts the server.
+///
+/// The kernel assigns ports from 32768 on, also to outgoing connections, and nodes from 20000 on. Tests reserve lower
+/// ones against each other with an abstract socket, which ends with its process.
 pub(crate) fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("its address").port()
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+    const PORTS: std::ops::Range<u16> = 12_000..20_000;
+    let reserve = |port: &u16| {
+        let name = SocketAddr::from_abstract_name(format!("narun-test/port/{port}")).expect("a short name");
+        UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok() && !narun_sys::inet::is_in_use(*port)
+    };
+    // The ports of a test that has just ended may still have connections that are closing.
+    let first = std::process::id() as usize * 16 % PORTS.len();
+    PORTS.cycle().skip(first).take(PORTS.len()).find(reserve).expect("a free port")
 }
 
 /// Returns the body of an HTTP response, if a server responds with 200.

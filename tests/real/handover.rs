@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, eventually, free_port};
 use crate::skip::skip;
 
 /// A typical systemd-style server: it inherits its socket, reports readiness, and finishes its requests before it
@@ -44,10 +44,6 @@ if "NOTIFY_SOCKET" in os.environ:
 server.serve_forever()
 server.server_close()
 "#;
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
 
 pub(crate) fn get(port: u16) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;

@@ -35,7 +35,7 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
     let is_well = Arc::new(AtomicBool::new(true));
     let port = page(is_well.clone());
     // A port that nothing listens on.
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let closed = crate::cluster::free_port();
     // While this file exists, the program delays its exit, so the reason for stopping it stays visible.
     let hold = cluster.dir().join("hold");
     let on_stop = format!("while [ -e {} ]; do sleep 0.05; done; kill $!; exit", hold.display());

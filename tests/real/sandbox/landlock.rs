@@ -178,10 +178,7 @@ async fn ports_are_restricted_where_rules_are_given() {
     let open = TcpListener::bind("127.0.0.1:0").unwrap();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
-    let free = {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        port(&listener)
-    };
+    let free = crate::cluster::free_port();
     let words = [
         format!("connect:{}", port(&open)),
         format!("connect:{}", port(&other)),

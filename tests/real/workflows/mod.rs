@@ -205,7 +205,7 @@ fn a_step_has_the_source_code_that_it_asks_for() {
     git(&work, &["branch", "side", "HEAD~2"]);
     git(base.path(), &["clone", "--quiet", "--bare", "work", "app.git"]);
     assert!(bare.exists());
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = crate::cluster::free_port();
     // `git daemon` would run `git-daemon` as a child, which would survive the kill.
     let mut command = Command::new(Path::new(&git(&work, &["--exec-path"])).join("git-daemon"));
     command.args(["--export-all", "--listen=127.0.0.1", &format!("--port={port}"), "--reuseaddr"]);
