@@ -159,6 +159,11 @@ impl Layout {
         self.root.join("volumes")
     }
 
+    /// The writable layers of runs that an earlier version has started.
+    pub fn former_layers(&self) -> PathBuf {
+        self.root.join("former-layers")
+    }
+
     /// The deleted volumes that can still be restored.
     pub fn deleted_volumes(&self) -> PathBuf {
         self.volumes().join(".deleted")

@@ -10,6 +10,7 @@ pub mod carry;
 pub mod copy;
 pub mod durable;
 pub mod exchange;
+pub mod former;
 pub mod layers;
 pub mod managed_dir;
 pub mod mark;

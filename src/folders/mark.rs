@@ -13,7 +13,7 @@ use narun_core::time::Wall;
 
 use crate::beneath::Folder;
 use crate::durable::write_durably;
-use crate::unwritten;
+use crate::{former, unwritten};
 
 const MOUNTED: &str = "mounted";
 
@@ -28,7 +28,8 @@ struct Mark {
 /// The time of a volume's mark. Writes the mark if the volume has any data. `None` if the data is not in place.
 pub fn refresh(volume: &Path, now: Wall) -> Option<Wall> {
     let (known, is_mounted) = (read(volume), is_mount_point(volume));
-    if is_displaced(volume) || (known.is_none() && !is_mounted && (is_empty(volume) || is_unwritten(volume))) {
+    let has_data = || former::has_data_elsewhere(volume) || !(is_empty(volume) || is_unwritten(volume));
+    if is_displaced(volume) || (known.is_none() && !is_mounted && !has_data()) {
         return None;
     }
     if known.is_none() {

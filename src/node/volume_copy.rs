@@ -203,7 +203,9 @@ impl VolumeCopies {
     /// Opens a volume of this node. The permit must live as long as the copy.
     fn open(&self, volume: &VolumeId) -> io::Result<(Folder, impl Send + use<>)> {
         let busy = |_| io::Error::other(format!("too many concurrent copies: the limit is {COPIES_MAX}"));
-        Ok((Folder::open(&self.layout.volume(volume))?, self.slots.clone().try_acquire_owned().map_err(busy)?))
+        let folder = self.layout.volume(volume);
+        crate::volume_files::check_filled(volume, &folder).map_err(|refusal| io::Error::other(refusal.message))?;
+        Ok((Folder::open(&folder)?, self.slots.clone().try_acquire_owned().map_err(busy)?))
     }
 
     async fn ask(

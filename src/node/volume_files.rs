@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use narun_core::ids::{VolumeId, VolumeName};
 use narun_core::layout::{Layout, owner_of};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
 use narun_engine::effect::VolumeChange;
 use narun_engine::input::FilesEvent;
+use narun_folders::former::{self, Reservation};
 use narun_folders::quota;
 
 use crate::host_files::{names, put_one_aside, remove_gone};
@@ -34,11 +36,36 @@ pub(crate) fn list(layout: &Layout) -> FilesEvent {
     });
     let present = volumes(layout);
     let marks = present.iter().filter_map(|id| Some((id.clone(), mark(layout, id)?))).collect();
-    FilesEvent::Volumes { present, marks, deleted: deleted.collect() }
+    let deleted = deleted.collect();
+    remove_former_layers(layout, &present, &deleted);
+    FilesEvent::Volumes { present, marks, deleted }
+}
+
+fn remove_former_layers(layout: &Layout, present: &BTreeSet<VolumeId>, deleted: &BTreeSet<HeldVolume>) {
+    let aside = deleted.iter().map(|held| layout.deleted_volume(&held.id, held.since));
+    for layer in former::unneeded(layout, present.iter().map(|id| layout.volume(id)).chain(aside)) {
+        // The next scan tries again.
+        if put_one_aside(&layer, &layout.instances()).is_ok() {
+            let layout = layout.clone();
+            std::thread::spawn(move || remove_gone(&layout));
+        }
+    }
 }
 
 fn mark(layout: &Layout, id: &VolumeId) -> Option<Wall> {
     narun_folders::mark::refresh(&layout.volume(id), narun_sys::clock::now())
+}
+
+/// Refuses to read or change the files of a volume that is only reserved.
+pub(crate) fn check_filled(id: &VolumeId, folder: &Path) -> Result<(), Refusal> {
+    if !former::has_data_elsewhere(folder) {
+        return Ok(());
+    }
+    Err(Refusal::conflict(format!(
+        "the data of `{id}` is still inside an instance that narun 0.13.0 has started; `narun service restart {}` moves \
+         it into the volume",
+        id.instance.service
+    )))
 }
 
 /// Carries out the changes, and lists the volumes afterwards.
@@ -46,16 +73,18 @@ pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> F
     let mut has_failed = false;
     for (id, change) in changes {
         let (present, deleted) = (layout.volume(id), |at: &Wall| layout.deleted_volume(id, *at));
+        let remove = |folder: &Path| put_one_aside(folder, &layout.volumes()).and_then(|()| former::release(folder));
         let done = match change {
-            VolumeChange::Remove => put_one_aside(&present, &layout.volumes()),
-            VolumeChange::Purge(at) => put_one_aside(&deleted(at), &layout.volumes()),
+            VolumeChange::Remove => remove(&present),
+            VolumeChange::Purge(at) => remove(&deleted(at)),
             VolumeChange::SetAside(_) if !present.exists() => Ok(()),
             VolumeChange::SetAside(at) => move_volume(&present, &deleted(at)),
             VolumeChange::Install => install(&layout.staged_volume(id), &present),
             VolumeChange::Restore(at) => move_volume(&deleted(at), &present),
             VolumeChange::Rename(new) => rename(&present, &layout.volume(new)),
+            VolumeChange::Reserve(path) => Reservation::make(&present, path),
         };
-        if done.is_ok() && !matches!(change, VolumeChange::Purge(_)) {
+        if done.is_ok() && !matches!(change, VolumeChange::Purge(_) | VolumeChange::Reserve(_)) {
             // A volume that has always been empty has no mark.
             let _ = fs::remove_file(layout.volume_mark(id));
         }
@@ -80,7 +109,9 @@ pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> F
 fn move_volume(from: &Path, to: &Path) -> io::Result<()> {
     let has_quota = quota::of(from).is_some();
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::rename(from, to)?;
+    former::copy_reservation(from, to)?;
+    fs::rename(from, to).inspect_err(|_| drop(former::release(to)))?;
+    former::release(from)?;
     // A quota belongs to a path. The moved files must not count for a new volume at the old one.
     if has_quota { quota::limit(to, Some(0)) } else { Ok(()) }
 }

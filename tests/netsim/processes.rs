@@ -156,7 +156,8 @@ impl Keeper {
     pub(crate) fn change_volume(&self, id: VolumeId, change: VolumeChange) {
         let mut state = self.lock();
         let uses = |run: &Run| run.lives() && run.kept.plan.volumes.iter().any(|volume| volume.id == id);
-        let is_unused = !state.runs.values().any(uses) || matches!(change, VolumeChange::Purge(_));
+        let is_unused =
+            !state.runs.values().any(uses) || matches!(change, VolumeChange::Purge(_) | VolumeChange::Reserve(_));
         self.0.trace.check(Check::VolumesInUseStay, is_unused, || format!("{id} on {}", self.0.host));
         state.volumes.change(id, change);
     }

@@ -53,6 +53,7 @@ impl Volumes {
             VolumeChange::Remove => self.destroyed.extend(with_rows(self.present.remove(&id)).map(|()| id)),
             VolumeChange::Purge(at) => self.destroyed.extend(with_rows(self.deleted.remove(&held(at))).map(|()| id)),
             VolumeChange::SetAside(at) => self.deleted.extend(self.present.remove(&id).map(|it| (held(at), it))),
+            VolumeChange::Reserve(_) => self.create(id),
             // As on a disk, none of these replaces a volume.
             VolumeChange::Rename(new) if self.present.contains_key(&new) => {}
             VolumeChange::Rename(new) => {

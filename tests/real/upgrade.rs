@@ -296,17 +296,53 @@ fn an_instance_of_0_13_0_keeps_the_data_below_the_volume_of_its_image() {
         Layer::default().dir("data", 0o755).file("data/kept", 0o644, "image ").file("data/removed", 0o644, "no");
     let config = serde_json::json!({ "Cmd": ["sleep", "999"], "StopSignal": "SIGKILL", "Volumes": { "/data": {} } });
     image.layer(files).config(config).load(&node, "localhost:1/db");
-    let file = hosts.file("shop/compose.yaml", "services: {db: {image: 'localhost:1/db', network_mode: none}}");
-    node.ok(&["up", &file]);
-    node.ok(&["exec", "shop-db-0", "--", "sh", "-c", "rm /data/removed; echo row >/data/table"]);
-    let before = node.running("shop-db", 1)[0].pid();
-    upgrade(&mut node, exe());
-    node.ok(&["up", &file]);
-    assert_eq!(node.running("shop-db", 1)[0].pid(), before);
-    for _ in 0..2 {
-        node.ok(&["service", "restart", "shop-db", "--wait"]);
-        assert_eq!(node.ok(&["exec", "shop-db-0", "--", "sh", "-c", "cat /data/*"]), "image row\n");
+    let parts = ["restarted", "scaled", "sharing", "stopped", "crashed", "unwritten"];
+    let up = |node: &Node, more: &dyn Fn(&str) -> &'static str| {
+        let part =
+            |name| format!("{name}: {{image: 'localhost:1/db', network_mode: none, restart: always, {}}}", more(name));
+        let text = format!("{{volumes: {{files: }}, services: {{{}}}}}", parts.map(part).join(", "));
+        node.ok(&["up", &hosts.file("shop/compose.yaml", text)]);
+    };
+    let shell = |node: &Node, part: &str, line| node.ok(&["exec", &format!("shop-{part}-0"), "--", "sh", "-c", line]);
+    let has_row = |node: &Node, part: &str| assert_eq!(shell(node, part, "cat /data/*"), "image row\n", "{part}");
+    up(&node, &|_| "");
+    for part in &parts[..4] {
+        shell(&node, part, "rm /data/removed; echo row >/data/table");
     }
+    let before = node.running("shop-restarted", 1)[0].pid();
+    upgrade(&mut node, exe());
+    up(&node, &|_| "");
+    assert_eq!(node.running("shop-restarted", 1)[0].pid(), before);
+    shell(&node, "crashed", "rm /data/removed; echo row >/data/table");
+    let is_bound = |part: &str| node.data_dir().join(format!("volumes/shop-{part}-0/.image.data.mark")).exists();
+    eventually("the data to bind the instances", || parts[..5].iter().all(|it| is_bound(it)).then_some(()));
+    assert!(!is_bound("unwritten"));
+    node.run(&["volume", "snapshot", "shop-restarted"]).refused(1, &["narun service restart shop-restarted"]);
+
+    for _ in 0..2 {
+        node.ok(&["service", "restart", "shop-restarted", "--wait"]);
+        has_row(&node, "restarted");
+    }
+    up(&node, &|part| match part {
+        "scaled" => "scale: 2",
+        "sharing" => "volumes: ['files:/files']",
+        "restarted" => "volumes: ['files:/files']",
+        _ => "",
+    });
+    node.ok(&["service", "stop", "shop-stopped", "--wait"]);
+    // Like a host that loses its power.
+    node.crash();
+    keepers_of(node.data_dir()).into_iter().for_each(kill);
+    node.start();
+    node.ok(&["service", "start", "shop-stopped"]);
+    for part in parts {
+        let is_up = || node.run(&["exec", &format!("shop-{part}-0"), "--", "true"]).code == 0;
+        eventually(part, || is_up().then_some(()));
+    }
+    parts[..5].iter().for_each(|part| has_row(&node, part));
+    assert_eq!(shell(&node, "unwritten", "cat /data/*"), "image no");
+    let layers = || std::fs::read_dir(node.data_dir().join("former-layers")).unwrap().count();
+    eventually("the former layers to be removed", || (layers() == 0).then_some(()));
 }
 
 #[test]

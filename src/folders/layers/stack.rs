@@ -59,6 +59,14 @@ impl Stack {
         }
     }
 
+    /// The path of a directory without symbolic links.
+    pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
+        match self.resolve(path, &mut |_, _| Ok(Found::Nothing)) {
+            Ok(Found::Folder(found)) => Some(found.path),
+            _ => None,
+        }
+    }
+
     pub(super) fn root(&self) -> Merged {
         Merged { path: PathBuf::from("."), layers: (0..self.layers.len()).collect() }
     }

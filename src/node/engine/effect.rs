@@ -187,6 +187,8 @@ pub enum VolumeChange {
     Install,
     /// Give the volume this ID.
     Rename(VolumeId),
+    /// Create the volume for a run that has its data at this path of its writable layer.
+    Reserve(String),
 }
 
 /// The response to a successful request.

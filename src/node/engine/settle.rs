@@ -487,7 +487,10 @@ impl Engine {
         let (known, me) = (&self.cluster.reports, self.cluster.me);
         let before = |name: &ServiceName| known.report(name, &me).cloned();
         match self.cluster.instances.apply(self.cluster.now, event, before, &drain_times, out) {
-            Concerns::All => self.dirty.services.extend(self.cluster.all_service_names()),
+            Concerns::All => {
+                self.cluster.volumes.found_runs();
+                self.dirty.services.extend(self.cluster.all_service_names());
+            }
             Concerns::One(name) => {
                 if (is_launched || is_failed_launch)
                     && self.cluster.services.get(&name).is_some_and(|service| service.current.spec.uses_volumes())

@@ -485,6 +485,8 @@ pub struct VolumeView {
     pub state: VolumeState,
     /// Whether its data has vanished from the node.
     pub is_missing: bool,
+    /// Whether its node has found data in it.
+    pub is_marked: bool,
 }
 
 /// Whether a volume is in use.

@@ -130,6 +130,7 @@ impl Work {
                 "the data of `{volume}` is missing; its disk may not be mounted"
             )));
         }
+        crate::volume_files::check_filled(&volume, &folder)?;
         let folder =
             Folder::open(&folder).map_err(|error| Refusal::unavailable(format!("cannot open `{volume}`: {error}")))?;
         let destination = match bucket {

@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,8 +56,6 @@ pub(super) struct Connection {
     sending: Option<Outgoing>,
     /// The runs in the keeper's table.
     runs: BTreeMap<RunId, Stage>,
-    /// The runs of an earlier version's keeper whose writable layers are kept, each with the place for that layer.
-    layers: BTreeMap<RunId, PathBuf>,
     /// Unanswered launches and checks.
     pending: BTreeMap<RunId, Box<LaunchPlan>>,
     /// Kills of runs that have not finished.
@@ -121,7 +118,6 @@ impl Connection {
             outbox: VecDeque::new(),
             sending: None,
             runs: BTreeMap::new(),
-            layers: BTreeMap::new(),
             pending: BTreeMap::new(),
             kills: BTreeSet::new(),
             listening: None,
@@ -358,7 +354,6 @@ impl Connection {
             Event::Exited { run, ended, report } => {
                 self.kills.remove(&run);
                 self.runs.insert(run, Stage::Ended);
-                self.keep_layer(&run);
                 let report = report.map(|text| ProcessEvent::Reported { run, text });
                 return report.into_iter().chain([ProcessEvent::Exited { run, ended }]).collect();
             }
@@ -380,13 +375,6 @@ impl Connection {
             Event::Welcome { .. } | Event::Refused { .. } | Event::Holding { .. } => {}
         }
         Vec::new()
-    }
-
-    /// Must precede the report of the run's exit, after which the instance may start again.
-    fn keep_layer(&mut self, run: &RunId) {
-        if let Some(place) = self.layers.remove(run) {
-            root::keep_layer(self.place.dir.path(), run, &place);
-        }
     }
 
     /// Marks a launch as answered. Returns its ports, or `None` if the launch was not pending.
@@ -441,10 +429,9 @@ impl Connection {
     fn open(&mut self, connected: Connected) -> Vec<Kept> {
         let is_current = connected.is_current();
         let Connected { link, version, kept, .. } = connected;
-        let plans = kept.iter().map(|kept| &kept.plan).filter(|plan| plan.new_root().is_some() && !is_current);
-        let instances = plans.filter(|plan| plan.check.is_none() && plan.instead.is_empty() && !plan.is_ledger_run);
-        self.layers = instances.filter_map(|plan| Some((plan.run, root::former_layer(&plan.work_dir)?))).collect();
-        kept.iter().filter(|kept| kept.ended.is_some()).for_each(|kept| self.keep_layer(&kept.plan.run));
+        for kept in kept.iter().filter(|kept| !is_current && !kept.is_starting) {
+            root::keep_layer(self.place.dir.path(), &kept.plan);
+        }
         (self.version, self.pid, self.state) = (version, link.get_ref().peer(), State::Open(link));
         self.watchdog = self.pid.and_then(Watchdog::of);
         // A client that loses its command requests it again.

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd;
 
+use narun_core::layout::volume_mark;
 use narun_core::plan::{GivenFile, GivenVolume, Identity, LaunchPlan};
 use narun_core::root::MountSource;
 use narun_folders::beneath::{Folder, Owner};
+use narun_folders::former::{self, FormerLayer, Reservation};
 use narun_folders::layers::copy_tree;
 use narun_folders::managed_dir::Stored;
 use narun_folders::remove::remove;
@@ -26,13 +28,6 @@ const FILLING: &str = ".filling-";
 /// Where Docker keeps its volumes.
 const DOCKER_VOLUMES: &str = "/var/lib/docker/volumes";
 
-/// Where the writable layer of an instance's last run waits for its next start, if a keeper of an earlier version has
-/// started that run. Such a run had the data of its image's `VOLUME` there.
-pub(crate) fn former_layer(work_dir: &Path) -> Option<PathBuf> {
-    let volumes = narun_core::layout::Layout::new(work_dir.parent()?.parent()?).volumes();
-    Some(volumes.join(work_dir.file_name()?).join(".former-layer"))
-}
-
 /// Creates the volumes that do not exist yet, and updates those of uploads. Adds what it could not update to `missing`.
 pub(crate) fn fill(
     overlay: &Overlay<'_>,
@@ -44,43 +39,57 @@ pub(crate) fn fill(
         let path = path.to_owned();
         move |error: io::Error| RootError::Fill { path, cause: why(&error) }
     };
-    let former = former_layer(&plan.work_dir).filter(|layer| plan.instead.is_empty() && layer.exists());
-    let merged = former.as_ref().map(|layer| overlay.mount_with(layer)).transpose().map_err(failed("/"))?;
-    let filler = Filler { root: merged.as_ref().unwrap_or(&overlay.path), owner: user.map(|it| (it.uid, it.gid)) };
+    let former = FormerLayer::of(&plan.work_dir).filter(|layer| plan.instead.is_empty() && layer.is_unclaimed());
+    let filler = Filler { overlay, owner: user.map(|it| (it.uid, it.gid)), former: former.as_ref() };
     for volume in plan.volumes.iter().filter(|volume| volume.path.starts_with('/')) {
-        let is_original = volume.binds_when_written && (former.is_none() || volume.upload.is_some());
-        missing.extend(filler.volume(volume, is_original).map_err(failed(&volume.path))?);
+        missing.extend(filler.volume(volume).map_err(failed(&volume.path))?);
     }
     for mount in &overlay.root.mounts {
         if let MountSource::External { folder, .. } = &mount.source {
             filler.external(folder, &mount.path).map_err(failed(&mount.path))?;
         }
     }
-    merged.map_or(Ok(()), |path| nix::mount::umount(&path)).map_err(|errno| failed("/")(errno.into()))?;
-    former.map_or(Ok(()), |layer| remove(&layer)).map_err(failed("/"))
+    former.map_or(Ok(()), |layer| layer.claim()).map_err(failed("/"))
 }
 
 struct Filler<'a> {
-    /// The mounted image.
-    root: &'a Path,
+    overlay: &'a Overlay<'a>,
     owner: Owner,
+    /// The layer of the instance's last run, if that has ended before its volumes were reserved.
+    former: Option<&'a FormerLayer>,
 }
 
 impl Filler<'_> {
-    /// `is_original` says that any node could fill the volume alike. Returns a warning if an upload was not applied.
-    fn volume(&self, volume: &GivenVolume, is_original: bool) -> io::Result<Option<String>> {
+    /// Returns a warning if an upload was not applied.
+    fn volume(&self, volume: &GivenVolume) -> io::Result<Option<String>> {
         let (folder, _lock) = (&volume.folder, lock_parent(&volume.folder)?);
-        if folder.symlink_metadata().is_err() && !volume.must_exist {
+        let is_new = folder.symlink_metadata().is_err() && !volume.must_exist;
+        let unreserved = self.former.filter(|_| is_new && volume.subpath.is_none());
+        let unreserved = unreserved.map(|layer| Reservation { layer: layer.clone(), path: (&volume.path).into() });
+        let reservation = Reservation::of(folder).or(unreserved);
+        // A reserved volume is empty, and so are its snapshots.
+        let is_vacant = || {
+            let is_unused = volume.binds_when_written && volume.upload.is_none() && !volume_mark(folder).exists();
+            (reservation.is_some() || is_unused) && fs::read_dir(folder).is_ok_and(|mut names| names.next().is_none())
+        };
+        if is_new || is_vacant() {
             create(folder, |unfinished, copy| {
-                let entries = match &volume.upload {
-                    Some(file) => self.upload(file, copy).map(|_| 0)?,
-                    None if volume.subpath.is_some() => 0,
-                    None => self.copy(&volume.path, copy)?,
+                let entries = match (&volume.upload, reservation.filter(Reservation::has_data)) {
+                    (Some(file), _) => self.upload(file, copy).map(|_| 0)?,
+                    (None, Some(Reservation { layer, path })) => {
+                        return self.overlay.with_layer(&layer.upper(), |root| self.copy(root, &path, copy));
+                    }
+                    (None, None) if volume.subpath.is_some() => 0,
+                    (None, None) => self.copy(&self.overlay.path, Path::new(&volume.path), copy)?,
                 };
-                if is_original { unwritten::record(folder, unfinished).map(|()| entries) } else { Ok(entries) }
+                if volume.binds_when_written {
+                    unwritten::record(folder, unfinished)?;
+                }
+                Ok(entries)
             })?;
-            return Ok(None);
+            return former::release(folder).map(|()| None);
         }
+        former::release(folder)?;
         // The next step reports a volume that has vanished.
         let opened = Folder::open(folder).ok().filter(|_| !mark::is_displaced(folder));
         let Some((file, opened)) = volume.upload.as_ref().zip(opened) else { return Ok(None) };
@@ -112,13 +121,13 @@ impl Filler<'_> {
         match () {
             () if folder.symlink_metadata().is_ok() => Ok(()),
             () if of_docker.is_dir() => std::os::unix::fs::symlink(of_docker, folder),
-            () => create(folder, |_, copy| self.copy(path, copy)),
+            () => create(folder, |_, copy| self.copy(&self.overlay.path, Path::new(path), copy)),
         }
     }
 
-    /// Copies the image's directory at a path. Returns the number of its entries.
-    fn copy(&self, path: &str, into: &Folder) -> io::Result<u64> {
-        match Folder::open(self.root)?.folder_in_root(Path::new(path)) {
+    /// Copies a directory of the image that is mounted at `root`. Returns the number of its entries.
+    fn copy(&self, root: &Path, path: &Path, into: &Folder) -> io::Result<u64> {
+        match Folder::open(root)?.folder_in_root(path) {
             Ok(original) => Ok(copy_tree(&original, into)? as u64),
             Err(error) if error.kind() == io::ErrorKind::NotFound => into.as_entry()?.set_owner(self.owner).map(|()| 0),
             Err(error) => Err(error),
@@ -149,6 +158,10 @@ fn create(folder: &Path, write: impl FnOnce(&Path, &Folder) -> io::Result<u64>) 
     remove(&unfinished).and_then(|()| fs::create_dir(&unfinished))?;
     let entries = write(&unfinished, &Folder::open(&unfinished)?).inspect_err(|_| drop(remove(&unfinished)))?;
     let opened = File::open(&unfinished)?;
+    // A mark tells an emptied volume from a lost one by the birth time of its directory.
+    if folder.exists() && fs::read_dir(&unfinished)?.next().is_none() {
+        return copy_tree(&Folder::open(&unfinished)?, &Folder::open(folder)?).and_then(|_| remove(&unfinished));
+    }
     if entries == 0 {
         opened.sync_all()?;
     } else {

@@ -36,7 +36,7 @@ use super::mounts::Provided;
 use crate::launch::Start;
 use crate::systemd;
 
-pub(crate) use fill::{fill, former_layer};
+pub(crate) use fill::fill;
 pub(crate) use overlay::{Overlay, Scratch, discard_in_background, keep_layer, sweep};
 
 /// Why a program cannot run in its image.

@@ -13,9 +13,10 @@ use nix::unistd;
 use parking_lot::Mutex;
 
 use narun_core::ids::RunId;
-
+use narun_core::plan::LaunchPlan;
 use narun_core::root::GivenRoot;
 use narun_folders::beneath::Folder;
+use narun_folders::former::FormerLayer;
 use narun_folders::layers::layer_names;
 use narun_folders::quota;
 use narun_folders::remove::remove;
@@ -70,18 +71,14 @@ pub(crate) fn discard_in_background(keeper_dir: &Path, run: &RunId) {
     });
 }
 
-/// Moves the writable layer of a finished run to where the next start of its instance finds it.
-pub(crate) fn keep_layer(keeper_dir: &Path, run: &RunId, to: &Path) {
-    let layer = keeper_dir.join(ROOTS).join(run.to_string()).join("upper");
-    let moved = || {
-        let above = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        DirBuilder::new().recursive(true).mode(0o711).create(above)?;
-        // The layer may hold set-user-ID programs.
-        fs::set_permissions(above, Permissions::from_mode(0o700))?;
-        remove(to).and_then(|()| fs::rename(&layer, to))
+/// Keeps the writable layer of an instance that an earlier version has started, for the volumes of its image.
+pub(crate) fn keep_layer(keeper_dir: &Path, plan: &LaunchPlan) {
+    let is_instance = plan.check.is_none() && plan.instead.is_empty() && !plan.is_ledger_run;
+    let Some((root, layer)) = plan.new_root().zip(FormerLayer::of(&plan.work_dir)).filter(|_| is_instance) else {
+        return;
     };
-    if let Some(Err(error)) = layer.exists().then(moved) {
-        tracing::warn!(%run, %error, "cannot keep the writable layer of an image");
+    if let Err(error) = layer.take(&keeper_dir.join(ROOTS).join(plan.run.to_string()), &root.layers) {
+        tracing::warn!(run = %plan.run, %error, "cannot keep the writable layer of an image");
     }
 }
 
@@ -130,13 +127,15 @@ impl<'a> Overlay<'a> {
         Ok(Some(Self { root, path, scratch, is_mapped: start.user.is_some() }))
     }
 
-    /// Also mounts the image below the writable layer of an earlier run, read-only. Returns the mount point.
-    pub(super) fn mount_with(&self, layer: &Path) -> io::Result<PathBuf> {
+    /// Calls `read` with the image as it looks below the writable layer of an earlier run.
+    pub(super) fn with_layer<T>(&self, layer: &Path, read: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let (path, opened) = (self.scratch.join("former"), File::open(layer)?);
         let layers = layer_names(&self.root.layers)?.join(":");
         let mut options = format!("lowerdir=/proc/self/fd/{}:{layers}", opened.as_raw_fd());
         options.push_str(if self.is_mapped { ",userxattr" } else { ",index=off" });
-        fs::create_dir(&path).and_then(|()| mount_in(&self.root.layers, &path, &options)).map(|()| path)
+        fs::create_dir_all(&path).and_then(|()| mount_in(&self.root.layers, &path, &options))?;
+        let result = read(&path)?;
+        Ok(nix::mount::umount(&path).map(|()| result)?)
     }
 }
 

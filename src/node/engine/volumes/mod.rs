@@ -57,12 +57,19 @@ pub(crate) struct Volumes {
     removing: BTreeSet<VolumeId>,
     /// The time of the next scan, while data is missing or unwritten.
     pub(crate) again_at: Option<Mono>,
+    /// Whether the keeper has reported runs that may lack the volumes of their images.
+    has_found_runs: bool,
 }
 
 impl Volumes {
     /// Schedules a scan, because an instance was started or a user may have copied a volume.
     pub(crate) fn look(&mut self) {
         self.is_due = true;
+    }
+
+    /// Notes that the keeper has reported its runs.
+    pub(crate) fn found_runs(&mut self) {
+        self.has_found_runs = true;
     }
 
     /// Starts a scan if one is due, or else the `changes`.
@@ -79,6 +86,8 @@ impl Volumes {
             let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
             self.removing = moved.map(|(id, _)| id.clone()).collect();
             out.act(Effect::ChangeVolumes(changes));
+        } else {
+            self.has_found_runs = false;
         }
     }
 
@@ -143,9 +152,13 @@ impl ClusterState {
 
     /// The changes to this node's volumes that are due.
     pub(crate) fn volume_changes(&self, transfers: &Transfers, unsynced: &Unsynced) -> Vec<(VolumeId, VolumeChange)> {
-        // A user may have undone a deletion while this node was down.
-        if !self.volumes.is_current() || !self.instances.is_known() || !self.caught_up {
+        if !self.volumes.is_current() || !self.instances.is_known() {
             return Vec::new();
+        }
+        let reservations = if self.volumes.has_found_runs { self.due_reservations() } else { Vec::new() };
+        // A user may have undone a deletion while this node was down.
+        if !reservations.is_empty() || !self.caught_up {
+            return reservations;
         }
         let (me, settings, here) = (&self.me, &self.node_settings, self.reports.volumes_on(&self.me));
         let is_used = |id: &VolumeId| self.is_volume_used_here(id);
@@ -327,6 +340,7 @@ impl ClusterState {
                 since: held.since,
                 state,
                 is_missing: self.reports.is_missing(node, &held.id),
+                is_marked: self.reports.is_marked(node, &held.id),
             })
         };
         let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
@@ -335,7 +349,15 @@ impl ClusterState {
                 false => VolumeState::Deleted,
             };
             let (id, since) = (held.id.clone(), held.since);
-            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state, is_missing: false })
+            Some(VolumeView {
+                id,
+                node: self.name_of(node)?.clone(),
+                node_key: *node,
+                since,
+                state,
+                is_missing: false,
+                is_marked: false,
+            })
         };
         let mut views: Vec<VolumeView> = self.reports.volumes().filter_map(view).collect();
         views.extend(self.reports.deleted_volumes().filter_map(deleted));

@@ -13,8 +13,10 @@ use narun_spec::app::compose::ANONYMOUS;
 use narun_spec::image_volumes::{implicit_name, is_of_image};
 use narun_spec::{FormerName, RunMode, ServiceSpec, Volume};
 
+use super::renames::keys;
 use crate::ClusterState;
 use crate::compat::Feature;
+use crate::effect::VolumeChange;
 use crate::services::Service;
 
 /// The paths of an image's `VOLUME`. The variants for other platforms are treated like the first.
@@ -78,6 +80,21 @@ impl ClusterState {
             let service = self.services.get(&held.id.instance.service);
             service.is_some_and(|it| self.is_unwritten(&it.current.spec, &self.me, held))
         })
+    }
+
+    /// The implicit volumes that this node's running instances lack, because 0.13.0 has started them.
+    pub(super) fn due_reservations(&self) -> Vec<(VolumeId, VolumeChange)> {
+        let mut due = Vec::new();
+        for service in self.instances.services().filter_map(|name| self.services.get(name)) {
+            for index in self.instances.active(&service.name) {
+                let Some((_, rev, _)) = self.instances.running(service, index) else { continue };
+                let implicit = keys(&rev.spec, rev.revision.origin).filter(|(_, volume)| volume.is_implicit);
+                due.extend(implicit.map(|(key, volume)| (key.at(index), VolumeChange::Reserve(volume.path.clone()))));
+            }
+        }
+        let here = self.reports.volumes_on(&self.me);
+        due.retain(|(id, _)| here.iter().all(|held| !self.is_same_volume(id, &held.id)));
+        due
     }
 
     /// Whether some node has data in a volume.
