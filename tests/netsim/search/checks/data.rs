@@ -10,6 +10,7 @@ use narun_core::plan::GivenVolume;
 use narun_crdt::notification::{Format, State};
 use narun_engine::view::{InstanceView, VolumeState, VolumeView};
 use narun_spec::Placement;
+use narun_spec::image_volumes::is_of_image;
 
 use super::{Verdicts, verdict};
 use crate::invariants::Check;
@@ -41,8 +42,15 @@ pub(in crate::search) struct Data {
     next_row: u64,
     /// The services of which a failover has dropped rows, each with whether that was reported.
     dropped: BTreeMap<ServiceName, bool>,
-    /// The volumes that two hosts have created unknown to each other, each with whether that was reported.
-    split: BTreeMap<VolumeId, ([usize; 2], bool)>,
+    split: BTreeMap<VolumeId, Split>,
+}
+
+/// A volume that two hosts have created unknown to each other.
+struct Split {
+    hosts: [usize; 2],
+    /// The volume of an image counts only once it has rows on both.
+    counts: bool,
+    is_reported: bool,
 }
 
 fn key(run: &Run, release: &Release, GivenVolume { id, path, is_shared, .. }: &GivenVolume) -> StoreKey {
@@ -74,7 +82,9 @@ impl Data {
             let is_new = rows.is_empty() && installation == 0;
             let unknown =
                 before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
-            self.split.extend(unknown.map(|other| (given.id.clone(), ([other, run.host], false))));
+            let split =
+                |other| Split { hosts: [other, run.host], counts: !is_of_image(&given.id.name), is_reported: false };
+            self.split.extend(unknown.map(|other| (given.id.clone(), split(other))));
             let is_split = unknown.is_some() || before.as_ref().is_some_and(|store| store.rival == Some(run.host));
             let rival = match &before {
                 Some(store) if is_split => store.copies.last().map(|(host, _)| *host),
@@ -135,10 +145,17 @@ impl Data {
             known_to.extend(world.up().into_iter().filter(|host| {
                 let view = world.view(*host);
 
+                if is_of_image(&volume.name) {
+                    return view.volumes.iter().any(|it| is_last(it) && it.is_marked);
+                }
                 view.volumes.iter().any(is_last) || view.instances_of(&volume.instance.service).iter().any(is_there)
             }));
         }
-        for (id, (hosts, is_reported)) in &mut self.split {
+        for (id, Split { hosts, counts, is_reported }) in &mut self.split {
+            let has_rows = |host: &usize| {
+                world.hosts[*host].keeper.with_volumes(|it| it.present.get(id).is_some_and(|it| !it.rows.is_empty()))
+            };
+            *counts |= hosts.iter().all(has_rows);
             *is_reported |= world.up().into_iter().any(|host| is_split_reported(world, host, id, *hosts));
         }
         for host in &world.hosts {
@@ -158,11 +175,14 @@ impl Data {
             let what = || format!("a failover has dropped rows of {service}");
             verdict(Check::LossesAreReported, *is_reported || history.has(service, &[Kind::Delete]), what)
         };
-        let split = self.split.iter().filter(|_| !is_partitioned).map(|(id, (hosts, is_reported))| {
-            let was_changed = history.has(&id.instance.service, &[Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes]);
-            let what = || format!("the hosts {hosts:?} have each created {id}");
-            verdict(Check::LossesAreReported, *is_reported || was_changed || history.had_departure(), what)
-        });
+        let split = self.split.iter().filter(|(_, it)| it.counts && !is_partitioned).map(
+            |(id, Split { hosts, is_reported, .. })| {
+                let was_changed =
+                    history.has(&id.instance.service, &[Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes]);
+                let what = || format!("the hosts {hosts:?} have each created {id}");
+                verdict(Check::LossesAreReported, *is_reported || was_changed || history.had_departure(), what)
+            },
+        );
         self.dropped.iter().map(judge).chain(split).collect()
     }
 }
